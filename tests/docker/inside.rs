@@ -10,6 +10,23 @@ fn command(script: &str) -> Exec {
     Exec { command: ["sh", "-c", script].map(str::to_owned).into(), ..Exec::default() }
 }
 
+/// Parses the usage in the `USAGE / LIMIT` column of `docker stats`. Each side has its own unit.
+fn usage_bytes(column: &str) -> Option<f64> {
+    let usage = column.split_once('/')?.0.trim();
+    let units = [("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10), ("B", 1)];
+    let (number, factor) =
+        units.iter().find_map(|(unit, factor)| Some((usage.strip_suffix(unit)?, *factor)))?;
+    Some(number.parse::<f64>().ok()? * f64::from(factor))
+}
+
+#[test]
+fn the_usage_is_parsed_in_its_own_unit() {
+    assert_eq!(usage_bytes("512KiB / 64MiB\n"), Some(524_288.0));
+    assert_eq!(usage_bytes("1.5MiB / 64MiB"), Some(1_572_864.0));
+    assert_eq!(usage_bytes("0B / 2GiB"), Some(0.0));
+    assert_eq!(usage_bytes("-- / --"), None);
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn commands_run_inside_and_stats_are_there() {
     let stage = Stage::start_with(|policy| policy.allow_exec()).await;
@@ -38,9 +55,7 @@ async fn commands_run_inside_and_stats_are_there() {
     assert_eq!(soon("it is written", container.exec(writes)).await.unwrap().exit_code, 0);
     let ours = soon("the stats come", container.stats()).await.unwrap().memory_bytes;
     let shown = stage.daemon.docker(&["stats", "--no-stream", "--format", "{{.MemUsage}}"]);
-    let (number, _) = shown.split_once("MiB").or_else(|| shown.split_once("KiB")).expect(&shown);
-    let theirs = number.parse::<f64>().unwrap()
-        * if shown.starts_with(&format!("{number}M")) { 1048576.0 } else { 1024.0 };
+    let theirs = usage_bytes(&shown).expect(&shown);
     assert!((ours as f64 - theirs).abs() < 4_000_000.0, "{ours} bytes, and docker says {shown}");
 
     container.signal(9).await.unwrap();
