@@ -21,8 +21,8 @@ spec:
     spec:
       # It asks DNS, and the API for nothing.
       automountServiceAccountToken: false
-      # Its tasks are told to stop, and have a while for it.
-      terminationGracePeriodSeconds: 30
+      # Keep this at least 15 s above the longest stop-grace of your jobs (30 s by default).
+      terminationGracePeriodSeconds: 60
       securityContext:
         runAsNonRoot: true
         runAsUser: 10001

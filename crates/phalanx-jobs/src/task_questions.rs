@@ -42,6 +42,12 @@ pub enum TaskQuestion {
         /// The last task of the page before.
         after: Option<TaskId>,
     },
+    /// Sets the time that a task gets between the request to stop and being killed, when the worker itself decides to stop it.
+    #[doc(hidden)]
+    SetStopGrace { task: TaskId, grace_ms: u64 },
+    /// Stops the worker's tasks. Each gets its own stop grace, or the default if it has none.
+    #[doc(hidden)]
+    StopGracefully { default_grace_ms: u64 },
 }
 
 /// The answer to a [`TaskQuestion`]. The order of the variants is the wire form: add at the end.
@@ -59,6 +65,12 @@ pub enum TaskAnswer {
         /// Whether more follow after the last one.
         more: bool,
     },
+    /// To [`TaskQuestion::SetStopGrace`].
+    #[doc(hidden)]
+    StopGraceSet,
+    /// To [`TaskQuestion::StopGracefully`], with the longest grace that a task was given.
+    #[doc(hidden)]
+    Stopping { longest_grace_ms: u64 },
 }
 
 /// The longest program with its arguments that a worker notes of a task, in bytes: a command line, and no script.
@@ -121,6 +133,14 @@ mod tests {
         let task = TaskId(CallId { caller, sequence: 300 });
         let question = TaskQuestion::Note(task.clone());
         assert_eq!(postcard::to_stdvec(&question).unwrap(), [1, 1, b'c', 7, 0xac, 0x02]);
+        let question = TaskQuestion::SetStopGrace { task: task.clone(), grace_ms: 9 };
+        assert_eq!(postcard::to_stdvec(&question).unwrap(), [3, 1, b'c', 7, 0xac, 0x02, 9]);
+        assert_eq!(postcard::to_stdvec(&TaskAnswer::StopGraceSet).unwrap(), [3]);
+        assert_eq!(
+            postcard::to_stdvec(&TaskQuestion::StopGracefully { default_grace_ms: 9 }).unwrap(),
+            [4, 9]
+        );
+        assert_eq!(postcard::to_stdvec(&TaskAnswer::Stopping { longest_grace_ms: 9 }).unwrap(), [4, 9]);
         let question = TaskQuestion::Notes { ended: true, after: None };
         assert_eq!(postcard::to_stdvec(&question).unwrap(), [2, 1, 0]);
         let ending = TaskEnding::new(&EndSummary::Done, Some(ProgramExit::Signal(9)), None);

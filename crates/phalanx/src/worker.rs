@@ -228,15 +228,27 @@ impl Worker {
         }));
     }
 
-    /// Tells the tasks to stop, waits until they have (for ten seconds at most, then they are ended), and closes the links.
+    /// Tells the tasks to stop, waits until they have, and closes the links. A task of a job has the job's `stop_grace`, and any other
+    /// task ten seconds; then it is ended.
     /// The cluster sees the worker `Stopping`, then `Stopped`. Supervisors start its tasks of jobs elsewhere: the worker waits until
-    /// they have heard how those have ended, for a few seconds at most. Call [`stop_tasks`](Self::stop_tasks) first to give the
-    /// tasks another time.
+    /// they have heard how those have ended, for a few seconds at most. Call [`stop_tasks`](Self::stop_tasks) first to give all
+    /// tasks one deadline.
     pub async fn shutdown(&self) {
         let me = &self.node.boot.node;
-        Part::Tasks.ends(me, self.node.end_tasks(SHUTDOWN_GRACE)).await;
+        let grace = self.node.begin_shutdown().await;
+        Part::Tasks.ends_after(me, grace, self.node.end_tasks(grace)).await;
         Part::Topics.ends(me, self.topics.end()).await;
         self.node.stop().await;
+    }
+}
+
+impl Node {
+    /// Tells each task to stop within its own grace, and returns the longest grace.
+    pub(crate) async fn begin_shutdown(&self) -> Duration {
+        let mut longest = SHUTDOWN_GRACE;
+        let told = async { longest = self.worker.stop_tasks_gracefully(SHUTDOWN_GRACE).await };
+        Part::Tasks.ends(&self.boot.node, told).await;
+        longest
     }
 }
 

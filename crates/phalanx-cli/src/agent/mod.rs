@@ -167,6 +167,7 @@ async fn end(node: &Node, ending: Ending, signals: &mut Signals) -> Result<(), F
                 biased;
                 () = signals.next() => Err(Failure::failed("ended at once: the cluster sees a crash")),
                 () = node.shutdown() => Ok(()),
+                never = systemd::extend_stop_timeout() => match never {},
             }
         }
         Ending::GaveUp(words) => {
@@ -183,6 +184,7 @@ async fn end(node: &Node, ending: Ending, signals: &mut Signals) -> Result<(), F
                 biased;
                 () = signals.next() => {}
                 () = node.shutdown() => {}
+                never = systemd::extend_stop_timeout() => match never {},
             }
             Err(Failure::failed(words))
         }

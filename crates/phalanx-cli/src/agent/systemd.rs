@@ -4,10 +4,18 @@
 //! (systemd.service(5), `Type=notify`). Its cluster may be away for days, so that the state of its node is no condition for that.
 //! Where there is no such manager, all of this does nothing.
 
+use std::convert::Infallible;
+use std::time::Duration;
+
 use phalanx_operator::Operated;
 use sd_notify::NotifyState;
+use tokio::time::sleep;
 
 use crate::output::visible;
+
+/// How often a stopping agent asks for more time, and for how many microseconds.
+const EXTENSION_INTERVAL: Duration = Duration::from_secs(5);
+const EXTENSION_USEC: u32 = 30_000_000;
 
 /// Tells that the agent runs, and how its node is, for as long as it does.
 pub(super) async fn tell(node: Operated) {
@@ -34,6 +42,15 @@ pub(super) fn runs() {
 /// Tells that the agent is about to end, and why.
 pub(super) fn stopping(why: &str) {
     notify(&[NotifyState::Stopping, NotifyState::Status(&visible::line(why))]);
+}
+
+/// Keeps extending `TimeoutStopSec`, which a job's `stop-grace` may exceed. Each step of a shutdown has its own time limit, and an agent
+/// that hangs altogether stops asking.
+pub(super) async fn extend_stop_timeout() -> Infallible {
+    loop {
+        sleep(EXTENSION_INTERVAL).await;
+        notify(&[NotifyState::ExtendTimeoutUsec(EXTENSION_USEC)]);
+    }
 }
 
 fn notify(states: &[NotifyState<'_>]) {

@@ -3,6 +3,7 @@
 //! Contexts talk to the worker's driver through bounded channels that need no runtime, so that a handler can be driven
 //! by any executor, and tested without one.
 
+mod deadlines;
 mod request;
 mod task;
 
@@ -15,6 +16,7 @@ use std::time::Instant;
 use bytes::Bytes;
 use phalanx_base::{NodeStatus, Spawn, TraceParent};
 
+pub(crate) use self::deadlines::Deadlines;
 pub use self::request::RequestContext;
 #[cfg(feature = "tokio")]
 pub(crate) use self::request::RequestLife;

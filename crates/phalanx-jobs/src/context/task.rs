@@ -9,7 +9,7 @@ use std::time::Instant;
 use async_channel::{Receiver, Sender};
 use phalanx_base::{NodeId, NodeStatus, Spawn, TraceParent};
 
-use super::{BlockingPanicked, FromUser, Refusal, ToTask, blocking};
+use super::{BlockingPanicked, Deadlines, FromUser, Refusal, ToTask, blocking};
 use crate::class::JobClass;
 use crate::codec;
 use crate::ending::why_of;
@@ -99,6 +99,7 @@ pub(crate) struct TaskLife {
     pub(crate) kept: bool,
     pub(crate) on_disconnect: OnDisconnect,
     pub(crate) told_to_stop: Arc<AtomicBool>,
+    pub(crate) deadlines: Arc<Deadlines>,
     /// Where the task was started within a trace.
     pub(crate) scope: Option<Arc<Scope>>,
 }

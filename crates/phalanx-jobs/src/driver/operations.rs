@@ -54,7 +54,7 @@ impl JobHandler<Operations> for OperationsHandler {
 }
 
 /// The longest time that a stopping worker may give its tasks: bounds what a caller can pin.
-const STOP_GRACE_MAX: Duration = Duration::from_secs(24 * 60 * 60);
+pub(super) const STOP_GRACE_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// Does what an operation asks for.
 pub(super) fn operate(core: &mut WorkerCore, operation: Operation) -> OperationReply {

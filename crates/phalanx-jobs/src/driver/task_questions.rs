@@ -1,11 +1,14 @@
 //! Both halves of [`TaskQuestions`] and of [`HealthQuestions`]: the worker's handlers, and the methods of a worker's handle that ask.
 
+use std::time::Duration;
+
 use tokio::sync::{mpsc, oneshot};
 
+use super::now;
 use super::operation_error::{OperationError, UNEXPECTED};
-use super::operations::Pages;
+use super::operations::{Pages, STOP_GRACE_MAX};
 use super::pages::encoded_bytes;
-use super::worker::Input;
+use super::worker::{Input, WorkerService};
 use super::worker_handle::WorkerHandle;
 use crate::class::Nothing;
 use crate::context::RequestContext;
@@ -64,15 +67,24 @@ impl JobHandler<HealthQuestions> for HealthHandler {
 }
 
 /// Answers a caller, who may be gone.
-pub(super) fn answer(core: &WorkerCore, asked: Asked) {
+pub(super) fn answer(core: &mut WorkerCore, asked: Asked) {
     match asked {
         Asked::About(question, reply) => drop(reply.send(about(core, &question))),
         Asked::Health(task, reply) => drop(reply.send(core.task_health(&task))),
     }
 }
 
-fn about(core: &WorkerCore, question: &TaskQuestion) -> TaskAnswer {
+fn about(core: &mut WorkerCore, question: &TaskQuestion) -> TaskAnswer {
+    let grace = |milliseconds: u64| Duration::from_millis(milliseconds).min(STOP_GRACE_MAX);
     match question {
+        TaskQuestion::SetStopGrace { task, grace_ms } => {
+            core.handle_stop_grace(task, grace(*grace_ms));
+            TaskAnswer::StopGraceSet
+        }
+        TaskQuestion::StopGracefully { default_grace_ms } => {
+            let longest = core.handle_graceful_stop(now(), grace(*default_grace_ms));
+            TaskAnswer::Stopping { longest_grace_ms: milliseconds(longest) }
+        }
         TaskQuestion::Exit(task) => TaskAnswer::Exit(core.task_exit(task)),
         TaskQuestion::Note(task) => TaskAnswer::Note(core.task_note(task)),
         TaskQuestion::Notes { ended, after } => {
@@ -92,12 +104,68 @@ fn about(core: &WorkerCore, question: &TaskQuestion) -> TaskAnswer {
 /// A worker of an earlier version does not have the class, or does not know the question. An operator may not be allowed to see what may
 /// stand in a note, and does without.
 fn is_without_notes(error: &OperationError) -> bool {
-    let reason = error.reason();
-    matches!(reason, Some(Reason::NoSuchClass | Reason::Malformed))
-        || reason.is_some_and(|reason| reason.gateway_refusal().is_some())
+    is_unsupported(error) || error.reason().is_some_and(|reason| reason.gateway_refusal().is_some())
+}
+
+/// Whether the worker is too old to know the query.
+fn is_unsupported(error: &OperationError) -> bool {
+    matches!(error.reason(), Some(Reason::NoSuchClass | Reason::Malformed))
+}
+
+fn milliseconds(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
+impl WorkerService {
+    /// The local equivalent of [`WorkerHandle::stop_tasks_gracefully`].
+    #[doc(hidden)]
+    pub async fn stop_tasks_gracefully(&self, default_grace: Duration) -> Duration {
+        let (reply, answer) = oneshot::channel();
+        let question = TaskQuestion::StopGracefully { default_grace_ms: milliseconds(default_grace) };
+        self.tell(Input::TaskQuestion(Asked::About(question, reply))).await;
+        match answer.await {
+            Ok(TaskAnswer::Stopping { longest_grace_ms }) => Duration::from_millis(longest_grace_ms),
+            // The worker has already stopped.
+            _ => default_grace,
+        }
+    }
 }
 
 impl WorkerHandle {
+    /// Sets the time that a task gets to stop when its worker shuts down or its timeout expires. Idempotent. Succeeds without effect
+    /// if the task has ended, or if the worker is older than 0.1.13. A worker forgets the value when it restarts.
+    ///
+    /// # Errors
+    /// As [`info`](Self::info).
+    #[doc(hidden)]
+    pub async fn set_stop_grace(&self, task: &TaskId, grace: Duration) -> Result<(), OperationError> {
+        let question = TaskQuestion::SetStopGrace { task: task.clone(), grace_ms: milliseconds(grace) };
+        match self.request::<TaskQuestions>(question).await {
+            Ok(TaskAnswer::StopGraceSet) => Ok(()),
+            Ok(_) => Err(UNEXPECTED),
+            Err(error) if is_unsupported(&error) => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Like [`stop_tasks`](Self::stop_tasks), but each task gets its own [stop grace](Self::set_stop_grace), or `default_grace` if it
+    /// has none. Returns the longest grace given, and at least `default_grace`. A worker older than 0.1.13 gives all tasks the default.
+    ///
+    /// # Errors
+    /// As [`info`](Self::info).
+    #[doc(hidden)]
+    pub async fn stop_tasks_gracefully(&self, default_grace: Duration) -> Result<Duration, OperationError> {
+        let question = TaskQuestion::StopGracefully { default_grace_ms: milliseconds(default_grace) };
+        match self.request::<TaskQuestions>(question).await {
+            Ok(TaskAnswer::Stopping { longest_grace_ms }) => Ok(Duration::from_millis(longest_grace_ms)),
+            Ok(_) => Err(UNEXPECTED),
+            Err(error) if is_unsupported(&error) => {
+                self.stop_tasks(default_grace).await.map(|_| default_grace)
+            }
+            Err(error) => Err(error),
+        }
+    }
+
     /// How the program of a task has ended, as its handler has said by [`TaskContext::program_ended`](crate::TaskContext::program_ended).
     /// `None` where it has not, where the worker does not know the task (any more), and where the worker is of a version before
     /// 0.1.1, which does not know the question. Dropping the future cancels the question.

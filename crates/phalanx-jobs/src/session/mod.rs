@@ -301,6 +301,11 @@ impl Session {
         }
     }
 
+    /// When the last sign of life arrived from the peer.
+    pub(crate) fn heard_at(&self) -> Instant {
+        self.heard_at
+    }
+
     /// When to call [`Session::handle_timeout`].
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Instant> {

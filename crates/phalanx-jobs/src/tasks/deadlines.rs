@@ -34,6 +34,19 @@ impl TaskTable {
         tasks
     }
 
+    pub(crate) fn set_stop_grace(&mut self, task: &TaskId, grace: Duration) {
+        self.change(task, |running| running.stop_grace = Some(grace));
+    }
+
+    pub(crate) fn stop_grace(&self, task: &TaskId) -> Option<Duration> {
+        self.running.get(task)?.stop_grace
+    }
+
+    /// Whether a task has already been given a deadline to stop that is no later than `at`.
+    pub(crate) fn stops_by(&self, task: &TaskId, at: Instant) -> bool {
+        self.running.get(task).and_then(|running| running.stop_at).is_some_and(|stop_at| stop_at <= at)
+    }
+
     /// The tasks whose time to stop has passed.
     #[must_use]
     pub fn overdue(&self, now: Instant) -> Vec<TaskId> {

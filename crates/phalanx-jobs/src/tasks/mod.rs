@@ -106,6 +106,7 @@ impl TaskTable {
             is_stopping: false,
             is_healthy: None,
             stop_at: None,
+            stop_grace: None,
             streams: BTreeMap::new(),
             commands: Vec::new(),
             watchers: Vec::new(),

@@ -1,7 +1,7 @@
 //! A task that runs: what is known of it, and what is due.
 
 use std::collections::BTreeMap;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use crate::lifecycle::TaskState;
 use crate::program_exit::ProgramExit;
@@ -39,6 +39,8 @@ pub(super) struct Running {
     pub(super) is_healthy: Option<bool>,
     /// When its worker ends it.
     pub(super) stop_at: Option<Instant>,
+    /// The `stop-grace` of its job, once the job's supervisor has sent it.
+    pub(super) stop_grace: Option<Duration>,
     pub(super) streams: BTreeMap<CommandStream, u64>,
     pub(super) commands: Vec<CallId>,
     pub(super) watchers: Vec<CallId>,

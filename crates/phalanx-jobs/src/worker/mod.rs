@@ -10,12 +10,14 @@
 mod calls;
 mod events;
 mod kept_tasks;
+mod lease;
 mod reports;
 mod sessions;
 mod starts;
 mod states;
 mod traces;
 
+use lease::Lease;
 use reports::Reports;
 use starts::Held;
 pub use starts::SUPERSEDED_GRACE;
@@ -168,6 +170,7 @@ pub struct WorkerCore {
     usage: Usage,
     usage_told: Option<Usage>,
     reports: Reports,
+    lease: Lease,
     /// How many of the running calls are requests.
     running_requests: usize,
     transmits: VecDeque<Transmit>,
@@ -216,6 +219,7 @@ impl WorkerCore {
             usage: Usage::default(),
             usage_told: None,
             reports: Reports::default(),
+            lease: Lease::default(),
             running_requests: 0,
             transmits: VecDeque::new(),
             events: VecDeque::new(),

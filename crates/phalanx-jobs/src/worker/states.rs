@@ -29,14 +29,43 @@ impl WorkerCore {
     /// The worker takes no new task, and each that runs is told to stop, but for those that outlive the worker's process.
     /// What has not ended at `deadline` is ended then.
     pub fn handle_stop(&mut self, now: Instant, deadline: Instant) {
+        self.stop_all(now, |_| deadline);
+    }
+
+    /// Like [`handle_stop`](Self::handle_stop), but each task gets its own stop grace, or `default` if it has none. Returns the longest
+    /// grace given, and at least `default`.
+    pub(crate) fn handle_graceful_stop(&mut self, now: Instant, default: Duration) -> Duration {
+        let mut longest = default;
+        self.stop_all(now, |grace| {
+            let grace = grace.unwrap_or(default);
+            longest = longest.max(grace);
+            now + grace
+        });
+        longest
+    }
+
+    /// `deadline` maps a task's stop grace to the time at which the task is ended.
+    fn stop_all(&mut self, now: Instant, mut deadline: impl FnMut(Option<Duration>) -> Instant) {
         self.set_status(NodeStatus::Stopping);
         for task in self.tasks.running_ids() {
             if self.tasks.outlives(&task) {
                 continue;
             }
-            self.stop_task(now, &task, deadline);
+            let at = deadline(self.tasks.stop_grace(&task));
+            // Many programs treat a second SIGTERM as a request to quit without cleaning up.
+            if !self.tasks.stops_by(&task, at) {
+                self.stop_task(now, &task, at);
+            }
         }
         self.note_stopped();
+    }
+
+    pub(crate) fn handle_stop_grace(&mut self, task: &TaskId, grace: Duration) {
+        self.tasks.set_stop_grace(task, grace);
+    }
+
+    pub(crate) fn stop_grace(&self, task: &TaskId) -> Option<Duration> {
+        self.tasks.stop_grace(task)
     }
 
     /// The worker is labelled anew; its owner learns of it at once.

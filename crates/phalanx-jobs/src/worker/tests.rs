@@ -318,7 +318,7 @@ fn a_worker_that_stops_leaves_alone_what_outlives_it() {
             _ => None,
         })
         .collect();
-    assert_eq!(told, [id(1), id(3)]);
+    assert_eq!(told, [id(1)], "the third already has an earlier deadline");
     worker.handle_task_end(now, &id(1), TaskEnd::Stopped);
     assert_eq!(worker.status(), NodeStatus::Stopping);
     worker.handle_task_end(now, &id(3), TaskEnd::Stopped);
@@ -326,6 +326,23 @@ fn a_worker_that_stops_leaves_alone_what_outlives_it() {
         (worker.status(), worker.running_tasks(), worker.outliving_tasks()),
         (NodeStatus::Stopped, 1, 1)
     );
+}
+
+#[test]
+fn a_graceful_stop_gives_each_task_its_own_grace() {
+    let (now, seconds) = (Instant::now(), Duration::from_secs);
+    let mut worker = attached(now, Config::default());
+    for sequence in 1..=3 {
+        worker.handle_frame(now, LinkNumber(1), Lane::Request, &call(sequence, 1, start())).unwrap();
+    }
+    worker.handle_stop_grace(&id(1), seconds(60));
+    worker.handle_stop_grace(&id(2), seconds(1));
+    assert_eq!(worker.handle_graceful_stop(now, seconds(10)), seconds(60));
+    let deadlines = std::iter::from_fn(|| worker.poll_event()).filter_map(|event| match event {
+        WorkerEvent::StopTask(_, at) => Some(at - now),
+        _ => None,
+    });
+    assert_eq!(deadlines.collect::<Vec<_>>(), [60, 1, 10].map(seconds));
 }
 
 #[test]

@@ -9,7 +9,6 @@ use tokio_util::sync::CancellationToken;
 
 use super::Control;
 use crate::breakdown;
-use crate::peering::node::SHUTDOWN_GRACE;
 use crate::runtime::ending::Part;
 use crate::shared::cluster::Ownership;
 
@@ -52,15 +51,16 @@ impl Control {
         let me = &self.node.boot.node;
         self.handles.leaving.withdrawn.cancel();
         let handed_over = async { drop(self.drain(DrainOptions::default()).await.finished().await) };
+        let grace = self.node.begin_shutdown().await;
         let tasks_ended = async {
             let view = self.handles.membership.view().borrow().clone();
             match view.members.iter().filter(|member| member.liveness.is_alive()).count() {
                 // No other control node is left to start them elsewhere.
-                0 | 1 => self.node.stop_tasks(SHUTDOWN_GRACE).await,
-                _ => self.node.end_tasks(SHUTDOWN_GRACE).await,
+                0 | 1 => self.node.stop_tasks(grace).await,
+                _ => self.node.end_tasks(grace).await,
             }
         };
-        tokio::join!(Part::Workers.ends(me, handed_over), Part::Tasks.ends(me, tasks_ended));
+        tokio::join!(Part::Workers.ends(me, handed_over), Part::Tasks.ends_after(me, grace, tasks_ended));
         self.handles.topics.part_with_clients().await;
         self.handles.leaving.dials_no_more.cancel();
         Part::Store.ends(me, self.store()).await;

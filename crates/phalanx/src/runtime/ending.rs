@@ -16,7 +16,7 @@ const USUAL: Duration = Duration::from_secs(20);
 pub(crate) enum Part {
     /// Workers, which other control nodes take within a minute, or which are released soon after it.
     Workers,
-    /// Tasks, which have ten seconds to stop, and callers that hear how they ended.
+    /// Tasks, beyond their stop grace, and callers that wait to learn how they ended.
     Tasks,
     /// What it has written down, which a slow disk takes in its time.
     Store,
@@ -41,7 +41,12 @@ impl Part {
 
     /// Waits until this part of a node has ended, or hangs.
     pub(crate) async fn ends(self, node: &NodeId, end: impl Future<Output = ()>) {
-        if timeout(self.limit(), end).await.is_err() {
+        self.ends_after(node, Duration::ZERO, end).await;
+    }
+
+    /// Like [`ends`](Self::ends), for a part that is entitled to `grace` on top of its limit.
+    pub(crate) async fn ends_after(self, node: &NodeId, grace: Duration, end: impl Future<Output = ()>) {
+        if timeout(self.limit() + grace, end).await.is_err() {
             tracing::error!(%node, part = ?self, "a part of this node hangs, and the node stops without it; please report this");
         }
     }

@@ -18,27 +18,25 @@ use crate::call_map::CallMap;
 use crate::context::{FromUser, RequestContext, RequestLife, ToTask};
 use crate::driver::alarm::Alarm;
 use crate::driver::dial::{Search, follow};
-use crate::driver::kept_tasks::kept;
 use crate::driver::observing::observe;
 use crate::driver::operations::{Asked, operate};
 use crate::driver::parting::Parting;
 use crate::driver::streams::{StreamEvent, Streams};
-use crate::driver::{BURST_MAX, INBOX_MAX, builtin_classes, now, task_questions};
+use crate::driver::{BURST_MAX, INBOX_MAX, builtin_classes, now};
 use crate::observe::Observer;
 use crate::outcome::{Cap, Outcome, Reason};
 use crate::registry::JobHandlers;
 use crate::session::LinkNumber;
 use crate::spans::Tracer;
-use crate::tasks::TaskStart;
 use crate::wire::CallId;
 use crate::worker::{WorkerCore, WorkerEvent};
 
 /// One task runs it, and nothing else touches the core.
 pub(super) struct Driver {
-    core: WorkerCore,
-    boot: Boot,
-    jobs: JobHandlers,
-    spawn: Arc<dyn Spawn>,
+    pub(super) core: WorkerCore,
+    pub(super) boot: Boot,
+    pub(super) jobs: JobHandlers,
+    pub(super) spawn: Arc<dyn Spawn>,
     observer: Arc<dyn Observer>,
     streams: Streams,
     inbox: mpsc::Receiver<Input>,
@@ -49,7 +47,7 @@ pub(super) struct Driver {
     tally: Tally,
     /// When the last frame or answer came: requests are timed by it.
     read_at: Instant,
-    tasks: RunningTasks,
+    pub(super) tasks: RunningTasks,
     parting: Parting,
     search: Option<Search>,
     alarm: Alarm,
@@ -111,27 +109,6 @@ impl Driver {
         self.tasks.leave_all();
         for (_, request) in self.requests.take() {
             request.life.cancel();
-        }
-    }
-
-    /// Goes on with the tasks of earlier boots that have outlived them, before a caller can ask for them.
-    async fn take_kept(&mut self) {
-        let kept = kept(&self.jobs, self.spawn.as_ref()).await;
-        self.tasks.keep_only(kept.iter().map(|kept| kept.id.clone()).collect()).await;
-        for kept in kept {
-            let (task, class) = (kept.id, kept.class.name.clone());
-            let start = TaskStart {
-                class: kept.class,
-                instance: kept.instance.clone(),
-                on_disconnect: kept.on_disconnect,
-                waits: false,
-            };
-            if self.core.handle_kept(now(), task.clone(), start) {
-                tracing::info!(worker = %self.boot.node, %task, %class, "a task of an earlier boot goes on");
-                self.run_task(&class, NewTask { task, instance: kept.instance, body: kept.body, kept: true });
-            } else {
-                tracing::error!(worker = %self.boot.node, %task, %class, "a kept task was named twice, or is one too many");
-            }
         }
     }
 
@@ -269,7 +246,7 @@ impl Driver {
                 // It is done also for a caller that went away.
                 let _ = reply.send(answer);
             }
-            Input::TaskQuestion(asked) => task_questions::answer(&self.core, asked),
+            Input::TaskQuestion(asked) => self.answer_question(asked),
             Input::Usage(usage) => self.core.handle_usage(usage),
             // The reader may be gone.
             Input::Counts(reply) => drop(reply.send(self.tally.tell(&self.core))),
@@ -306,6 +283,9 @@ impl Driver {
 
     /// Does what the cores have decided, until nothing is left.
     fn drain(&mut self) {
+        if let Some(lease) = self.core.poll_lease() {
+            self.tasks.renew(lease);
+        }
         loop {
             if let Some(transmit) = self.core.poll_transmit() {
                 if !self.streams.push(transmit.link, transmit.lane, transmit.frame) {
@@ -389,12 +369,5 @@ impl Driver {
         let place = (!is_builtin).then(|| self.tally.place(class));
         self.requests.insert(call, Request { life, place, since: self.read_at });
         if is_builtin { self.spawn.spawn(work) } else { self.spawn.spawn_user(work) }
-    }
-
-    fn run_task(&mut self, class: &str, new: NewTask) {
-        let Some((_, job)) = self.jobs.class(class) else { return };
-        let on_disconnect = self.core.on_disconnect(&new.task).unwrap_or_default();
-        let scope = self.tasks.spans.begin(&mut self.core, &new.task.0, "start", Some(class));
-        self.tasks.begin(job, on_disconnect, scope, new);
     }
 }

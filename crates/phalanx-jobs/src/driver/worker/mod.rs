@@ -4,6 +4,7 @@ mod counting;
 mod driver;
 mod shelving;
 mod spans;
+mod task_starts;
 mod tasks;
 
 use std::sync::Arc;

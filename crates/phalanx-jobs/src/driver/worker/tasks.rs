@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use async_channel::Sender;
 use bytes::Bytes;
@@ -13,7 +13,7 @@ use phalanx_base::{NodeStatus, Spawn};
 use super::WorkerTransfer;
 use super::shelving::Shelving;
 use super::spans::Spans;
-use crate::context::{FromUser, TaskLife, ToTask};
+use crate::context::{Deadlines, FromUser, TaskLife, ToTask};
 use crate::driver::outflow::serve;
 use crate::driver::signals::Signals;
 use crate::driver::transfers::receive;
@@ -38,6 +38,7 @@ struct TaskSlot {
     transfers: Sender<Transfer>,
     outgoing: Sender<OutgoingTransfer>,
     told_to_stop: Arc<AtomicBool>,
+    deadlines: Arc<Deadlines>,
     abort: AbortHandle,
 }
 
@@ -48,6 +49,8 @@ pub(super) struct RunningTasks {
     answers: Sender<FromUser>,
     spawn: Arc<dyn Spawn>,
     shelving: Option<Shelving>,
+    /// When the worker's lease expires; `None` until it has had an owner.
+    lease: Option<Instant>,
 }
 
 impl RunningTasks {
@@ -58,7 +61,7 @@ impl RunningTasks {
         jobs: &JobHandlers,
     ) -> Self {
         let shelving = Shelving::new(jobs, &spawn, &answers);
-        Self { slots: BTreeMap::new(), spans, answers, spawn, shelving }
+        Self { slots: BTreeMap::new(), spans, answers, spawn, shelving, lease: None }
     }
 
     /// The worker has started, and these tasks go on: what others had beside them is of no use.
@@ -80,6 +83,10 @@ impl RunningTasks {
         let held = self.shelving.as_ref().and_then(|shelving| shelving.find(&task, kept, &mut body));
         let held = held.map(Arc::new);
         let told_to_stop = Arc::new(AtomicBool::new(false));
+        let deadlines = Arc::new(Deadlines::new(on_disconnect));
+        if let Some(lease) = self.lease {
+            deadlines.renew(lease);
+        }
         let scope = scope.map(Arc::new);
         let follow = |scope: &Arc<Scope>| self.spans.follow(scope.trace(), job.name().name.into_owned());
         let followed = scope.as_ref().map(follow);
@@ -95,7 +102,13 @@ impl RunningTasks {
             outgoing: outgoing_receiver,
             answers: self.answers.clone(),
             spawn: self.spawn.clone(),
-            life: TaskLife { kept, on_disconnect, told_to_stop: told_to_stop.clone(), scope: scope.clone() },
+            life: TaskLife {
+                kept,
+                on_disconnect,
+                told_to_stop: told_to_stop.clone(),
+                deadlines: deadlines.clone(),
+                scope: scope.clone(),
+            },
             data: None,
         };
         let beside = held.clone();
@@ -114,7 +127,8 @@ impl RunningTasks {
             }
         });
         let (answers, ended, is_told) = (self.answers.clone(), abort.clone(), told_to_stop.clone());
-        self.slots.insert(task.clone(), TaskSlot { signals, transfers, outgoing, told_to_stop, abort });
+        self.slots
+            .insert(task.clone(), TaskSlot { signals, transfers, outgoing, told_to_stop, deadlines, abort });
         self.spawn.spawn_user(Box::pin(async move {
             let end = handler.await.unwrap_or(TaskEnd::Stopped);
             // Where the worker ends, the task's program may go on with what it has.
@@ -141,6 +155,18 @@ impl RunningTasks {
             // It has a place of its own.
             let _ = slot.signals.push(ToTask::Stop(at));
         }
+    }
+
+    pub(super) fn set_stop_grace(&self, task: &TaskId, grace: Option<Duration>) {
+        if let Some((slot, grace)) = self.slots.get(task).zip(grace) {
+            slot.deadlines.set_stop_grace(grace);
+        }
+    }
+
+    /// Passes the new expiry time of the worker's lease to all tasks.
+    pub(super) fn renew(&mut self, lease: Instant) {
+        self.lease = Some(lease);
+        self.slots.values().for_each(|slot| slot.deadlines.renew(lease));
     }
 
     /// Ends a task now.

@@ -1,0 +1,82 @@
+//! The stop grace and the lease of a task. The worker's driver updates them while the task runs, and the handler reads the latest values.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use async_channel::{Receiver, Sender};
+
+use super::TaskContext;
+use crate::class::JobClass;
+use crate::wire::OnDisconnect;
+
+#[derive(Debug)]
+pub(crate) struct Deadlines {
+    /// How long the task may run without an owner; `None` for no limit.
+    stop_after: Option<Duration>,
+    values: Mutex<Values>,
+    /// Holds one message while the handler has not seen a change.
+    changed: (Sender<()>, Receiver<()>),
+}
+
+#[derive(Debug, Default)]
+struct Values {
+    stop_grace: Option<Duration>,
+    lease: Option<Instant>,
+}
+
+impl Deadlines {
+    pub(crate) fn new(on_disconnect: OnDisconnect) -> Self {
+        let stop_after = match on_disconnect {
+            OnDisconnect::Keep => None,
+            OnDisconnect::StopAfter { milliseconds } => Some(Duration::from_millis(milliseconds)),
+        };
+        Self { stop_after, values: Mutex::default(), changed: async_channel::bounded(1) }
+    }
+
+    pub(crate) fn set_stop_grace(&self, grace: Duration) {
+        self.values().stop_grace = Some(grace);
+        self.notify();
+    }
+
+    /// Renews the task's lease, given the expiry time of the worker's own.
+    pub(crate) fn renew(&self, worker_lease: Instant) {
+        if let Some(stop_after) = self.stop_after {
+            // A time beyond the end of the clock never comes.
+            self.values().lease = worker_lease.checked_add(stop_after);
+            self.notify();
+        }
+    }
+
+    fn notify(&self) {
+        // A full channel already announces a change.
+        let _ = self.changed.0.try_send(());
+    }
+
+    fn values(&self) -> MutexGuard<'_, Values> {
+        self.values.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl<C: JobClass> TaskContext<C> {
+    /// The `stop-grace` of the task's job, once the job's supervisor has sent it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn stop_grace(&self) -> Option<Duration> {
+        self.life.deadlines.values().stop_grace
+    }
+
+    /// When work outside this process must begin to stop, unless the lease is renewed first. `None` for a task that may run without an
+    /// owner indefinitely, and for a kept task until the worker has an owner.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn lease(&self) -> Option<Instant> {
+        self.life.deadlines.values().lease
+    }
+
+    /// Waits until [`stop_grace`](Self::stop_grace) or [`lease`](Self::lease) may have changed. Cancellation safe.
+    #[doc(hidden)]
+    pub async fn deadlines_changed(&self) {
+        // The channel cannot close: both ends live as long as this context.
+        let _ = self.life.deadlines.changed.1.recv().await;
+    }
+}

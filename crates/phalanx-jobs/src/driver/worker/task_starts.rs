@@ -1,0 +1,54 @@
+//! The part of the worker's driver that hands new and readopted tasks to their handlers, together with their stop grace.
+
+use super::driver::Driver;
+use super::tasks::NewTask;
+use crate::driver::kept_tasks::kept;
+use crate::driver::now;
+use crate::driver::task_questions::{Asked, answer};
+use crate::task_questions::TaskQuestion;
+use crate::tasks::TaskStart;
+
+impl Driver {
+    /// Goes on with the tasks of earlier boots that have outlived them, before a caller can ask for them.
+    pub(super) async fn take_kept(&mut self) {
+        let kept = kept(&self.jobs, self.spawn.as_ref()).await;
+        self.tasks.keep_only(kept.iter().map(|kept| kept.id.clone()).collect()).await;
+        for kept in kept {
+            let (task, class) = (kept.id, kept.class.name.clone());
+            let start = TaskStart {
+                class: kept.class,
+                instance: kept.instance.clone(),
+                on_disconnect: kept.on_disconnect,
+                waits: false,
+            };
+            if self.core.handle_kept(now(), task.clone(), start) {
+                tracing::info!(worker = %self.boot.node, %task, %class, "a task of an earlier boot goes on");
+                self.run_task(&class, NewTask { task, instance: kept.instance, body: kept.body, kept: true });
+            } else {
+                tracing::error!(worker = %self.boot.node, %task, %class, "a kept task was named twice, or is one too many");
+            }
+        }
+    }
+
+    pub(super) fn run_task(&mut self, class: &str, new: NewTask) {
+        let Some((_, job)) = self.jobs.class(class) else { return };
+        let task = new.task.clone();
+        let on_disconnect = self.core.on_disconnect(&task).unwrap_or_default();
+        let scope = self.tasks.spans.begin(&mut self.core, &task.0, "start", Some(class));
+        self.tasks.begin(job, on_disconnect, scope, new);
+        // The grace may have arrived while the task waited for an earlier attempt to end.
+        self.tasks.set_stop_grace(&task, self.core.stop_grace(&task));
+    }
+
+    /// Answers a query about tasks, and passes a new stop grace on to the task's handler.
+    pub(super) fn answer_question(&mut self, asked: Asked) {
+        let changed = match &asked {
+            Asked::About(TaskQuestion::SetStopGrace { task, .. }, _) => Some(task.clone()),
+            _ => None,
+        };
+        answer(&mut self.core, asked);
+        if let Some(task) = changed {
+            self.tasks.set_stop_grace(&task, self.core.stop_grace(&task));
+        }
+    }
+}

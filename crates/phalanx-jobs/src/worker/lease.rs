@@ -1,0 +1,71 @@
+//! The worker's lease: the time by which the worker will have noticed the loss of its owner, unless it hears from the owner again.
+//!
+//! The core enforces [`OnDisconnect::StopAfter`](crate::wire::OnDisconnect::StopAfter) only while its process runs. A handler can pass
+//! the lease to another process, which stops the task's work when the worker is frozen or dead.
+
+use std::time::{Duration, Instant};
+
+use phalanx_base::Fence;
+
+use super::WorkerCore;
+
+/// The lease is renewed at most this many times per `silence_max`: once a second by default.
+const RENEWALS_PER_SILENCE: u32 = 15;
+
+#[derive(Debug, Default)]
+pub(super) struct Lease {
+    /// The present owner's fence, and its last sign of life.
+    heard: Option<(Fence, Instant)>,
+    /// Signs of life before this time do not renew the lease.
+    renews_from: Option<Instant>,
+}
+
+impl Lease {
+    /// Returns the new expiry time, if this sign of life renews the lease.
+    fn renew(&mut self, fence: Fence, heard_at: Instant, silence_max: Duration) -> Option<Instant> {
+        match self.heard.replace((fence, heard_at)) {
+            Some((same, before)) if same == fence => {
+                if heard_at > before + silence_max {
+                    // The worker was stalled, and is reading old frames. The session has to prove that it is still alive.
+                    self.renews_from = Some(heard_at + silence_max);
+                }
+            }
+            _ => self.renews_from = None,
+        }
+        if self.renews_from.is_some_and(|from| heard_at < from) {
+            return None;
+        }
+        let step = silence_max / RENEWALS_PER_SILENCE;
+        self.renews_from = Some(heard_at + step);
+        // One step covers the signs of life that renew nothing. The other lets a healthy worker act before the lease expires.
+        Some(heard_at + silence_max + 2 * step)
+    }
+}
+
+impl WorkerCore {
+    /// The new expiry time of the lease, if the owner has renewed it since the last call.
+    pub(crate) fn poll_lease(&mut self) -> Option<Instant> {
+        let present = self.arbiter.present()?;
+        let heard_at = self.sessions.get(&present.link)?.heard_at();
+        self.lease.renew(present.fence, heard_at, self.config.silence_max)
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::disallowed_methods, reason = "any instant will do")]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_fresh_signs_of_life_renew_the_lease() {
+        let (start, mut lease) = (Instant::now(), Lease::default());
+        let mut renew = |fence, second| {
+            let heard_at = start + Duration::from_secs(second);
+            let expiry = lease.renew(Fence(fence), heard_at, Duration::from_secs(15));
+            expiry.map(|expiry| (expiry - start).as_secs())
+        };
+        assert_eq!([renew(1, 0), renew(1, 0), renew(1, 5)], [Some(17), None, Some(22)]);
+        assert_eq!([renew(1, 60), renew(1, 70), renew(1, 75)], [None, None, Some(92)], "after a stall");
+        assert_eq!([renew(1, 200), renew(2, 201)], [None, Some(218)], "a new owner counts at once");
+    }
+}
