@@ -1,15 +1,17 @@
 //! A worker that runs programs, as a process of its own: so that it can be killed without a word.
 //!
 //! Arguments: the cluster's secret, a control node's address, the worker's name, a folder, and `kill` or `keep`: whether programs
-//! may be kept; and perhaps a control group. A line on its standard input is an order to stop.
+//! may be kept; and perhaps a control group. A line on its standard input is an order to stop. The environment variable
+//! `SILENCE_MS` shortens the time after which it gives up its control node.
 
 use std::error::Error;
 
 #[cfg(target_os = "linux")]
 fn main() -> Result<(), Box<dyn Error>> {
     use std::net::SocketAddr;
+    use std::time::Duration;
 
-    use phalanx::{Secret, StaticPeers, Worker};
+    use phalanx::{Config, Secret, StaticPeers, Worker};
     use phalanx_drivers::process::{Policy, Process, Programs, Supervisor, supervise_if_asked};
 
     supervise_if_asked();
@@ -28,12 +30,18 @@ fn main() -> Result<(), Box<dyn Error>> {
         policy = policy.cgroup(group);
     }
     let programs = Programs::new(policy)?;
+    let mut config = Config::default();
+    if let Ok(silence) = std::env::var("SILENCE_MS") {
+        config.jobs.silence_max = Duration::from_millis(silence.parse()?);
+        config.jobs.beat_interval = config.jobs.silence_max / 10;
+    }
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     runtime.block_on(async {
         let worker = Worker::builder(tests::CLUSTER_NAME, secret.worker_credential())
             .id(name)
             .listen("127.0.0.1:0")
             .discover(StaticPeers::new([address]))
+            .config(config)
             .job::<Process>(programs)
             .start()
             .await?;

@@ -28,6 +28,8 @@ mod private;
 #[cfg(all(feature = "process", target_os = "linux"))]
 pub mod process;
 #[cfg(any(all(feature = "docker", unix), all(feature = "process", target_os = "linux")))]
-mod trace_variable;
+mod task_variables;
+#[cfg(any(all(feature = "docker", unix), all(feature = "process", target_os = "linux")))]
+mod timeout;
 #[cfg(feature = "wasm")]
 pub mod wasm;

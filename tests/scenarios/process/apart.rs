@@ -65,6 +65,11 @@ impl Apart {
         self.0.wait().unwrap();
     }
 
+    /// Sends it a signal, such as `-STOP`.
+    pub(crate) fn signal(&self, signal: &str) {
+        assert!(Command::new("kill").args([signal, &self.0.id().to_string()]).status().unwrap().success());
+    }
+
     /// Lets it stop in order.
     pub(crate) fn stop(&mut self) {
         self.0.stdin.take().unwrap().write_all(b"stop\n").unwrap();

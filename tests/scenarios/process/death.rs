@@ -4,7 +4,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use phalanx::TaskError;
-use phalanx_drivers::process::{LogState, Program};
+use phalanx_drivers::process::{Exit, LogState, Program, Run};
 use tests::{first, soon, until};
 
 use super::apart::Apart;
@@ -55,7 +55,8 @@ async fn a_supervisor_that_is_killed_takes_its_program_with_it_and_the_task_says
     let policy = policy(folder.path());
     let stage = Stage::start("super-c", folder.path().to_owned(), [("super-w", policy)]).await;
     let sleeps = marker(14);
-    let program = stage.shell("super-w", &format!("echo $PPID; sleep {sleeps} & sleep {sleeps}")).await;
+    let program =
+        stage.shell("super-w", &format!("echo $PPID; setsid sleep {sleeps} & sleep {sleeps}")).await;
     until("both are there", async || processes(&sleeps).len() == 2).await;
     let said = stage.listener.wait(&program, "its parent's number", |said| said.len() == 2).await;
     let parent = super::stage::text(&said, phalanx_drivers::process::Stream::Stdout);
@@ -69,5 +70,39 @@ async fn a_supervisor_that_is_killed_takes_its_program_with_it_and_the_task_says
     let page = program.follow(0, Duration::ZERO).await.unwrap();
     let page = program.follow(page.next, Duration::ZERO).await.unwrap();
     assert_eq!(page.state, LogState::Lost);
+    stage.cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_worker_kills_the_orphans_of_a_supervisor_that_died_with_it() {
+    let folder = tempfile::tempdir().unwrap();
+    let stage = Stage::start("orphans-c", folder.path().to_owned(), []).await;
+    let mut worker = Apart::start(&stage, "orphans-w", folder.path(), "keep");
+    let (handle, [orphans, kept]) = (stage.worker("orphans-w"), [15, 16].map(marker));
+    let start = async |run: Run| {
+        first("the program starts", async || phalanx_drivers::process::run(&handle, run.clone()).await.ok())
+            .await
+    };
+    let bystander = start(shell(&format!("exec sleep {kept}")).keep()).await;
+    let program =
+        start(shell(&format!("echo $PPID; sleep {orphans} & env -i setsid sleep {orphans} >&- 2>&- & wait")))
+            .await;
+    let said = stage.listener.wait(&program, "its parent's number", |said| said.len() == 2).await;
+    stage.listener.wait(&bystander, "it starts", |said| !said.is_empty()).await;
+    until("all are there", async || processes(&orphans).len() == 2 && processes(&kept).len() == 1).await;
+
+    worker.signal("-STOP");
+    let supervisor = super::stage::text(&said, phalanx_drivers::process::Stream::Stdout);
+    assert!(Command::new("kill").args(["-KILL", supervisor.trim()]).status().unwrap().success());
+    worker.kill();
+    // The lock of a supervisor is released when the process is gone.
+    until("the supervisor is gone", async || {
+        !processes("--phalanx-supervise").contains(&supervisor.trim().parse().unwrap())
+    })
+    .await;
+    let _again = Apart::start(&stage, "orphans-w", folder.path(), "keep");
+    until("the orphans are killed", async || processes(&orphans).is_empty()).await;
+    first("the kept program is readopted", async || bystander.signal(15).await.ok()).await;
+    assert_eq!(soon("it ends", bystander.finished()).await.unwrap().exit, Exit::Signal(15));
     stage.cluster.shutdown().await;
 }

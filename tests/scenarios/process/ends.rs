@@ -104,6 +104,15 @@ async fn the_end_of_a_program_ends_what_it_has_left_behind() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn orphans_that_end_are_reaped_while_the_program_runs() {
+    // A zombie stays in /proc. The second orphan dies of a real-time signal.
+    let script = "for end in 'exit 1' 'kill -40 $$'; do orphan=$(sh -c \"$end\" & echo $!); \
+                  while test -e /proc/$orphan; do sleep 0.02; done; done; exit 6";
+    let program = stage().shell(WORKER, script).await;
+    assert_eq!(soon("it sees both go", program.finished()).await.unwrap().exit, Exit::Code(6));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_task_that_is_dropped_leaves_nothing() {
     let sleeps = marker(3);
     let program = stage().shell(WORKER, &deaf(&sleeps)).await;

@@ -5,6 +5,7 @@ mod apart;
 mod attached;
 mod bounds;
 mod cgroups;
+mod deadlines;
 mod death;
 mod ends;
 mod inherited;

@@ -102,6 +102,8 @@ async fn limits_are_in_force_and_told() {
         others: Means::Rlimit,
     };
     assert_eq!(*in_force, expected, "this worker makes no control groups");
+    let log = stage().worker(WORKER).task_details(program.task().id()).await.unwrap().unwrap().log;
+    assert!(matches!(&log[..], [line] if line.contains("cpu-percent = 50 is not in force")), "{log:?}");
     let limits = Limits { cpu_seconds: Some(1), ..Limits::default() };
     let program = stage().run(WORKER, shell("while :; do :; done").limits(limits)).await;
     assert_eq!(finished(&program).await.unwrap().exit, Exit::Signal(9));
@@ -159,14 +161,14 @@ async fn held_to_three(name: &str, folder: &std::path::Path, policy: Policy) -> 
 #[tokio::test(flavor = "multi_thread")]
 async fn as_another_user_programs_run_where_the_worker_says_so() {
     let folder = tempfile::tempdir().unwrap();
-    let nobody = policy(&folder.path().join("nobody")).run_as(65_534, 65_534);
+    let nobody = policy(&folder.path().join("nobody")).run_as(65_534, 65_534).supplementary_groups([54_322]);
     // A folder that another user may enter.
     std::os::unix::fs::chown(folder.path().join("nobody/root"), Some(65_534), Some(65_534)).unwrap();
     set_open(folder.path());
     let (stage, means) = held_to_three("user-w", folder.path(), nobody).await;
     assert_eq!(means, Means::Rlimit);
     let program = stage.shell("user-w", "id -u; id -g; id -G").await;
-    assert_eq!(finished(&program).await.unwrap().last_lines, ["65534"; 3]);
+    assert_eq!(finished(&program).await.unwrap().last_lines, ["65534", "65534", "65534 54322"]);
     stage.cluster.shutdown().await;
 }
 

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::sync::mpsc::sync_channel;
 
-use phalanx::{EventContext, EventHandler, NodeId, TaskId, WorkerHandle};
+use phalanx::{Config, EventContext, EventHandler, NodeId, TaskId, WorkerHandle};
 use phalanx_drivers::process::{Policy, Process, Program, Programs, Run, Said, Stream, Supervisor, run};
 use tests::{Cluster, soon};
 use tokio::runtime::Builder;
@@ -136,7 +136,17 @@ impl Stage {
         folder: PathBuf,
         workers: impl IntoIterator<Item = (&str, Policy)>,
     ) -> Self {
-        let mut cluster = Cluster::start(&[], &[]).await;
+        Self::start_with(Cluster::config(), control, folder, workers).await
+    }
+
+    /// The same with other timing on every node.
+    pub(crate) async fn start_with(
+        config: Config,
+        control: &str,
+        folder: PathBuf,
+        workers: impl IntoIterator<Item = (&str, Policy)>,
+    ) -> Self {
+        let mut cluster = Cluster::start_with(config, &[], &[]).await;
         let listener = Listener::default();
         let control = cluster.control_builder(control).events::<Process>(listener.clone());
         cluster.adopt_control(control.start().await.unwrap());

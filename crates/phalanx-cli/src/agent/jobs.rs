@@ -174,8 +174,8 @@ fn process_policy(allowed: &crate::config::ProcessSettings) -> Result<drivers::p
         policy = policy.allow_environment(&variable.0);
     }
     if let Some(user) = &allowed.user {
-        let (user, group) = super::user::find(user)?;
-        policy = policy.run_as(user, group);
+        let (uid, gid) = super::user::find(user)?;
+        policy = policy.run_as(uid, gid).supplementary_groups(super::user::groups(user)?);
     }
     if let Some(cgroup) = &allowed.cgroup {
         policy = policy.cgroup(cgroup);

@@ -1,11 +1,13 @@
 //! The user as whom programs run: by numbers, or by a name that this machine knows.
 
 use std::fs;
+use std::io::ErrorKind;
 
 use crate::exit::Failure;
 
 /// Where the names of users are. Names that another service knows are given by their numbers.
 const PASSWD: &str = "/etc/passwd";
+const GROUP: &str = "/etc/group";
 
 /// The numbers of a user and its group.
 pub(super) fn find(user: &str) -> Result<(u32, u32), Failure> {
@@ -22,6 +24,30 @@ pub(super) fn find(user: &str) -> Result<(u32, u32), Failure> {
     })
 }
 
+/// The supplementary groups of a user. One that is given as `UID:GID` has none.
+pub(super) fn groups(user: &str) -> Result<Vec<u32>, Failure> {
+    if user.contains(':') {
+        return Ok(Vec::new());
+    }
+    match fs::read_to_string(GROUP) {
+        Ok(known) => Ok(memberships(&known, user)),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
+        Err(error) => Err(Failure::usage(format!(
+            "cannot read the groups of drivers.process.user from {GROUP}: {error}"
+        ))),
+    }
+}
+
+/// The groups that list the user as a member. Each line has a name, a password, a number and the members (group(5)).
+fn memberships(known: &str, user: &str) -> Vec<u32> {
+    let group = |line: &str| {
+        let mut fields = line.split(':').skip(2);
+        let number = fields.next()?.parse().ok()?;
+        fields.next()?.split(',').any(|member| member.trim() == user).then_some(number)
+    };
+    known.lines().filter_map(group).collect()
+}
+
 /// Looks a name up in the text of the file (passwd(5)): name, password, user, group, and more.
 fn look_up(known: &str, name: &str) -> Option<(u32, u32)> {
     let line = known
@@ -35,6 +61,13 @@ fn look_up(known: &str, name: &str) -> Option<(u32, u32)> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_user_has_the_groups_that_list_it() {
+        let known = "robot:x:7:\narms:x:8:ada,robot\nlegs:x:9:robots\nbroken:x\nvideo:x:44:robot\n";
+        assert_eq!(memberships(known, "robot"), [8, 44]);
+        assert_eq!(groups("0:0").unwrap(), [0_u32; 0]);
+    }
 
     #[test]
     fn users_are_found_by_name_and_by_number() {

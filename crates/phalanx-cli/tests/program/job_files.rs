@@ -51,3 +51,39 @@ fn a_job_is_compared_given_back_and_read_along() {
     let version = || cluster.ask(&["job", "describe", "shop/web", "-o", "json"]).json()["version"].clone();
     eventually("its version", || Some(version()).filter(|version| *version == 1));
 }
+
+#[test]
+fn tasks_know_their_job_and_are_restarted_after_their_timeout() {
+    let job = r#"
+name = "shop/report"
+count = 1
+timeout = "1s"
+restart = { when = "on-failure", pause-initial = "10ms" }
+
+[health]
+command = ["sh", "-c", "echo $PHALANX_JOB $PHALANX_INSTANCE > checked"]
+every = "100ms"
+
+[process]
+program = "sh"
+arguments = ["-c", "trap 'exit 0' TERM; echo $PHALANX_JOB $PHALANX_INSTANCE $PHALANX_ATTEMPT >> runs; sleep 600 & wait"]
+"#;
+    let place = Place::new();
+    let cluster = Cluster::start(&place);
+    fs::write(place.path("report.toml"), job).unwrap();
+    cluster.ask(&["job", "apply", "report.toml"]).ends_with(0);
+    let read = |name: &str| fs::read_to_string(place.path("work").join(name)).unwrap_or_default();
+    let runs = eventually("two attempts run", || Some(read("runs")).filter(|runs| runs.lines().count() > 1));
+    let attempt = |line: &str| line.strip_prefix("shop/report 0 ")?.parse().ok();
+    let attempts: Vec<u64> = runs.lines().filter_map(attempt).collect();
+    assert!(attempts.len() > 1 && attempts[0] < attempts[1], "{runs}");
+    eventually("the check knows the job", || (read("checked") == "shop/report 0\n").then_some(()));
+    eventually("the reason is shown", || {
+        cluster
+            .ask(&["job", "describe", "shop/report"])
+            .out
+            .contains("exceeded its timeout of 1s")
+            .then_some(())
+    });
+    assert!(cluster.ask(&["job", "show", "shop/report"]).ends_with(0).out.contains("\ntimeout = \"1s\"\n"));
+}

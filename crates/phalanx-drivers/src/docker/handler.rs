@@ -28,7 +28,7 @@ use super::tasks::{Registered, Tasks};
 use super::{create, exec, images, loading, orphans};
 use crate::explain::explained;
 use crate::output::OUT_OF_MEMORY;
-use crate::trace_variable;
+use crate::task_variables;
 
 /// The signal that stops a container whose image names none: the daemon's own rule.
 const STOP_SIGNAL: &str = "SIGTERM";
@@ -223,6 +223,7 @@ impl Shared {
 
     async fn run(self: &Arc<Self>, cx: &TaskContext<Docker>, mut run: Run) -> Result<Finished, DockerError> {
         let check = run.take_health()?;
+        let time_limit = crate::timeout::take(&mut run.environment);
         let (shared, tells_output, keeps) = (self.clone(), run.output_events, run.keep);
         let (is_attached, must_succeed) = (run.attached, run.must_succeed);
         let checked = cx.blocking(move || shared.policy.check(&run).map(|permit| (run, permit))).await;
@@ -242,12 +243,15 @@ impl Shared {
         let checks = check.map(|check| Checks { cx, check, orders: orders.clone(), address });
         let backlog = &*registered.backlog;
         backlog.begin();
-        let running = Running::new(cx, orders, output, backlog).away_max(self.policy.daemon_away_max);
+        let running = Running::new(cx, orders, output, backlog)
+            .away_max(self.policy.daemon_away_max)
+            .timeout(time_limit);
         let running =
             if tells_output { running.telling(self.policy.event_bytes_per_second_max) } else { running };
         let (ended, unhealthy) = Box::pin(looked_at(checks, running.run())).await;
-        let Ended { mut finished, was_told_to_stop } = ended?;
-        if unhealthy.is_none() {
+        let Ended { mut finished, was_told_to_stop, has_timed_out } = ended?;
+        let failure = time_limit.filter(|_| has_timed_out).map(crate::timeout::reason).or(unhealthy);
+        if failure.is_none() {
             cx.program_ended(ProgramExit::Code(finished.exit_code)).await;
         }
         if finished.oom_killed && finished.exit_code != 0 {
@@ -256,7 +260,7 @@ impl Shared {
         finished.kept = keeps.then_some(id);
         removal.now().await;
         backlog.close(OutputState::Ended(finished.exit_code));
-        if let Some(why) = unhealthy {
+        if let Some(why) = failure {
             return fail(cx, finished, &why).await;
         }
         if must_succeed && !was_told_to_stop { succeeded(cx, finished).await } else { Ok(finished) }
@@ -271,7 +275,7 @@ impl Shared {
         mut run: Run,
         permit: Permit,
     ) -> Result<(String, Orders, Output), DockerError> {
-        trace_variable::tell(cx.trace(), &mut run.environment);
+        task_variables::add(cx, &mut run.environment);
         if run.keep {
             self.check_kept(api).await?;
         }

@@ -1,6 +1,7 @@
 //! A container to run, as a caller describes it.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -275,5 +276,22 @@ impl Run {
     pub fn must_succeed(mut self) -> Self {
         self.must_succeed = true;
         self
+    }
+
+    /// Limits how long the container may run. Then it gets its stop signal, and SIGKILL after its job's `stop-grace` (ten seconds
+    /// without a job). Its task fails with [`DockerError::ExitedBadly`](super::DockerError::ExitedBadly), whatever its exit code.
+    ///
+    /// The timeout is stored in [`environment`](Run::environment), but the container does not see it. A worker older than 0.1.13 refuses
+    /// the run with [`DockerError::Invalid`](super::DockerError::Invalid).
+    #[must_use]
+    pub fn timeout(mut self, timeout: Duration) -> Self {
+        crate::timeout::set(&mut self.environment, timeout);
+        self
+    }
+
+    /// The value set with [`timeout`](Self::timeout).
+    #[must_use]
+    pub fn get_timeout(&self) -> Option<Duration> {
+        crate::timeout::get(&self.environment)
     }
 }

@@ -22,6 +22,7 @@ use super::error::DockerError;
 use super::orders::{Again, Exit, ORDER_MAX, Orders, Output};
 use super::resuming::{Known, stream_of};
 use crate::output::{Budget, TICKS_PER_SECOND, Tail};
+use crate::timeout::DEFAULT_GRACE;
 
 /// How long before the deadline of a task that is to stop its container is killed: the daemon needs a moment to clear it
 /// away, and the task shall have an output.
@@ -70,6 +71,7 @@ pub(super) struct Ended {
     pub(super) finished: Finished,
     /// Whether that was asked for.
     pub(super) was_told_to_stop: bool,
+    pub(super) has_timed_out: bool,
 }
 
 /// A container that runs, as its task sees it.
@@ -79,6 +81,9 @@ pub(super) struct Running<'a> {
     daemon: Daemon,
     away_max: Duration,
     kill_at: Option<Instant>,
+    /// When the timeout expires; `None` once the container is stopping.
+    timeout_at: Option<Instant>,
+    has_timed_out: bool,
     ticks: Interval,
     budget: Budget,
     tells_output: bool,
@@ -90,6 +95,7 @@ pub(super) struct Running<'a> {
 enum Woken {
     Signal(Option<TaskSignal<Docker>>),
     Kill,
+    Timeout,
     Tick,
     Output(Option<Result<LogOutput, Error>>),
     Exit(Option<Result<ContainerWaitResponse, Error>>),
@@ -132,6 +138,8 @@ impl<'a> Running<'a> {
             orders,
             away_max: Duration::ZERO,
             kill_at: None,
+            timeout_at: None,
+            has_timed_out: false,
             ticks,
             budget: Budget::new(0),
             tells_output: false,
@@ -153,6 +161,12 @@ impl<'a> Running<'a> {
         self
     }
 
+    /// Stops the container after this time, counted from now.
+    pub(super) fn timeout(mut self, timeout: Option<Duration>) -> Self {
+        self.timeout_at = timeout.map(after);
+        self
+    }
+
     /// Goes on until the container has ended. Dropping the future leaves it alone.
     pub(super) async fn run(mut self) -> Result<Ended, DockerError> {
         loop {
@@ -170,6 +184,10 @@ impl<'a> Running<'a> {
                     // Until it is dead: the daemon may have been away.
                     self.kill_at = Some(after(AGAIN));
                     let _ = self.orders.kill("SIGKILL").await;
+                }
+                Woken::Timeout => {
+                    self.has_timed_out = true;
+                    self.stop(after(self.cx.stop_grace().unwrap_or(DEFAULT_GRACE))).await;
                 }
                 Woken::Tick => self.budget.grow(),
                 Woken::Output(Some(Ok(output))) => self.tell_output(output).await?,
@@ -190,12 +208,15 @@ impl<'a> Running<'a> {
     }
 
     async fn woken(&mut self) -> Woken {
-        let kill = async {
-            match self.kill_at {
-                Some(at) => sleep_until(at).await,
+        let at = |instant: Option<Instant>| async move {
+            match instant {
+                Some(instant) => sleep_until(instant).await,
                 None => pending().await,
             }
         };
+        // While the daemon is away, the container may already have ended in time.
+        let timeout_at = self.timeout_at.filter(|_| matches!(self.daemon, Daemon::There { .. }));
+        let (kill, timed_out) = (at(self.kill_at), at(timeout_at));
         let daemon = async {
             match &mut self.daemon {
                 Daemon::Lost { again_at, .. } => {
@@ -214,6 +235,7 @@ impl<'a> Running<'a> {
             biased;
             signal = self.cx.recv() => Woken::Signal(signal),
             () = kill => Woken::Kill,
+            () = timed_out => Woken::Timeout,
             _ = self.ticks.tick(), if !self.budget.is_full() => Woken::Tick,
             woken = daemon => woken,
         }
@@ -325,6 +347,7 @@ impl<'a> Running<'a> {
 
     /// What does not get the signal now is killed later all the same.
     async fn stop(&mut self, kill_at: Instant) {
+        self.timeout_at = None;
         self.kill_at = Some(self.kill_at.map_or(kill_at, |at| at.min(kill_at)));
         let _ = self.orders.kill(&self.orders.stop_signal).await;
     }
@@ -344,7 +367,7 @@ impl<'a> Running<'a> {
         let (stdout_bytes, stderr_bytes) = (known.bytes(Stream::Stdout), known.bytes(Stream::Stderr));
         let last_lines = tail.into_lines();
         let finished = Finished { exit_code, oom_killed, last_lines, stdout_bytes, stderr_bytes, kept: None };
-        Ok(Ended { finished, was_told_to_stop: self.kill_at.is_some() })
+        Ok(Ended { finished, was_told_to_stop: self.kill_at.is_some(), has_timed_out: self.has_timed_out })
     }
 
     /// What the daemon says. It learns of a lack of memory beside the exit: where something was killed, and not from here, it

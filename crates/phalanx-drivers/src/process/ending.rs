@@ -1,19 +1,36 @@
 //! How a task ends with the end of its program.
 
+use std::time::Duration;
+
 use phalanx_jobs::{ProgramExit, TaskContext};
 use rustix::io::Errno;
 
 use super::class::{Exit, Finished, InForce, Means, Process, ProcessError};
-use super::protocol::Ended;
+use super::protocol::{Ended, Expiry};
 use crate::output::OUT_OF_MEMORY;
+use crate::timeout;
+
+const LEASE_EXPIRED: &str = "its worker had no contact with a control node for longer than stop-after";
 
 /// Ends a task whose program has ended so. Of one that must succeed the end is in the task's own log: its supervisor
 /// sees no more of it.
 pub(super) async fn finish(
     cx: &TaskContext<Process>,
     ended: Ended,
-    must_succeed: bool,
+    mut must_succeed: bool,
 ) -> Result<Finished, ProcessError> {
+    match ended.expiry {
+        Some(Expiry::Timeout { timeout_ms }) => {
+            return fail(cx, ended, &timeout::reason(Duration::from_millis(timeout_ms))).await;
+        }
+        Some(Expiry::Lease) => {
+            // The task counts as stopped, as if the worker had stopped it: exit code 0 is no success.
+            cx.note_stopping().await;
+            cx.explain_end(LEASE_EXPIRED).await;
+            must_succeed = false;
+        }
+        None => {}
+    }
     let finished = finished(ended);
     cx.program_ended(finished.exit.into()).await;
     if finished.out_of_memory && !finished.exit.is_success() {
@@ -29,7 +46,7 @@ pub(super) async fn finish(
     judged
 }
 
-/// Ends a task whose program has failed its health check, and was stopped for it, with the reason. How it has ended then says nothing of it.
+/// Ends a task whose program was stopped for a failed health check or a timeout. The reason replaces its exit status.
 pub(super) async fn fail(
     cx: &TaskContext<Process>,
     ended: Ended,

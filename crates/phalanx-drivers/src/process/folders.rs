@@ -7,7 +7,7 @@ use std::time::SystemTime;
 
 use phalanx_jobs::wire::TaskId;
 
-use super::protocol::Ended;
+use super::protocol::{Ended, decode};
 use crate::private;
 
 /// Is there once the worker has let go of a task that is still running: its supervisor kills the program then.
@@ -49,6 +49,12 @@ pub(super) fn all(root: &Path) -> io::Result<Vec<(String, PathBuf)>> {
     }
     folders.sort();
     Ok(folders)
+}
+
+/// The task's folder that contains this path.
+pub(super) fn containing(path: &Path) -> Option<&Path> {
+    path.ancestors()
+        .find(|folder| folder.file_name().is_some_and(|name| name.to_string_lossy().starts_with(PREFIX)))
 }
 
 /// The path of a folder's socket, for as long as the folder is open: paths of sockets have some hundred bytes, and those of
@@ -118,7 +124,7 @@ pub(super) fn unabandon(folder: &Path) {
 /// How a task ended, once it has.
 pub(super) fn read_end(folder: &Path) -> io::Result<Option<Ended>> {
     match fs::read(folder.join(END)) {
-        Ok(bytes) => postcard::from_bytes(&bytes).map(Some).map_err(io::Error::other),
+        Ok(bytes) => decode(&bytes).map(Some),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(error),
     }

@@ -2,7 +2,7 @@
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -11,11 +11,12 @@ use phalanx_jobs::{BlockingPanicked, JobHandler, Kept, RequestContext, TaskConte
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
+use super::beginning::{Beginning, Started, Task};
 use super::cgroup::Groups;
 use super::checking::{Checks, Health};
 use super::class::{
-    Finished, Follow, InForce, LogState, Means, PAGE_BYTES_MAX, PAGE_CHUNKS_MAX, Page, Process, ProcessError,
-    Run, WhenAgentEnds,
+    Finished, Follow, InForce, LogState, PAGE_BYTES_MAX, PAGE_CHUNKS_MAX, Page, Process, ProcessError, Run,
+    WhenAgentEnds,
 };
 use super::ending::{address_space, why};
 use super::flow::serve;
@@ -24,27 +25,22 @@ use super::live::{Live, Tasks};
 use super::log::{Limit, read_page};
 use super::parent::Parent;
 use super::policy::{Permit, Policy, PolicyError};
-use super::protocol::{Begin, Ended, Launch, Resources};
+use super::protocol::{Begin, Deadlines, Ended, Launch, Resources};
 use super::readopt;
 use super::record::Record;
-use super::running::{Beginning, Running, Serving, Started, Task};
+use super::running::{Running, Serving};
 use super::shelf::{NoFolder, Room};
 use super::supervision::OUTPUT_STEP;
-use super::supervisor::Supervised;
+use super::supervisor::{Supervised, deadlines};
 use super::telling::Telling;
 use crate::explain::explained;
-use crate::trace_variable;
+use crate::task_variables;
 
 /// How long a question for a log waits for output at most: less than the deadline of most requests, so that it is answered.
 const WAIT_MAX: Duration = Duration::from_secs(20);
 
 /// The variable with the path of the object that a program was started beside.
 const DATA_VARIABLE: &str = "PHALANX_DATA";
-
-/// What is said once of a limit that is not what it is called.
-const NO_MEMORY_LIMIT: &str = "no control group holds the memory of programs: the address space of each process is limited instead, of \
-                               which Node, Java and Go reserve far more than they use; name a control group that this worker may change \
-                               (drivers.process.cgroup, such as \"./programs\")";
 
 /// Runs programs as its policy allows: the [`JobHandler`] of [`Process`].
 #[derive(Debug)]
@@ -59,7 +55,7 @@ pub(super) struct Shared {
     /// Locked while a folder is made, so that none is removed that has just been made.
     pub(super) tasks: Mutex<Tasks>,
     /// Whether the log says already that the memory of programs is not what is limited.
-    is_told: AtomicBool,
+    pub(super) is_told: AtomicBool,
 }
 
 /// A task among those that run, until it is dropped.
@@ -87,7 +83,7 @@ impl Programs {
     /// [`PolicyError`] says what to change; nothing is in force.
     pub fn new(policy: Policy) -> Result<Self, PolicyError> {
         let policy = policy.in_force()?;
-        readopt::clear_groups(&policy);
+        readopt::clear_orphans(&policy);
         if let Some(Err(error)) = policy.parent.as_ref().map(Parent::make_room) {
             tracing::warn!(%error, "the worker's own control group is not its to change: set Delegate=yes in its unit of systemd");
         }
@@ -110,6 +106,7 @@ impl Programs {
             })?;
             run.environment.insert(DATA_VARIABLE.to_owned(), path.to_owned());
         }
+        let time_limit = crate::timeout::take(&mut run.environment);
         let too_many = ProcessError::TooMany(self.shared.policy.programs_max);
         let _permit = self.free.try_acquire().map_err(|_| too_many)?;
         let (shared, name) = (self.shared.clone(), folders::name(cx.id()));
@@ -125,15 +122,18 @@ impl Programs {
             .map_err(|error| panicked(&error))??;
         let Prepared { registered, mut begin, in_force, live, health } = prepared;
         let (checks, known) = (Checks::new(&registered, cx, health), live.clone());
-        if in_force.memory == Means::Rlimit && !self.shared.is_told.swap(true, Ordering::Relaxed) {
-            tracing::warn!("{NO_MEMORY_LIMIT}");
-        }
-        trace_variable::tell(cx.trace(), &mut begin.launch.environment);
+        self.shared.report_limits(cx, &in_force).await;
+        task_variables::add(cx, &mut begin.launch.environment);
+        begin.deadlines = deadlines(cx, time_limit);
         let (folder, is_kept) = (begin.folder.clone(), keeper.is_some());
         if is_kept {
             cx.outlive_worker(true).await;
         }
-        let started = Started { in_force, folder: begin.launch.working_folder.display().to_string() };
+        let started = Started {
+            in_force,
+            folder: begin.launch.working_folder.display().to_string(),
+            has_timeout: time_limit.is_some(),
+        };
         let finished = match Supervised::start(&self.shared.policy, begin, keeper).await {
             Ok(mut supervised) => {
                 let output = supervised.take_output();
@@ -145,7 +145,8 @@ impl Programs {
             }
             Err(error) => Err(ProcessError::CannotStart(format!("its supervisor: {error}"))),
         };
-        if let Some(why) = address_space(&in_force, &finished).filter(|_| !known.is_unhealthy()) {
+        let has_reason = known.is_unhealthy() || known.ended().is_some_and(|ended| ended.expiry.is_some());
+        if let Some(why) = address_space(&in_force, &finished).filter(|_| !has_reason) {
             cx.explain_end(why).await;
         }
         readopt::close(cx, registered, &finished, is_kept.then_some(folder)).await;
@@ -319,34 +320,6 @@ impl Shared {
         Ok((folder, live))
     }
 
-    /// What holds the program: its control groups, and for the rest resource limits.
-    pub(super) fn hold(&self, permit: &Permit, groups: &Groups) -> (Resources, InForce) {
-        let limits = permit.limits;
-        let uid = self.policy.user.map_or(rustix::process::getuid().as_raw(), |(user, _)| user);
-        // The kernel does not hold root to a number of processes.
-        let counts = uid != 0;
-        let resources = Resources {
-            memory_bytes: limits.memory_bytes.filter(|_| !groups.holds_memory),
-            processes: limits.processes.filter(|_| !groups.holds_processes && counts),
-            cpu_seconds: limits.cpu_seconds,
-            open_files: limits.open_files,
-        };
-        let means = |in_group: bool, in_resources: bool| match (in_group, in_resources) {
-            (true, _) => Means::Cgroup,
-            (false, true) => Means::Rlimit,
-            (false, false) => Means::Nothing,
-        };
-        let others = resources.cpu_seconds.is_some() || resources.open_files.is_some();
-        let in_force = InForce {
-            limits,
-            memory: means(groups.holds_memory, resources.memory_bytes.is_some()),
-            processes: means(groups.holds_processes, resources.processes.is_some()),
-            cpu_percent: means(groups.holds_cpu, false),
-            others: means(false, others),
-        };
-        (resources, in_force)
-    }
-
     pub(super) fn begin(
         &self,
         run: Run,
@@ -378,6 +351,8 @@ impl Shared {
             terminal: run.terminal,
             is_attached: false,
             cgroups: groups.folders.clone(),
+            deadlines: Deadlines::default(),
+            user_groups: self.policy.user_groups.clone(),
             folder,
         }
     }

@@ -15,7 +15,7 @@ use rustix::process::{
 use rustix::thread::{set_thread_gid, set_thread_groups, set_thread_uid};
 
 use super::protocol::{Launch, Resources, read};
-use super::{inheritance, terminal};
+use super::{folders, inheritance, orphans, terminal};
 use crate::private;
 
 /// The exit code of a launch that failed; why is in the task's folder.
@@ -27,10 +27,10 @@ pub(super) fn run() -> i32 {
     // The kernel kills the program when the supervisor dies.
     let supervisor = getppid();
     let dies_too = set_parent_process_death_signal(Some(Signal::KILL));
-    let Ok(Some(launch)) = read::<Launch>(&mut Unbuffered) else { return FAILED };
+    let Ok(Some((launch, groups))) = read::<(Launch, Vec<u32>)>(&mut Unbuffered) else { return FAILED };
     // Opened first: afterwards it may be another user.
     let Ok(mut report) = private::create(&launch.error_file) else { return FAILED };
-    let error = match dies_too.map_err(io::Error::from).and_then(|()| prepare(&launch, supervisor)) {
+    let error = match dies_too.map_err(io::Error::from).and_then(|()| prepare(&launch, &groups, supervisor)) {
         Ok(()) => become_program(launch),
         Err(error) => error,
     };
@@ -50,7 +50,10 @@ impl Read for Unbuffered {
     }
 }
 
-fn prepare(launch: &Launch, supervisor: Option<Pid>) -> io::Result<()> {
+fn prepare(launch: &Launch, groups: &[u32], supervisor: Option<Pid>) -> io::Result<()> {
+    if let Some(folder) = folders::containing(&launch.error_file) {
+        orphans::mark(folder);
+    }
     if launch.has_terminal {
         terminal::take(launch.user).map_err(|error| told("its terminal", &error))?;
     }
@@ -67,15 +70,17 @@ fn prepare(launch: &Launch, supervisor: Option<Pid>) -> io::Result<()> {
     }
     limit(&launch.resources).map_err(|error| told("its limits", &error))?;
     match launch.user {
-        Some((user, group)) => become_user(user, group, supervisor).map_err(|error| told("its user", &error)),
+        Some((user, group)) => {
+            become_user(user, group, groups, supervisor).map_err(|error| told("its user", &error))
+        }
         None => Ok(()),
     }
 }
 
 /// Becomes another user, whom the kernel does not kill with the supervisor unless it is told to again.
-fn become_user(user: u32, group: u32, supervisor: Option<Pid>) -> io::Result<()> {
+fn become_user(user: u32, group: u32, groups: &[u32], supervisor: Option<Pid>) -> io::Result<()> {
     // This process has one thread, so that what holds for the thread holds for the process.
-    set_thread_groups(&[])?;
+    set_thread_groups(&groups.iter().copied().map(Gid::from_raw).collect::<Vec<_>>())?;
     set_thread_gid(Gid::from_raw(group))?;
     set_thread_uid(Uid::from_raw(user))?;
     set_parent_process_death_signal(Some(Signal::KILL))?;

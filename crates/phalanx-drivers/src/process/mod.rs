@@ -12,11 +12,14 @@
 //! What this is not: a sandbox. A program that is allowed may do what its user may; [`Policy::run_as`] and limits are all
 //! that holds it.
 
+mod beginning;
 mod cgroup;
 mod checking;
 mod class;
 mod client;
+mod deadlines;
 mod ending;
+mod enforcement;
 mod environment;
 mod flow;
 mod folders;
@@ -27,6 +30,7 @@ mod limits;
 mod live;
 mod log;
 mod orders;
+mod orphans;
 mod parent;
 mod policy;
 mod protocol;

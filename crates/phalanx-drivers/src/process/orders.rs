@@ -19,6 +19,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use rustix::process::Signal;
 
+use super::deadlines::Watchdog;
 use super::folders::{is_abandoned, socket};
 use super::protocol::{Order, Told, read};
 use super::supervision::Sink;
@@ -68,6 +69,7 @@ pub(super) struct Obedient {
     pub(super) writes: Option<SyncSender<Bytes>>,
     pub(super) stdin: Arc<Stdin>,
     pub(super) tree: Arc<Tree>,
+    pub(super) watchdog: Watchdog,
     pub(super) terminal: Option<File>,
     pub(super) folder: PathBuf,
     pub(super) environment: BTreeMap<String, String>,
@@ -123,6 +125,8 @@ impl Obedient {
                     // The worker may be busy with an order, and reads after it.
                     spawn(move || sink.tell(&told));
                 }
+                Order::Update { lease_ms, grace_ms } => self.watchdog.update(lease_ms, grace_ms),
+                Order::Stopping => self.watchdog.note_stopping(),
                 Order::Begin(_) => return,
             }
         }

@@ -1,6 +1,8 @@
 //! What a worker and the supervisor of a program say to each other, over the supervisor's standard input and output.
 //!
-//! Both are the same build of the same program or of this crate, on one machine, parent and child: there are no versions.
+//! The two are usually the same build, but the supervisor of a kept program outlives an upgrade of the worker. So a message only grows at
+//! its end: an older reader ignores the extra bytes, and [`decode`] fills in those that an older writer left out. A new variant is sent
+//! only to a peer that is known to understand it.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read};
@@ -16,6 +18,9 @@ use super::class::{Chunk, Exit, TerminalSize};
 pub(super) const FRAME_BYTES_MAX: usize = 1 << 20;
 
 const LENGTH_BYTES: usize = 4;
+
+/// The most bytes by which a message has grown, when its new fields are all `None`, `false` or empty.
+const ADDED_BYTES_MAX: usize = 4;
 
 /// What a supervisor is told. The end of these is the end of the worker's process.
 #[derive(Debug, Serialize, Deserialize)]
@@ -36,6 +41,10 @@ pub(super) enum Order {
     Resize(TerminalSize),
     /// Say in which environment the program runs. Answered by [`Told::Environment`].
     TellEnvironment,
+    /// Replace those values of [`Deadlines`] that are given. Only for a supervisor that [holds deadlines](Here::holds_deadlines).
+    Update { lease_ms: Option<u64>, grace_ms: Option<u64> },
+    /// The worker is stopping the program, so no deadline sends another SIGTERM. Only for a supervisor that holds deadlines.
+    Stopping,
 }
 
 /// What to run, and how to look after it.
@@ -58,6 +67,27 @@ pub(super) struct Begin {
     pub(super) keeps: bool,
     /// Control groups to remove at the end.
     pub(super) cgroups: Vec<PathBuf>,
+    pub(super) deadlines: Deadlines,
+    /// The supplementary groups that go with [`Launch::user`].
+    pub(super) user_groups: Vec<u32>,
+}
+
+/// When the supervisor stops the program without an order.
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
+pub(super) struct Deadlines {
+    /// When the lease expires, on `CLOCK_BOOTTIME`.
+    pub(super) lease_ms: Option<u64>,
+    /// How long the program may run.
+    pub(super) timeout_ms: Option<u64>,
+    /// The time between SIGTERM and SIGKILL after the timeout.
+    pub(super) grace_ms: Option<u64>,
+}
+
+/// The deadline that made a supervisor stop its program.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Expiry {
+    Lease,
+    Timeout { timeout_ms: u64 },
 }
 
 /// What the process does that becomes the program.
@@ -94,7 +124,7 @@ pub(super) struct Resources {
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Told {
     /// The process is there.
-    Started { pid: i32 },
+    Started { pid: i32, holds_deadlines: bool },
     /// It has written this. The offset counts on where the bytes are not told.
     Output(Chunk),
     /// So much is in the log now; instead of [`Told::Output`].
@@ -113,6 +143,8 @@ pub(super) enum Told {
     Here(Here),
     /// The program was started with these variables.
     Environment(BTreeMap<String, String>),
+    /// A deadline has passed, and the program is being stopped.
+    Expired,
 }
 
 /// How it stands with a program that was kept.
@@ -125,6 +157,8 @@ pub(super) struct Here {
     pub(super) told: u64,
     /// How many writes wait for the program, while its standard input is open.
     pub(super) stdin_waiting: Option<u32>,
+    /// Whether the supervisor enforces [`Deadlines`]. One older than 0.1.13 does not.
+    pub(super) holds_deadlines: bool,
 }
 
 /// How it ended. Also what is written to the task's folder.
@@ -137,6 +171,7 @@ pub(super) struct Ended {
     pub(super) out_of_memory: bool,
     /// How far the output was handed to a worker's process.
     pub(super) told: u64,
+    pub(super) expiry: Option<Expiry>,
 }
 
 impl Ended {
@@ -164,7 +199,7 @@ pub(super) fn read<T: DeserializeOwned>(source: &mut impl Read) -> io::Result<Op
     }
     let mut body = vec![0; checked(length)?];
     source.read_exact(&mut body)?;
-    postcard::from_bytes(&body).map(Some).map_err(io::Error::other)
+    decode(&body).map(Some)
 }
 
 /// Takes a frame out of what has come, if it is there as a whole.
@@ -176,7 +211,13 @@ pub(super) fn take<T: DeserializeOwned>(buffer: &mut BytesMut) -> io::Result<Opt
     }
     buffer.advance(LENGTH_BYTES);
     let body = buffer.split_to(length);
-    postcard::from_bytes(&body).map(Some).map_err(io::Error::other)
+    decode(&body).map(Some)
+}
+
+/// Decodes a message. Trailing fields that an older writer did not know become `None`, `false` or empty.
+pub(super) fn decode<T: DeserializeOwned>(body: &[u8]) -> io::Result<T> {
+    let padded = |_| postcard::from_bytes(&[body, &[0; ADDED_BYTES_MAX]].concat());
+    postcard::from_bytes(body).or_else(padded).map_err(io::Error::other)
 }
 
 fn checked(length: [u8; LENGTH_BYTES]) -> io::Result<usize> {
@@ -191,6 +232,18 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    #[test]
+    fn messages_of_an_older_supervisor_are_understood() {
+        assert!(matches!(decode(&[0, 14]), Ok(Told::Started { pid: 7, holds_deadlines: false })));
+        assert!(matches!(
+            decode(&[8, 14, 3, 2, 0]),
+            Ok(Told::Here(Here { pid: 7, holds_deadlines: false, .. }))
+        ));
+        let ended: Ended = decode(&[0, 6, 1, 2, 0, 0, 3]).unwrap();
+        assert_eq!((ended.exit, ended.told, ended.expiry), (Exit::Code(3), 3, None));
+        assert!(decode::<Ended>(&[]).is_err(), "an empty file is not an exit code of 0");
+    }
 
     proptest! {
         /// Frames come out as they went in, however the bytes are cut.

@@ -10,16 +10,18 @@ use std::time::Duration;
 use phalanx_jobs::{Kept, TaskContext};
 use tokio::time::{sleep, timeout};
 
+use super::beginning::{self, Beginning, Task};
 use super::cgroup::Groups;
 use super::checking::{Checks, Health};
 use super::class::{Finished, Process, ProcessError, Run, Said};
 use super::ending::finish;
 use super::folders;
 use super::handler::{Registered, Shared, panicked};
+use super::orphans;
 use super::policy::Policy;
 use super::protocol::{Ended, Here};
 use super::record::Record;
-use super::running::{self, Beginning, Running, Task};
+use super::running::Running;
 use super::supervisor::Supervised;
 use super::telling::Telling;
 
@@ -34,13 +36,14 @@ const END_LOOK_INTERVAL: Duration = Duration::from_millis(20);
 /// to a control node.
 const TOLD_AGAIN_BYTES: u64 = 256 << 10;
 
-/// Removes the control groups that are left of supervisors which were killed, with all that runs in them: no supervisor holds it.
-pub(super) fn clear_groups(policy: &Policy) {
-    let Some(parent) = &policy.parent else { return };
-    for (name, folder) in folders::all(&policy.logs).unwrap_or_default() {
-        let groups = Groups::find(parent, &name);
-        if !groups.folders.is_empty() && !folders::is_locked(&folder) {
-            groups.clear();
+/// Kills the processes, and removes the cgroups, that killed supervisors have left behind.
+pub(super) fn clear_orphans(policy: &Policy) {
+    let mut unsupervised = folders::all(&policy.logs).unwrap_or_default();
+    unsupervised.retain(|(_, folder)| !folders::is_locked(folder));
+    orphans::kill(unsupervised.iter().map(|(_, folder)| folder.as_path()));
+    if let Some(parent) = &policy.parent {
+        for (name, _) in &unsupervised {
+            Groups::find(parent, name).clear();
         }
     }
 }
@@ -90,7 +93,7 @@ pub(super) async fn go_on(
         Found::Running(supervised, here) => {
             let from = here.told.saturating_sub(TOLD_AGAIN_BYTES);
             let is_to_die = !shared.policy.keeps;
-            let found = running::Found { here, from, folder: folder.clone(), is_to_die };
+            let found = beginning::Found { here, from, folder: folder.clone(), is_to_die };
             let checks = Checks::new(&registered, cx, health(cx, &mut run));
             hold(cx, &run, *supervised, found, telling, checks).await
         }
@@ -162,7 +165,7 @@ async fn hold(
     cx: &Arc<TaskContext<Process>>,
     run: &Run,
     supervised: Supervised,
-    found: running::Found,
+    found: beginning::Found,
     telling: Telling<'_>,
     checks: Option<Checks>,
 ) -> Result<Finished, ProcessError> {
@@ -199,6 +202,7 @@ pub(super) async fn close(
         }
         if is_lost {
             // What the supervisor held goes with it.
+            orphans::kill([registered.shared.policy.logs.join(&registered.name).as_path()]);
             registered.groups.clear();
         }
         drop(registered);

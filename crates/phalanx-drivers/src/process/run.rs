@@ -1,6 +1,7 @@
 //! A program that is to run: its words, where it works, and what becomes of it.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -157,5 +158,22 @@ impl Run {
     pub fn must_succeed(mut self) -> Self {
         self.must_succeed = true;
         self
+    }
+
+    /// Limits how long the program may run. Then it gets SIGTERM, and SIGKILL after its job's `stop-grace` (ten seconds
+    /// without a job). Its task fails with [`ProcessError::ExitedBadly`](super::ProcessError::ExitedBadly), whatever its exit code.
+    ///
+    /// The timeout is stored in [`environment`](Run::environment), but the program does not see it. A worker older than 0.1.13 refuses
+    /// the run with [`ProcessError::Invalid`](super::ProcessError::Invalid).
+    #[must_use]
+    pub fn timeout(mut self, timeout: Duration) -> Self {
+        crate::timeout::set(&mut self.environment, timeout);
+        self
+    }
+
+    /// The value set with [`timeout`](Self::timeout).
+    #[must_use]
+    pub fn get_timeout(&self) -> Option<Duration> {
+        crate::timeout::get(&self.environment)
     }
 }

@@ -1,7 +1,6 @@
 //! A task while its program runs: what the supervisor tells becomes events, what the task is told becomes orders.
 
 use std::future::pending;
-use std::path::PathBuf;
 use std::pin::Pin;
 use std::time::Duration;
 
@@ -10,11 +9,12 @@ use phalanx_jobs::{CommandReply, OutgoingTransfer, Signal as TaskSignal, TaskCon
 use rustix::process::Signal;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval, sleep, sleep_until};
 
+use super::beginning::{Beginning, Found, Started, Task};
 use super::checking::{Checking, Checks};
-use super::class::{Finished, InForce, Process, ProcessError, STDIN_WRITES_MAX, Said, Tell, WRITE_BYTES_MAX};
+use super::class::{Finished, Process, ProcessError, STDIN_WRITES_MAX, Said, Tell, WRITE_BYTES_MAX};
 use super::ending::{fail, finish, incomplete};
 use super::flow::refuse;
-use super::protocol::{Ended, Here, Order, Told};
+use super::protocol::{Ended, Order, Told};
 use super::supervisor::Supervised;
 use super::telling::Telling;
 use super::terminal::END_OF_INPUT;
@@ -30,6 +30,9 @@ const REST_TIMEOUT: Duration = Duration::from_millis(200);
 /// How long a program has to end by itself that has failed its health check.
 const UNHEALTHY_GRACE: Duration = Duration::from_secs(10);
 
+const OLD_SUPERVISOR: &str =
+    "its supervisor program is too old to enforce a timeout: upgrade phalanx-supervise";
+
 /// Gives the output of a program to its reader, until that has all of it. Dropping it ends the waiting for a reader.
 pub(super) type Serving = Pin<Box<dyn Future<Output = ()> + Send>>;
 
@@ -39,38 +42,6 @@ enum Stdin {
     /// So many writes wait.
     Open(usize),
     Closed,
-}
-
-/// What the task of a program is like.
-pub(super) struct Task {
-    /// How many writes wait, while its standard input is open.
-    pub(super) stdin_waiting: Option<usize>,
-    pub(super) has_terminal: bool,
-    pub(super) must_succeed: bool,
-}
-
-/// How a task begins.
-pub(super) enum Beginning {
-    /// Its program is being started.
-    Started(Started),
-    /// Its program was kept.
-    Kept(Found),
-}
-
-/// A program that was kept.
-pub(super) struct Found {
-    pub(super) here: Here,
-    /// From where on its output is told.
-    pub(super) from: u64,
-    pub(super) folder: PathBuf,
-    /// Whether it may not go on after all.
-    pub(super) is_to_die: bool,
-}
-
-/// What is told when the program is there.
-pub(super) struct Started {
-    pub(super) in_force: InForce,
-    pub(super) folder: String,
 }
 
 /// A program that runs, as its task sees it.
@@ -100,6 +71,8 @@ pub(super) struct Running<'a> {
 /// What woke the task.
 enum Woken {
     Signal(Option<TaskSignal<Process>>),
+    /// The task's lease or stop grace has changed.
+    Deadlines,
     Kill,
     Tick,
     Told(std::io::Result<Told>),
@@ -156,7 +129,7 @@ impl<'a> Running<'a> {
         }
         let ended = ended?;
         self.supervised.wait().await;
-        if let Some(why) = self.unhealthy {
+        if let Some(why) = self.unhealthy.filter(|_| ended.expiry.is_none()) {
             return fail(self.cx, ended, &why).await;
         }
         finish(self.cx, ended, self.must_succeed && !self.was_told_to_stop).await
@@ -187,6 +160,7 @@ impl<'a> Running<'a> {
                     self.stop(deadline.checked_sub(STOP_MARGIN).unwrap_or(deadline)).await;
                 }
                 Woken::Signal(Some(TaskSignal::Status(_))) => {}
+                Woken::Deadlines => self.supervised.update_deadlines(self.cx).await,
                 Woken::Kill => {
                     self.kill_at = None;
                     self.order(&Order::Kill).await;
@@ -206,8 +180,12 @@ impl<'a> Running<'a> {
                 Woken::Told(Ok(Told::Failed(why))) => {
                     return Err(ProcessError::CannotStart(why));
                 }
-                Woken::Told(Ok(Told::Started { pid })) => {
-                    if let Some(Started { in_force, folder }) = started.take() {
+                Woken::Told(Ok(Told::Started { pid, holds_deadlines })) => {
+                    if let Some(Started { in_force, folder, has_timeout }) = started.take() {
+                        if has_timeout && !holds_deadlines {
+                            return Err(ProcessError::CannotStart(OLD_SUPERVISOR.to_owned()));
+                        }
+                        self.supervised.update_deadlines(self.cx).await;
                         let pid = u32::try_from(pid).unwrap_or_default();
                         self.telling.emit(Said::Started { pid, folder, in_force }).await?;
                         self.ask_environment().await;
@@ -264,6 +242,7 @@ impl<'a> Running<'a> {
         tokio::select! {
             biased;
             signal = self.cx.recv() => Woken::Signal(signal),
+            () = self.cx.deadlines_changed(), if !has_ended => Woken::Deadlines,
             () = kill => Woken::Kill,
             _ = self.ticks.tick(), if !self.telling.is_at_rest() => Woken::Tick,
             told = self.supervised.next(), if !has_ended => Woken::Told(told),
@@ -321,6 +300,10 @@ impl<'a> Running<'a> {
                 self.checking = checks.map(|checks| checks.begin(environment));
                 Ok(())
             }
+            Told::Expired => {
+                (self.checks, self.checking) = (None, None);
+                Ok(())
+            }
             Told::StdinLost | Told::Started { .. } | Told::Ended(_) | Told::Failed(_) | Told::Here(_) => {
                 Ok(())
             }
@@ -375,6 +358,7 @@ impl<'a> Running<'a> {
     async fn stop(&mut self, kill_at: Instant) {
         (self.was_told_to_stop, self.checking) = (true, None);
         self.kill_at = Some(self.kill_at.map_or(kill_at, |at| at.min(kill_at)));
+        self.supervised.note_stopping().await;
         if self.supervised.is_kept() {
             // What must end does not go on behind a worker's back.
             self.supervised.let_die().await;

@@ -174,6 +174,7 @@ mod tests {
             last_lines: vec![],
             out_of_memory: true,
             told: 3,
+            expiry: None,
         };
         write_end(&folder, &ended).unwrap();
         assert_eq!(read_end(&folder).unwrap(), Some(ended));

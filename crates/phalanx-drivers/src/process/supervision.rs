@@ -23,11 +23,12 @@ use rustix::thread::set_no_new_privs;
 use tokio::time::Instant;
 
 use super::class::{Chunk, Exit, STDIN_WRITES_MAX, Stream};
+use super::deadlines::Watchdog;
 use super::flow::Outlet;
 use super::folders::{is_abandoned, write_end};
 use super::log::{CHUNK_BYTES_MAX, LogWriter};
 use super::orders::{Obedient, Stdin, listen};
-use super::protocol::{Begin, Ended, Here, Order, Told, encode, read};
+use super::protocol::{Begin, Ended, Expiry, Here, Order, Told, encode, read};
 use super::supervisor::{LAUNCH, OWN_PROGRAM};
 use super::tree::{Tree, sweep};
 use super::{cgroup, inheritance, terminal};
@@ -125,7 +126,13 @@ impl Sink {
             state.worker = Some(Box::new(worker));
             // Read here, since it changes under this lock only, while no order comes.
             let stdin_waiting = stdin.waiting();
-            state.tell(&Told::Here(Here { pid, end, told: state.told, stdin_waiting }));
+            state.tell(&Told::Here(Here {
+                pid,
+                end,
+                told: state.told,
+                stdin_waiting,
+                holds_deadlines: true,
+            }));
         });
     }
 }
@@ -159,7 +166,9 @@ fn supervise(begin: &Begin, sink: &Arc<Sink>) -> io::Result<Ended> {
     let (terminal, mut child) = start(begin)?;
     let pid = i32::try_from(child.id()).ok().and_then(Pid::from_raw);
     let tree = Arc::new(Tree::new(pid.ok_or_else(|| io::Error::other("the program has no number"))?));
-    sink.tell(&Told::Started { pid: tree.pid() });
+    let worker = sink.clone();
+    let watchdog = Watchdog::start(begin.deadlines, tree.clone(), move || worker.tell(&Told::Expired));
+    sink.tell(&Told::Started { pid: tree.pid(), holds_deadlines: true });
 
     let outlet = if begin.is_attached { Some(Arc::new(Outlet::take()?)) } else { None };
     let mut pumps = Pumps::new(sink, outlet.as_ref(), begin.output_bytes_per_step);
@@ -179,6 +188,7 @@ fn supervise(begin: &Begin, sink: &Arc<Sink>) -> io::Result<Ended> {
         writes,
         stdin,
         tree: tree.clone(),
+        watchdog: watchdog.clone(),
         terminal,
         folder: begin.folder.clone(),
         environment: begin.launch.environment.clone(),
@@ -187,14 +197,15 @@ fn supervise(begin: &Begin, sink: &Arc<Sink>) -> io::Result<Ended> {
     };
     obedient.start();
 
-    let status = tree.wait(|| child.wait())?;
+    let status = tree.wait()?;
+    let expiry = watchdog.expiry();
     let is_clear = sweep();
     pumps.wait();
     let out_of_memory = cgroup::was_out_of_memory(&begin.cgroups);
     if is_clear {
         cgroup::Groups { folders: begin.cgroups.clone(), ..Default::default() }.clear();
     }
-    let ended = finish(begin, status, out_of_memory, sink)?;
+    let ended = finish(begin, status, out_of_memory, expiry, sink)?;
     if let Some(outlet) = outlet {
         outlet.end(&ended);
     }
@@ -293,7 +304,7 @@ fn feed(
 ) -> io::Result<Option<SyncSender<Bytes>>> {
     let terminal = terminal.map(File::try_clone).transpose()?;
     let is_open = begin.stdin_open || terminal.is_some();
-    let launch = encode(&begin.launch)?;
+    let launch = encode(&(&begin.launch, &begin.user_groups))?;
     let (writes, to_write) = sync_channel::<Bytes>(STDIN_WRITES_MAX);
     let (stdin, sink) = (stdin.clone(), sink.clone());
     if !is_open {
@@ -321,7 +332,13 @@ fn feed(
     Ok(is_open.then_some(writes))
 }
 
-fn finish(begin: &Begin, status: ExitStatus, out_of_memory: bool, sink: &Sink) -> io::Result<Ended> {
+fn finish(
+    begin: &Begin,
+    status: ExitStatus,
+    out_of_memory: bool,
+    expiry: Option<Expiry>,
+    sink: &Sink,
+) -> io::Result<Ended> {
     if let Ok(error) = fs::read_to_string(&begin.launch.error_file)
         && !error.is_empty()
     {
@@ -334,7 +351,7 @@ fn finish(begin: &Begin, status: ExitStatus, out_of_memory: bool, sink: &Sink) -
     let ended = sink.with(|state| {
         let [stdout_bytes, stderr_bytes] = state.counts;
         let last_lines = std::mem::take(&mut state.tail).into_lines();
-        Ended { exit, stdout_bytes, stderr_bytes, last_lines, out_of_memory, told: state.told }
+        Ended { exit, stdout_bytes, stderr_bytes, last_lines, out_of_memory, told: state.told, expiry }
     });
     if begin.log_bytes_max > 0 {
         // A disk that is full loses the end of the log, not the end of the task.

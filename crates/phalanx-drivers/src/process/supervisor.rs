@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use bytes::BytesMut;
 use phalanx_jobs::TaskContext;
@@ -15,10 +16,12 @@ use tokio::net::UnixStream;
 use tokio::process::{Child, ChildStderr, Command};
 
 use super::class::Process;
+use super::deadlines::boot_time_ms;
 use super::policy::{Policy, PolicyError};
-use super::protocol::{Begin, Here, Order, Told, encode, take};
+use super::protocol::{Begin, Deadlines, Here, Order, Told, encode, take};
 use super::record::Record;
 use super::{folders, launch, supervision};
+use crate::timeout::milliseconds;
 
 /// The program of the process that opens this, even after its file was replaced or removed.
 pub(super) const OWN_PROGRAM: &str = "/proc/self/exe";
@@ -84,6 +87,15 @@ impl Supervisor {
 /// How a task's program is kept: by its context, which knows whether the task was told to stop.
 pub(super) type Keeper = Arc<TaskContext<Process>>;
 
+/// The deadlines of a task, as its supervisor takes them.
+pub(super) fn deadlines(cx: &TaskContext<Process>, timeout: Option<Duration>) -> Deadlines {
+    Deadlines {
+        lease_ms: cx.lease().map(boot_time_ms),
+        timeout_ms: timeout.map(milliseconds),
+        grace_ms: cx.stop_grace().map(milliseconds),
+    }
+}
+
 /// A supervisor that runs. Dropped before the last word, its program is killed with all that it has started; unless it is
 /// kept, and the task was not told to stop: then the worker ends, and the program goes on.
 pub(super) struct Supervised {
@@ -97,6 +109,7 @@ pub(super) struct Supervised {
     folder: PathBuf,
     pid: Option<i32>,
     is_over: bool,
+    holds_deadlines: bool,
     keeper: Option<Keeper>,
 }
 
@@ -129,6 +142,7 @@ impl Supervised {
             folder,
             pid: None,
             is_over: false,
+            holds_deadlines: false,
             keeper,
         };
         supervised.order(&Order::Begin(Box::new(begin))).await?;
@@ -153,11 +167,13 @@ impl Supervised {
             pid: None,
             // Until it has said how it stands nothing is known of it, and nothing is to be killed.
             is_over: true,
+            holds_deadlines: false,
             keeper: Some(keeper),
         };
         match supervised.next().await? {
             Told::Here(here) => {
                 (supervised.is_over, supervised.pid) = (false, Some(here.pid));
+                supervised.holds_deadlines = here.holds_deadlines;
                 Ok((supervised, here))
             }
             _ => Err(io::ErrorKind::InvalidData.into()),
@@ -184,7 +200,9 @@ impl Supervised {
         loop {
             if let Some(told) = take(&mut self.buffer)? {
                 match told {
-                    Told::Started { pid } => self.pid = Some(pid),
+                    Told::Started { pid, holds_deadlines } => {
+                        (self.pid, self.holds_deadlines) = (Some(pid), holds_deadlines)
+                    }
                     Told::Ended(_) | Told::Failed(_) => self.is_over = true,
                     _ => {}
                 }
@@ -193,6 +211,25 @@ impl Supervised {
             if self.told.read_buf(&mut self.buffer).await? == 0 {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
+        }
+    }
+
+    /// Sends the task's present lease and stop grace.
+    pub(super) async fn update_deadlines(&mut self, cx: &TaskContext<Process>) {
+        let Deadlines { lease_ms, grace_ms, .. } = deadlines(cx, None);
+        self.order_deadlines(&Order::Update { lease_ms, grace_ms }).await;
+    }
+
+    /// Announces that the worker is stopping the program.
+    pub(super) async fn note_stopping(&mut self) {
+        self.order_deadlines(&Order::Stopping).await;
+    }
+
+    /// An older supervisor would take an order that it cannot decode for the end of the worker.
+    async fn order_deadlines(&mut self, order: &Order) {
+        if self.holds_deadlines {
+            // A supervisor that takes no order has gone.
+            let _ = self.order(order).await;
         }
     }
 

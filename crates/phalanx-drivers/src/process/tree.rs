@@ -4,11 +4,14 @@
 //! has not been, and it is waited for only after its group was killed: until then no stranger can have its number.
 
 use std::fs;
+use std::io;
+use std::os::unix::process::ExitStatusExt;
+use std::process::ExitStatus;
 use std::sync::{Mutex, PoisonError};
 use std::thread::sleep;
 use std::time::Duration;
 
-use rustix::io::Errno;
+use rustix::io::{Errno, retry_on_intr};
 use rustix::process::{
     Pid, Signal, WaitId, WaitIdOptions, WaitOptions, kill_process, kill_process_group, wait, waitid,
 };
@@ -55,17 +58,24 @@ impl Tree {
         }
     }
 
-    /// Waits until the leader has ended, kills what is left of its group, and calls `reap`, which waits for the leader.
-    pub(super) fn wait<T>(&self, reap: impl FnOnce() -> T) -> T {
-        // An error is that there is no such child, and then `reap` says so.
-        while let Err(Errno::INTR) =
-            waitid(WaitId::Pid(self.leader), WaitIdOptions::EXITED | WaitIdOptions::NOWAIT)
-        {}
-        let mut gone = self.has_been_waited_for.lock().unwrap_or_else(PoisonError::into_inner);
-        let _ = kill_process_group(self.leader, Signal::KILL);
-        let reaped = reap();
-        *gone = true;
-        reaped
+    /// Waits until the leader has ended, and kills what is left of its group. Meanwhile it reaps the orphans that this process inherits,
+    /// as init would.
+    pub(super) fn wait(&self) -> io::Result<ExitStatus> {
+        let peek = WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
+        loop {
+            retry_on_intr(|| waitid(WaitId::All, peek))?;
+            let mut gone = self.has_been_waited_for.lock().unwrap_or_else(PoisonError::into_inner);
+            if waitid(WaitId::Pid(self.leader), peek | WaitIdOptions::NOHANG)?.is_some() {
+                let _ = kill_process_group(self.leader, Signal::KILL);
+            }
+            // If the leader ends just between these two calls, `sweep` kills its group.
+            if let Some((pid, status)) = wait(WaitOptions::NOHANG)?
+                && pid == self.leader
+            {
+                *gone = true;
+                return Ok(ExitStatus::from_raw(status.as_raw()));
+            }
+        }
     }
 }
 

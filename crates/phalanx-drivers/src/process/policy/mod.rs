@@ -49,6 +49,7 @@ pub struct Policy {
     pub(super) output_bytes_per_second_max: u64,
     pub(super) keeps: bool,
     pub(super) user: Option<(u32, u32)>,
+    pub(super) user_groups: Vec<u32>,
     pub(super) no_new_privileges: bool,
     /// The variables that callers may set although they bring code.
     environment: BTreeSet<String>,
@@ -127,6 +128,7 @@ impl Policy {
             output_bytes_per_second_max: OUTPUT_BYTES_PER_SECOND,
             keeps: false,
             user: None,
+            user_groups: Vec::new(),
             no_new_privileges: false,
             environment: BTreeSet::new(),
             cgroup: None,
@@ -202,10 +204,17 @@ impl Policy {
         self
     }
 
-    /// Runs programs as this user and group, without further groups. The worker must be root.
+    /// Runs programs as this user and group. The worker must be root.
     #[must_use]
     pub fn run_as(mut self, user: u32, group: u32) -> Self {
         self.user = Some((user, group));
+        self
+    }
+
+    /// The supplementary groups of programs that [run as](Self::run_as) another user. Default: none.
+    #[must_use]
+    pub fn supplementary_groups(mut self, groups: impl IntoIterator<Item = u32>) -> Self {
+        self.user_groups = groups.into_iter().collect();
         self
     }
 

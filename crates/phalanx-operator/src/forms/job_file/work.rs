@@ -1,5 +1,7 @@
 //! What the file of a job says of its work: a program or a container.
 
+use std::time::Duration;
+
 #[cfg(any(feature = "process", feature = "docker"))]
 use phalanx::Jobs;
 use phalanx::{Count, JobName, JobSpec, SpecError};
@@ -10,6 +12,7 @@ use phalanx_drivers::process::Process;
 
 use super::section::Section;
 use super::written::Lines;
+use crate::forms::TimeSpan;
 
 /// Makes a job with the usual policies of what each task does.
 pub(super) type Work = Box<dyn FnOnce(JobName, Count) -> Result<JobSpec, SpecError>>;
@@ -20,7 +23,11 @@ pub(super) fn work(section: &mut Section) -> Option<Work> {
     let health = super::health::health(section);
     #[cfg(not(any(feature = "process", feature = "docker")))]
     let health = ();
-    match (process(section, &health), docker(section, &health)) {
+    let timeout = section.one::<TimeSpan>("timeout").map(Duration::from);
+    if timeout.is_some_and(|timeout| timeout < Duration::from_millis(1)) {
+        section.wrong("timeout", "use at least 1ms, or remove the key to let tasks run without a time limit");
+    }
+    match (process(section, &health, timeout), docker(section, &health, timeout)) {
         (Some(work), None) | (None, Some(work)) => Some(work),
         (Some(_), Some(_)) => {
             section.wrong("docker", "give either this or [process]");
@@ -41,20 +48,22 @@ type Health = Option<phalanx_drivers::health::HealthCheck>;
 type Health = ();
 
 #[cfg(feature = "process")]
-fn process(section: &mut Section, health: &Health) -> Option<Work> {
+fn process(section: &mut Section, health: &Health, timeout: Option<Duration>) -> Option<Work> {
     let run = section.inside("process", super::process::run)?;
+    let run = timeout.into_iter().fold(run, phalanx_drivers::process::Run::timeout);
     let run = health.iter().fold(run, phalanx_drivers::process::Run::health_check);
     Some(Box::new(move |name, count| Jobs::spec::<Process>(name, &run, count)))
 }
 
 #[cfg(not(feature = "process"))]
-fn process(section: &mut Section, _: &Health) -> Option<Work> {
+fn process(section: &mut Section, _: &Health, _: Option<Duration>) -> Option<Work> {
     not_built(section, "process")
 }
 
 #[cfg(feature = "docker")]
-fn docker(section: &mut Section, health: &Health) -> Option<Work> {
+fn docker(section: &mut Section, health: &Health, timeout: Option<Duration>) -> Option<Work> {
     let run = section.inside("docker", super::container::run)?;
+    let run = timeout.into_iter().fold(run, phalanx_drivers::docker::Run::timeout);
     let checked = health.iter().try_fold(run, phalanx_drivers::docker::Run::health_check);
     let run = checked.inspect_err(|error| section.wrong("health", error)).ok()?;
     let run = phalanx_drivers::docker::Work::Run(Box::new(run));
@@ -62,7 +71,7 @@ fn docker(section: &mut Section, health: &Health) -> Option<Work> {
 }
 
 #[cfg(not(feature = "docker"))]
-fn docker(section: &mut Section, _: &Health) -> Option<Work> {
+fn docker(section: &mut Section, _: &Health, _: Option<Duration>) -> Option<Work> {
     not_built(section, "docker")
 }
 
@@ -71,6 +80,19 @@ fn docker(section: &mut Section, _: &Health) -> Option<Work> {
 fn not_built(section: &mut Section, name: &'static str) -> Option<Work> {
     section.take(name)?;
     section.wrong(name, format!("this program was built without it: build it with `--features {name}`"));
+    None
+}
+
+/// The timeout of a job's tasks.
+pub(super) fn timeout_of(_spec: &JobSpec) -> Option<Duration> {
+    #[cfg(feature = "process")]
+    if let Some(run) = Jobs::body::<Process>(_spec) {
+        return run.get_timeout();
+    }
+    #[cfg(feature = "docker")]
+    if let Some(phalanx_drivers::docker::Work::Run(run)) = Jobs::body::<Docker>(_spec) {
+        return run.get_timeout();
+    }
     None
 }
 

@@ -156,6 +156,9 @@ fn head(lines: &mut Lines, spec: &JobSpec) {
     lines.number("used-max", used_max.map(|(_, percent)| *percent));
     lines.number("tasks-max", wanted.tasks_max);
     lines.own_time("stop-grace", spec.stop_grace, JobSpec::STOP_GRACE);
+    if let Some(timeout) = super::work::timeout_of(spec) {
+        lines.time("timeout", timeout);
+    }
     if spec.stopped {
         lines.value("stopped", true);
     }
@@ -215,6 +218,7 @@ by = "cpu"
 used-max = 90
 tasks-max = 8
 stop-grace = "5s"
+timeout = "1h 30m"
 stopped = true
 
 [restart]
@@ -281,6 +285,13 @@ PORT = "80"
     }
 
     #[test]
+    fn a_timeout_of_zero_is_refused() {
+        let text = "name = \"web\"\ncount = 1\ntimeout = \"0s\"\n[process]\nprogram = \"sh\"\n";
+        let mistakes = job_of(toml::from_str(text).unwrap()).unwrap_err();
+        assert!(mistakes[0].starts_with("timeout"), "{mistakes:?}");
+    }
+
+    #[test]
     fn a_health_check_comes_back_in_each_form() {
         for check in [
             "command = [\"curl\", \"-f\", \"http://localhost/\"]",
@@ -308,6 +319,7 @@ PORT = "80"
     fn containers_come_back_too() {
         let file = r#"name = "web"
 count = 1
+timeout = "500ms"
 
 [health]
 http = "8080/"

@@ -1,0 +1,82 @@
+//! Finds and kills the processes of a task whose supervisor was killed, without the help of a cgroup.
+//!
+//! Such orphans have a new parent, and may have changed their session, environment and open files. Process ids are reused, so they prove
+//! nothing. Each process of a task therefore carries a mark that it inherits through all of that: a huge soft limit on file locks,
+//! derived from the path of the task's folder. Linux has not enforced `RLIMIT_LOCKS` since 2.4.25, and shows it in `/proc/PID/limits`.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
+
+use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, kill_process, setrlimit};
+
+/// A killed process cannot fork, so two or three scans find all. This bounds the work against a fork bomb.
+const SCANS_MAX: usize = 100;
+
+/// FNV-1a, because the next version of the worker must compute the same number.
+fn mark_of(folder: &Path) -> u64 {
+    let bytes = folder.as_os_str().as_bytes().iter();
+    let hash = bytes.fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
+        (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3)
+    });
+    // Far above any limit that a person would set, and below "unlimited".
+    hash >> 2 | 1 << 62
+}
+
+/// Marks this process, and all that it will start, as belonging to the task with this folder.
+pub(super) fn mark(folder: &Path) {
+    let limit = Rlimit { current: Some(mark_of(folder)), ..getrlimit(Resource::Locks) };
+    // Under a finite hard limit the program runs without a mark.
+    let _ = setrlimit(Resource::Locks, limit);
+}
+
+/// Kills every process that is marked with one of these folders. Blocks while it reads `/proc`.
+pub(super) fn kill<'a>(folders: impl IntoIterator<Item = &'a Path>) {
+    let marks: BTreeSet<u64> = folders.into_iter().map(mark_of).collect();
+    if marks.is_empty() {
+        return;
+    }
+    let mut killed = BTreeSet::new();
+    for _ in 0..SCANS_MAX {
+        let before = killed.len();
+        let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
+        for number in entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()) {
+            if read_mark(number).is_some_and(|mark| marks.contains(&mark))
+                && Pid::from_raw(number).is_some_and(|pid| kill_process(pid, Signal::KILL).is_ok())
+            {
+                killed.insert(number);
+            }
+        }
+        if killed.len() == before {
+            break;
+        }
+    }
+    if !killed.is_empty() {
+        tracing::warn!(
+            processes = killed.len(),
+            "killed the orphaned processes of tasks whose supervisor had died"
+        );
+    }
+}
+
+fn read_mark(pid: i32) -> Option<u64> {
+    let limits = fs::read_to_string(format!("/proc/{pid}/limits")).ok()?;
+    limits
+        .lines()
+        .find_map(|line| line.strip_prefix("Max file locks"))?
+        .split_whitespace()
+        .next()?
+        .parse()
+        .ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_mark_is_pinned() {
+        assert_eq!(mark_of("a".as_ref()), 0x6bd8_f713_2180_7b23);
+    }
+}

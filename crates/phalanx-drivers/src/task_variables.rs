@@ -1,0 +1,20 @@
+//! The environment variables that tell a program or a container which task it is.
+
+use std::collections::BTreeMap;
+
+use phalanx_base::TraceParent;
+use phalanx_jobs::{JobClass, TaskContext};
+
+/// Adds the task's trace, job, instance and attempt, where it has them. A value that the caller has set takes precedence.
+pub(crate) fn add<C: JobClass>(cx: &TaskContext<C>, environment: &mut BTreeMap<String, String>) {
+    let mut set = |name: &str, value: String| _ = environment.entry(name.to_owned()).or_insert(value);
+    if let Some(trace) = cx.trace() {
+        set(TraceParent::VARIABLE, trace.to_string());
+    }
+    if let Some(instance) = cx.instance() {
+        let name = instance.name();
+        set("PHALANX_JOB", instance.job().to_owned());
+        set("PHALANX_INSTANCE", name.strip_prefix('#').unwrap_or(name).to_owned());
+        set("PHALANX_ATTEMPT", instance.attempt().to_string());
+    }
+}

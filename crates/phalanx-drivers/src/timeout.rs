@@ -1,0 +1,53 @@
+//! The timeout of a program or a container.
+//!
+//! The serialized form of a run is frozen, so the timeout is stored among its environment variables, under a name that no real variable
+//! can have. A worker that does not know timeouts refuses that name, and runs nothing.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// The value is a number of milliseconds.
+const NAME: &str = "=timeout";
+
+/// The time between SIGTERM and SIGKILL for a task that has no `stop-grace` from a job.
+pub(crate) const DEFAULT_GRACE: Duration = Duration::from_secs(10);
+
+pub(crate) fn set(environment: &mut BTreeMap<String, String>, timeout: Duration) {
+    environment.insert(NAME.to_owned(), milliseconds(timeout).to_string());
+}
+
+pub(crate) fn get(environment: &BTreeMap<String, String>) -> Option<Duration> {
+    environment.get(NAME)?.parse().ok().map(Duration::from_millis)
+}
+
+/// Removes the timeout. One that cannot be parsed stays, so that the policy refuses the run.
+pub(crate) fn take(environment: &mut BTreeMap<String, String>) -> Option<Duration> {
+    let timeout = get(environment)?;
+    environment.remove(NAME);
+    Some(timeout)
+}
+
+/// Why a task that exceeded its timeout has failed.
+pub(crate) fn reason(timeout: Duration) -> String {
+    format!("it exceeded its timeout of {timeout:?}, and was stopped")
+}
+
+pub(crate) fn milliseconds(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Jobs are stored in this form, and workers of other versions read it.
+    #[test]
+    fn the_format_is_pinned() {
+        let mut environment = BTreeMap::new();
+        set(&mut environment, Duration::from_secs(90));
+        assert_eq!(environment, BTreeMap::from([("=timeout".to_owned(), "90000".to_owned())]));
+        assert_eq!((take(&mut environment), environment.len()), (Some(Duration::from_secs(90)), 0));
+        environment.insert(NAME.to_owned(), "soon".to_owned());
+        assert_eq!((take(&mut environment), environment.len()), (None, 1));
+    }
+}
