@@ -12,6 +12,7 @@ use super::counting::CallerCounts;
 use super::endings::Endings;
 use super::given_up::GivenUp;
 use super::locations::Locations;
+use super::peers::relay::{self, LinkNumbers};
 use super::shard::{Shard, ShardSettings};
 use super::shards::Local;
 use super::worker_change::WorkerChange;
@@ -56,6 +57,7 @@ pub(super) struct Inner {
     pub(super) boot: Boot,
     pub(super) local: Local,
     pub(super) peers: mpsc::Sender<peers::Input>,
+    pub(super) relayed_links: LinkNumbers,
     spawn: Arc<dyn Spawn>,
     owners: watch::Sender<Arc<dyn Owners>>,
     /// When this node learnt of the present roster.
@@ -117,11 +119,14 @@ impl ControlService {
         spawn.spawn(Box::pin(peers::Peers::new(local.clone(), inbox).run()));
         let (mass_sender, mass_failure) = watch::channel(false);
         spawn.spawn(Box::pin(mass::follow(losses_receiver, changes.downgrade(), mass_sender)));
-        let (owners, _) = watch::channel(owners);
+        let (owners, followed) = watch::channel(owners);
+        let relayed_links = LinkNumbers::default();
+        spawn.spawn(Box::pin(relay::maintain(followed, peers.downgrade(), relayed_links.clone())));
         Self(Arc::new(Inner {
             boot,
             local,
             peers,
+            relayed_links,
             spawn,
             owners,
             roster_since: Mutex::new(now()),

@@ -3,13 +3,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use phalanx_base::{Lane, Role, Spawn};
+use phalanx_base::{Boot, Lane, NodeId, Role, Spawn};
+use tokio::sync::oneshot;
 
 use super::control::ControlService;
+use super::peers::Input;
+use super::peers::relay::{self, RelayedLink};
 use super::splice::{Route, Way};
 use super::worker::{WorkerService, WorkerTransfer};
 use crate::carrier::{Carrier, Stream};
-use crate::wire::Opening;
+use crate::wire::{Frame, Opening, RELAYS_SINCE, RelayHeader};
 
 /// How long a stream may take to say what it is for.
 const OPENING_TIMEOUT: Duration = Duration::from_secs(5);
@@ -50,12 +53,21 @@ pub async fn accept(
     if carrier.role() != Role::Control {
         return Accepted::Refused;
     }
-    let opening = match tokio::time::timeout(OPENING_TIMEOUT, stream.source.next()).await {
-        Ok(Ok(Some(frame))) => Opening::from_frame(&frame),
-        _ => return Accepted::Refused,
-    };
+    let Some(first) = next_frame(&mut stream).await else { return Accepted::Refused };
+    if let (Some(header), Lane::Request | Lane::Bulk, Some(control)) =
+        (RelayHeader::from_frame(&first), lane, control)
+    {
+        // A relayed stream that fails is dropped. That is no fault of the peer, whose link stays.
+        match header {
+            RelayHeader::To(target) => relay_to(target, carrier, lane, stream, control, spawn).await,
+            RelayHeader::From { boot, wire } => {
+                accept_relayed((boot, wire), carrier, lane, stream, control, spawn).await;
+            }
+        }
+        return Accepted::Taken;
+    }
     let link = carrier.id();
-    match (opening, lane, control) {
+    match (Opening::from_frame(&first), lane, control) {
         (Ok(Opening::Session), Lane::Control | Lane::Request | Lane::Event, _) => {
             worker.session(link, lane, stream).await;
         }
@@ -68,15 +80,12 @@ pub async fn accept(
             worker.transfer(WorkerTransfer { link, fence, generation, task, transfer, wanted, stream }).await;
         }
         (Ok(Opening::Peer), Lane::Request, Some(control)) => control.peer_stream(link, stream).await,
-        (Ok(Opening::PeerTransfer { worker, generation, task, transfer }), Lane::Bulk, Some(control)) => {
-            let route = Route { worker, generation, task, transfer, way: Way::Into };
-            let control = control.clone();
-            spawn.spawn_bulk(Box::pin(async move { control.relay(stream, route).await }));
-        }
-        (Ok(Opening::PeerFetch { worker, generation, task, transfer, note }), Lane::Bulk, Some(control)) => {
-            let route = Route { worker, generation, task, transfer, way: Way::From(note) };
-            let control = control.clone();
-            spawn.spawn_bulk(Box::pin(async move { control.relay(stream, route).await }));
+        (
+            Ok(opening @ (Opening::PeerTransfer { .. } | Opening::PeerFetch { .. })),
+            Lane::Bulk,
+            Some(control),
+        ) => {
+            accept_transfer(opening, stream, control, spawn);
         }
         (Ok(Opening::News), Lane::Event, _) => return Accepted::News(NewsStream(stream)),
         (Ok(Opening::Metadata), Lane::Event, Some(_)) => return Accepted::Metadata(MetadataStream(stream)),
@@ -84,4 +93,66 @@ pub async fn accept(
         _ => return Accepted::Refused,
     }
     Accepted::Taken
+}
+
+async fn next_frame(stream: &mut Stream) -> Option<Frame> {
+    tokio::time::timeout(OPENING_TIMEOUT, stream.source.next()).await.ok()?.ok()?
+}
+
+/// Carries another control node's transfer to or from a worker that this node hosts. Drops a stream with any other opening.
+fn accept_transfer(opening: Opening, stream: Stream, control: &ControlService, spawn: &dyn Spawn) {
+    let route = match opening {
+        Opening::PeerTransfer { worker, generation, task, transfer } => {
+            Route { worker, generation, task, transfer, way: Way::Into }
+        }
+        Opening::PeerFetch { worker, generation, task, transfer, note } => {
+            Route { worker, generation, task, transfer, way: Way::From(note) }
+        }
+        _ => return,
+    };
+    let control = control.clone();
+    spawn.spawn_bulk(Box::pin(async move { control.relay(stream, route).await }));
+}
+
+/// Relays a stream to `target`, if this node has a direct link to it that supports relays.
+async fn relay_to(
+    target: NodeId,
+    opener: &Arc<dyn Carrier>,
+    lane: Lane,
+    stream: Stream,
+    control: &ControlService,
+    spawn: &dyn Spawn,
+) {
+    let (reply, answer) = oneshot::channel();
+    // A service that has stopped drops the reply.
+    let _ = control.0.peers.send(Input::DirectCarrier(target, reply)).await;
+    let Some(target) = answer.await.ok().flatten().filter(|link| link.wire() >= RELAYS_SINCE) else { return };
+    let forwarding = relay::forward(stream, lane, opener.clone(), target);
+    // The opener sees a failure as the end of its stream.
+    let work = Box::pin(async move { forwarding.await.unwrap_or_default() });
+    if lane == Lane::Bulk { spawn.spawn_bulk(work) } else { spawn.spawn(work) }
+}
+
+/// Accepts the calls or the transfer of a control node that reaches this one through the relay at the other end of `via`.
+async fn accept_relayed(
+    (peer, wire): (Boot, u16),
+    via: &Arc<dyn Carrier>,
+    lane: Lane,
+    mut stream: Stream,
+    control: &ControlService,
+    spawn: &dyn Spawn,
+) {
+    let answer = RelayHeader::From { boot: control.0.boot.clone(), wire: via.wire() };
+    if stream.sink.send(&[answer.to_frame()]).await.is_err() {
+        return;
+    }
+    let Some(frame) = next_frame(&mut stream).await else { return };
+    match (Opening::from_frame(&frame), lane) {
+        (Ok(Opening::Peer), Lane::Request) => {
+            let link = RelayedLink::new(control.0.relayed_links.next(), via.clone(), peer, wire);
+            let _ = control.0.peers.send(Input::RelayAccepted(Arc::new(link), stream)).await;
+        }
+        (Ok(opening), Lane::Bulk) => accept_transfer(opening, stream, control, spawn),
+        _ => {}
+    }
 }

@@ -1,6 +1,6 @@
 //! Whether the control nodes find and understand each other.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Facts, Finding, named};
 use crate::{Formation, Liveness};
@@ -49,6 +49,35 @@ pub(super) fn members(facts: &Facts) -> Vec<Finding> {
     let words = format!("These control nodes are down: {}.", named(&down));
     let remedy = "Start them again, or remove them by `phalanx remove`.";
     vec![Finding::new("control-node-down", down, words, remedy)]
+}
+
+/// Pairs of control nodes that both answer and have no link to each other. A node reports a round-trip time for each link.
+pub(super) fn links(facts: &Facts) -> Vec<Finding> {
+    let mut linked: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
+    for node in facts.sums("phalanx_majority", &[]).into_keys() {
+        let family =
+            facts.metrics[node].iter().find(|family| family.name == "phalanx_peer_round_trip_seconds");
+        let Some(family) = family else { continue };
+        let peers = family.series.iter().filter_map(|series| series.labels.first());
+        linked.insert(node.as_str(), peers.map(String::as_str).collect());
+    }
+    let (mut pairs, mut about) = (Vec::new(), BTreeSet::new());
+    for (one, peers_of_one) in &linked {
+        for (other, peers_of_other) in linked.iter().filter(|(other, _)| *other > one) {
+            if !peers_of_one.contains(other) && !peers_of_other.contains(one) {
+                pairs.push(format!("{one} and {other}"));
+                about.extend([(*one).to_owned(), (*other).to_owned()]);
+            }
+        }
+    }
+    if pairs.is_empty() {
+        return Vec::new();
+    }
+    let words =
+        format!("These control nodes are running, but have no link to each other: {}.", named(&pairs));
+    let remedy = "Check the firewall and the routes between them, and their advertised addresses. Until then, calls between \
+         them depend on a third control node as a relay.";
+    vec![Finding::new("control-link-down", about.into_iter().collect(), words, remedy)]
 }
 
 /// Ways to find control nodes that fail.

@@ -44,6 +44,7 @@ const RULES: &[Rule] = &[
     cluster::formation,
     cluster::majority,
     cluster::members,
+    cluster::links,
     cluster::discovery,
     cluster::secrets,
     cluster::clocks,

@@ -154,6 +154,20 @@ fn faults_between_control_nodes_are_found() {
 }
 
 #[test]
+fn a_missing_link_between_two_running_control_nodes_is_found() {
+    let link = |facts: &mut Facts, node: &str, peer: &str| {
+        let round_trip = gauge("phalanx_peer_round_trip_seconds", &[("peer", peer)], 0.001);
+        facts.metrics.get_mut(&id(node)).unwrap().push(round_trip);
+    };
+    let bridged = |facts: &mut Facts| ["c1", "c2", "w1"].into_iter().for_each(|node| link(facts, node, "c3"));
+    assert_eq!(fault(bridged), is("control-link-down", &["c1", "c2"]));
+    let mut facts = well();
+    link(&mut facts, "c1", "c2");
+    link(&mut facts, "c2", "c3");
+    assert_eq!(examine(&facts), [], "the link came up between the two answers");
+}
+
+#[test]
 fn faults_of_nodes_and_their_work_are_found() {
     let notice = NodeNotice {
         kind: "store-behind".into(),

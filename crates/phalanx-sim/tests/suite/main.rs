@@ -10,5 +10,6 @@ mod losses;
 mod one_seed;
 mod probed;
 mod regressions;
+mod relays;
 mod topics;
 mod users;

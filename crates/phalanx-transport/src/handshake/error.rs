@@ -24,7 +24,7 @@ pub struct WireRange {
 
 impl WireRange {
     /// What this version of the crate speaks.
-    pub const SUPPORTED: Self = Self { min: 1, max: 7 };
+    pub const SUPPORTED: Self = Self { min: 1, max: 8 };
 
     /// The highest version that both speak.
     #[must_use]

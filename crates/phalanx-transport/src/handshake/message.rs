@@ -142,8 +142,8 @@ pub(crate) mod tests {
     /// The bytes of version 1, as each release before 0.1.3 sends them. They never change; another layout would be another message.
     #[test]
     fn the_wire_format_is_pinned() {
-        // The range of versions, 1 to 7, is the one thing in it that a release changes.
-        let mut expected = vec![1, 1, 7, 5];
+        // The range of versions, 1 to 8, is the one thing in it that a release changes.
+        let mut expected = vec![1, 1, 8, 5];
         expected.extend(b"media\x08camera-7");
         expected.extend([0xbc, 0xb5, 0xe2, 0xb3, 0xc5, 0xc6, 0x04, 1]);
         expected.extend([7; NONCE_BYTES]);

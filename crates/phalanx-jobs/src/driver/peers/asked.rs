@@ -131,6 +131,15 @@ impl Asked {
         }
     }
 
+    /// Whether a caller still waits for an answer over this link.
+    pub(super) fn waits_on(&self, link: LinkNumber) -> bool {
+        let is_open =
+            |waiting: &Vec<oneshot::Sender<Hosting>>| waiting.iter().any(|reply| !reply.is_closed());
+        self.located.iter().any(|((of, _), waiting)| *of == link && is_open(waiting))
+            || self.listed.iter().any(|((of, _), reply)| *of == link && !reply.is_closed())
+            || !self.calls.ids_where(|asked| asked.link == link).is_empty()
+    }
+
     /// No answer comes over this link any more.
     pub(super) fn forget_link(&mut self, link: LinkNumber) {
         // A caller that asked for a location sees that no answer comes.

@@ -1,11 +1,13 @@
 //! Calls between control nodes: any of them can be asked for anything, and asks the owner.
 //!
 //! Each control node opens one stream to each other one and asks over it; answers come back on the same stream. So a node
-//! holds two streams to a peer, and knows by the stream which end may ask.
+//! holds two streams to a peer, and knows by the stream which end may ask. Without a direct link, the streams go through a [`relay`].
 
 mod asked;
+mod input;
+pub(super) mod relay;
+mod routes;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -16,18 +18,20 @@ use phalanx_base::{Lane, NodeId, TraceParent};
 use tokio::sync::{mpsc, oneshot};
 
 use self::asked::Asked;
+use self::input::Review;
+pub(super) use self::input::{Input, TracedForward};
+use self::routes::Routes;
 use super::alarm::Alarm;
 use super::reply::{Answer, Reply, answer};
 use super::shards::Local;
 use super::streams::{StreamEvent, Streams};
 use super::{BURST_MAX, now, shard};
-use crate::carrier::{Carrier, Stream};
+use crate::carrier::Carrier;
 use crate::control::ProxyCall;
 use crate::outcome::{Cap, Outcome, Reason};
 use crate::session::LinkNumber;
 use crate::wire::{
-    Forward, ForwardCancel, Frame, Hosting, Kind, List, Listed, Locate, Located, Message, Opening,
-    TRACES_SINCE, TracedFrame,
+    Forward, Frame, Kind, List, Listed, Locate, Located, Message, Opening, TRACES_SINCE, TracedFrame,
 };
 
 /// How long after the deadline the owner's own word about it is waited for.
@@ -39,40 +43,6 @@ const PEER_CALLS_MAX: usize = 65_536;
 /// The time another control node may ask for: as for any call of a worker.
 const REMAINING_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// What the peers' task is told and asked. The first name is that of the control node that is meant.
-pub(super) enum Input {
-    Link(Arc<dyn Carrier>),
-    LinkLost(LinkNumber),
-    Stream(LinkNumber, Stream),
-    Forward {
-        control: NodeId,
-        forward: Forward,
-        deadline: Instant,
-        reply: oneshot::Sender<Outcome>,
-    },
-    /// The same, of a call that belongs to a trace.
-    TracedForward(Box<TracedForward>),
-    Cancel(NodeId, ForwardCancel),
-    Locate {
-        control: NodeId,
-        worker: NodeId,
-        reply: oneshot::Sender<Hosting>,
-    },
-    Carrier(NodeId, oneshot::Sender<Option<Arc<dyn Carrier>>>),
-    List(NodeId, List, oneshot::Sender<Listed>),
-    /// A word about a handover, which has no answer.
-    Tell(NodeId, Message),
-}
-
-/// A call within a trace, for another control node.
-pub(super) struct TracedForward {
-    pub(super) control: NodeId,
-    pub(super) forward: Forward,
-    pub(super) trace: TraceParent,
-    pub(super) deadline: Instant,
-    pub(super) reply: oneshot::Sender<Outcome>,
-}
-
 pub(super) struct Peers {
     local: Local,
     inbox: mpsc::Receiver<Input>,
@@ -80,7 +50,7 @@ pub(super) struct Peers {
     asking: Streams,
     /// Streams others have opened, over which it answers.
     answering: Streams,
-    links: BTreeMap<NodeId, LinkNumber>,
+    routes: Routes,
     asked: Asked,
     alarm: Alarm,
     /// What became of the calls that others have forwarded; each has its place while it is under way.
@@ -98,7 +68,7 @@ impl Peers {
             inbox,
             asking: Streams::new(Some(Opening::Peer)),
             answering: Streams::new(None),
-            links: BTreeMap::new(),
+            routes: Routes::default(),
             asked: Asked::default(),
             alarm: Alarm::default(),
             outcomes,
@@ -182,12 +152,33 @@ impl Peers {
     fn handle_input(&mut self, input: Input) {
         match input {
             Input::Link(carrier) => {
-                self.links.insert(carrier.peer().node.clone(), carrier.id());
+                self.routes.direct.insert(carrier.peer().node.clone(), carrier.id());
                 self.asking.add_link(carrier.clone());
                 self.answering.add_link(carrier);
             }
             Input::LinkLost(link) => self.forget_link(link),
             Input::Stream(link, stream) => self.answering.insert(link, Lane::Request, stream),
+            Input::RelayOpened(carrier, stream) => {
+                let link = carrier.id();
+                self.routes.outgoing.insert(carrier.peer().node.clone(), link);
+                self.asking.add_link(carrier);
+                self.asking.insert(link, Lane::Request, relay::lost_at_end(stream));
+            }
+            Input::RelayAccepted(carrier, stream) => {
+                let link = carrier.id();
+                if let Some(former) = self.routes.incoming.insert(carrier.peer().node.clone(), link) {
+                    self.forget_link(former);
+                }
+                self.asking.add_link(carrier.clone());
+                self.answering.add_link(carrier);
+                self.answering.insert(link, Lane::Request, relay::lost_at_end(stream));
+            }
+            Input::ReviewRoutes { mut live, reply } => {
+                self.close_superseded_relays();
+                live.retain(|control| self.routes.for_request(control).is_none());
+                let direct = self.routes.direct.values().filter_map(|link| self.carrier(*link));
+                drop(reply.send(Review { unreached: live, direct: direct.collect() }));
+            }
             Input::Forward { control, forward, deadline, reply } => {
                 if let Some(link) = self.begin_forward(control, &forward, deadline, reply) {
                     self.ask(link, forward);
@@ -204,34 +195,49 @@ impl Peers {
             }
             Input::Cancel(control, cancel) => {
                 self.asked.cancel(&cancel.id);
-                if let Some(&link) = self.links.get(&control) {
+                if let Some(link) = self.routes.for_request(&control) {
                     self.ask(link, cancel);
                 }
             }
             Input::Locate { control, worker, reply } => {
-                let Some(&link) = self.links.get(&control) else { return };
+                let Some(link) = self.routes.for_request(&control) else { return };
                 if self.asked.note_locate(link, worker.clone(), reply) {
                     self.ask(link, Locate(worker));
                 }
             }
             Input::Carrier(control, reply) => {
-                let carrier = self.links.get(&control).and_then(|link| self.asking.carrier(*link));
-                drop(reply.send(carrier.cloned()));
+                drop(reply.send(self.routes.for_request(&control).and_then(|link| self.carrier(link))));
+            }
+            Input::DirectCarrier(control, reply) => {
+                drop(reply.send(self.routes.direct.get(&control).and_then(|link| self.carrier(*link))));
             }
             Input::List(control, list, reply) => {
-                let Some(&link) = self.links.get(&control) else { return };
+                let Some(link) = self.routes.for_request(&control) else { return };
                 if self.asked.note_list(link, list.question, reply) {
                     self.ask(link, list);
                 }
             }
-            Input::Tell(control, message) => {
-                let Some(&link) = self.links.get(&control) else { return };
-                match message {
-                    // An offer answers the question for it, over the stream on which that came.
-                    Message::Offer(offer) => self.answer(link, Message::from(offer).to_frame()),
-                    question => self.ask(link, question),
-                }
+            // An offer answers the question for it, over the stream on which that came.
+            Input::Tell(control, offer @ Message::Offer(_)) => {
+                let Some(link) = self.routes.for_answer(&control) else { return };
+                self.answer(link, offer.to_frame());
             }
+            Input::Tell(control, question) => {
+                let Some(link) = self.routes.for_request(&control) else { return };
+                self.ask(link, question);
+            }
+        }
+    }
+
+    fn carrier(&self, link: LinkNumber) -> Option<Arc<dyn Carrier>> {
+        self.asking.carrier(link).cloned()
+    }
+
+    /// Closes each relayed link that a direct one has replaced, once its last request is answered.
+    fn close_superseded_relays(&mut self) {
+        let idle: Vec<_> = self.routes.superseded().filter(|link| !self.asked.waits_on(*link)).collect();
+        for link in idle {
+            self.close_link(link, "the direct link is back");
         }
     }
 
@@ -243,7 +249,7 @@ impl Peers {
         deadline: Instant,
         reply: oneshot::Sender<Outcome>,
     ) -> Option<LinkNumber> {
-        let Some(&link) = self.links.get(&control) else {
+        let Some(link) = self.routes.for_request(&control) else {
             drop(reply.send(Outcome::NotExecuted(Reason::OwnerUnreachable(control))));
             return None;
         };
@@ -375,7 +381,7 @@ impl Peers {
     fn forget_link(&mut self, link: LinkNumber) {
         self.asking.remove_link(link);
         self.answering.remove_link(link);
-        self.links.retain(|_, of| *of != link);
+        self.routes.remove(link);
         self.asked.forget_link(link);
     }
 }

@@ -6,7 +6,7 @@ use phalanx_base::{Boot, Generation, Role};
 use tokio::time::sleep_until;
 
 use super::*;
-use crate::carrier::{CarrierLost, FrameSink, FrameSource};
+use crate::carrier::{CarrierLost, FrameSink, FrameSource, Stream};
 use crate::wire::{CallId, TaskId, Verb};
 
 /// Another control node, which takes everything and never answers.
