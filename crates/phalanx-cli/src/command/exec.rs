@@ -1,10 +1,12 @@
 //! The command that runs a program elsewhere as if it ran here.
 
 use std::convert::Infallible;
+use std::time::Duration;
 
 use clap::Args;
 use phalanx::{NodeId, WorkerHandle};
 use phalanx_drivers::process::{Exit as ProgramExit, Program};
+use tokio::time::timeout;
 
 use super::program::{Attached, Surroundings, attach, end_like, feed, read, tell_end};
 use super::remote::{Interrupts, Writer, ended_by_user, given_up, of_this_program, pass_on};
@@ -13,6 +15,9 @@ use crate::exit::Failure;
 use crate::output::FormatArguments;
 use crate::target::Target;
 use phalanx_operator::forms::shown;
+
+/// How long `exec` waits for the task to end once the program has exited and all of its output is here.
+const TASK_END_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Args)]
 #[command(
@@ -70,6 +75,13 @@ impl Arguments {
             never = follow_size(terminal.as_mut(), &program) => match never {},
         };
         tell_end(&mut writer, exit)?;
+        // The task holds its slot until the worker has the receipt for the output, which is lost if this process exits too early.
+        // The exit status is already known, so an error here changes nothing.
+        tokio::select! {
+            biased;
+            _ = timeout(TASK_END_TIMEOUT, program.finished()) => {}
+            _ = interrupts.next() => {}
+        }
         Ok(exit)
     }
 }

@@ -45,6 +45,19 @@ fn a_program_runs_there_as_if_it_ran_here() {
 }
 
 #[test]
+fn exec_over_the_network_returns_only_after_its_task_has_ended() {
+    let place = Place::new();
+    let cluster = Cluster::start(&place);
+    let remote = ["--address", &cluster.listen, "--cluster", "media", "--secret-file", "secret"];
+    for _ in 0..10 {
+        place
+            .run(&[&["exec", "worker-1", "-n"], &remote[..], &["--", "sh", "-c", ":"]].concat())
+            .ends_with(0);
+    }
+    assert_eq!(cluster.ask(&["task", "ls", "-o", "json"]).json()["tasks"], Value::Array(Vec::new()));
+}
+
+#[test]
 fn what_is_written_here_is_read_there() {
     let place = Place::new();
     let _cluster = Cluster::start(&place);
