@@ -68,7 +68,7 @@ impl Run {
 
     /// Where its ports are, if the policy publishes them at this address.
     pub(super) fn reached_at(&self, published: IpAddr) -> IpAddr {
-        if self.network == HOST_NETWORK { Ipv4Addr::LOCALHOST.into() } else { published }
+        if self.network == HOST_NETWORK { Ipv4Addr::UNSPECIFIED.into() } else { published }
     }
 }
 
@@ -88,16 +88,21 @@ impl Checks<'_> {
         let mut former = None;
         loop {
             sleep(course.pause(Instant::now().into_std())).await;
-            let answer = match course.probe() {
-                Probe::Command(words) => match self.command(words, &mut former).await {
-                    Ok(answer) => answer,
-                    Err(error) => {
-                        // The daemon may be away for a while, which is no fault of the container.
-                        tracing::warn!(task = %self.cx.id(), %error, "a health check cannot be made, and does not count");
-                        continue;
-                    }
-                },
-                probe => reach(probe, self.address, course.timeout()).await,
+            let made = match course.probe() {
+                Probe::Command(words) => {
+                    self.command(words, &mut former).await.map_err(|error| error.to_string())
+                }
+                probe => {
+                    reach(probe, self.address, course.timeout()).await.map_err(|error| error.to_string())
+                }
+            };
+            let answer = match made {
+                Ok(answer) => answer,
+                Err(error) => {
+                    // The daemon may be away, or the worker out of file descriptors. Neither is a fault of the container.
+                    tracing::warn!(task = %self.cx.id(), error, "a health check cannot be made, and does not count");
+                    continue;
+                }
             };
             if self.cx.is_told_to_stop() {
                 // It has its own time to end.

@@ -4,6 +4,7 @@
 //! (`TaskContext::note_health`). A program that fails too many in a row is stopped, and its task has failed.
 
 mod course;
+mod listeners;
 mod reach;
 mod text;
 
@@ -45,7 +46,7 @@ pub struct HealthCheck {
 pub enum Probe {
     /// A program with its arguments, beside the one that is checked and as that runs: it is well with exit code 0.
     Command(Vec<String>),
-    /// Something listens at this TCP port of the worker's machine.
+    /// Something listens at this TCP port of the worker's machine, on any of its addresses.
     Port(u16),
     /// A GET at this port and path of the worker's machine is answered with a status from 200 to 399.
     Http {

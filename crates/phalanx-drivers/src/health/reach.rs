@@ -4,28 +4,39 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::time::Duration;
 
+use rustix::io::Errno;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use super::Probe;
+use super::{Probe, listeners};
 
 /// The longest first line of an answer.
 const LINE_BYTES_MAX: u64 = 1_024;
 
-/// Tries it once at an address of this machine, for so long at most. A command is none of this.
+/// Makes a port or HTTP check at an address of this machine, or at any of them if `at` is unspecified. The inner result is the verdict.
 ///
 /// # Errors
-/// Why it is not well, in words.
-pub(crate) async fn reach(probe: &Probe, at: IpAddr, longest: Duration) -> Result<(), String> {
+/// The worker lacks the resources for the check, such as a file descriptor. That says nothing about the program.
+pub(crate) async fn reach(probe: &Probe, at: IpAddr, longest: Duration) -> io::Result<Result<(), String>> {
     let trying = async {
         match probe {
-            Probe::Port(port) => connect(at, *port).await.map(drop).map_err(|error| error.to_string()),
-            Probe::Http { port, path } => ask(at, *port, path).await,
-            Probe::Command(_) => Err("a command is not reached over the network".to_owned()),
+            Probe::Port(port) => connect(at, *port).await.map(|_| Ok(())),
+            Probe::Http { port, path } => first_line(at, *port, path).await.map(|line| judge(&line)),
+            Probe::Command(_) => Ok(Err("a command is not reached over the network".to_owned())),
         }
     };
-    timeout(longest, trying).await.unwrap_or_else(|_| Err(late(longest)))
+    match timeout(longest, trying).await {
+        Ok(Err(error)) if !is_exhaustion(&error) => Ok(Err(error.to_string())),
+        Ok(result) => result,
+        Err(_) => Ok(Err(late(longest))),
+    }
+}
+
+/// Whether the worker has run out of file descriptors, memory or local ports.
+fn is_exhaustion(error: &io::Error) -> bool {
+    let errno = Errno::from_io_error(error);
+    matches!(errno, Some(Errno::MFILE | Errno::NFILE | Errno::NOMEM | Errno::NOBUFS | Errno::ADDRNOTAVAIL))
 }
 
 /// What is said of a check that took too long.
@@ -33,18 +44,28 @@ pub(crate) fn late(longest: Duration) -> String {
     format!("no answer within {longest:?}")
 }
 
-/// The machine itself is reached by either version of IP: a server may listen at one of them only.
+/// For an unspecified address, tries the IPv4 loopback, then each address with a listener on the port, then the IPv6 loopback.
 async fn connect(at: IpAddr, port: u16) -> io::Result<TcpStream> {
-    let is_own = at.is_loopback() || at.is_unspecified();
-    let first = if is_own { Ipv4Addr::LOCALHOST.into() } else { at };
-    match TcpStream::connect((first, port)).await {
-        Err(error) if is_own => TcpStream::connect((Ipv6Addr::LOCALHOST, port)).await.map_err(|_| error),
-        connected => connected,
+    if !at.is_unspecified() {
+        return TcpStream::connect((at, port)).await;
     }
+    let refusal = match TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await {
+        Err(error) if !is_exhaustion(&error) => error,
+        result => return result,
+    };
+    let listened = listeners::addresses(port)?.into_iter().filter(|address| !address.is_unspecified());
+    for address in listened.chain([Ipv6Addr::LOCALHOST.into()]) {
+        match TcpStream::connect((address, port)).await {
+            // Here this error means that the machine lacks the address, as where IPv6 is disabled.
+            Err(error) if error.kind() == io::ErrorKind::AddrNotAvailable || !is_exhaustion(&error) => {}
+            result => return result,
+        }
+    }
+    Err(refusal)
 }
 
-async fn ask(at: IpAddr, port: u16, path: &str) -> Result<(), String> {
-    let line = first_line(at, port, path).await.map_err(|error| error.to_string())?;
+/// Judges the status line of an HTTP response.
+fn judge(line: &str) -> Result<(), String> {
     let mut words = line.split_ascii_whitespace();
     let is_http = words.next().is_some_and(|word| word.starts_with("HTTP/1."));
     match words.next().and_then(|status| status.parse::<u16>().ok()).filter(|_| is_http) {
@@ -72,7 +93,7 @@ mod tests {
     use super::*;
 
     const LONG: Duration = Duration::from_secs(60);
-    const HERE: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
+    const HERE: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
 
     /// Answers one connection with these bytes, and then holds it open.
     async fn server(answer: Vec<u8>) -> u16 {
@@ -89,7 +110,7 @@ mod tests {
 
     async fn asked(answer: impl Into<Vec<u8>>) -> Result<(), String> {
         let port = server(answer.into()).await;
-        reach(&Probe::Http { port, path: "/health".into() }, HERE, LONG).await
+        reach(&Probe::Http { port, path: "/health".into() }, HERE, LONG).await.unwrap()
     }
 
     #[tokio::test]
@@ -107,17 +128,41 @@ mod tests {
         let port = server(Vec::new()).await;
         let probe = Probe::Http { port, path: "/".into() };
         assert_eq!(
-            reach(&probe, HERE, Duration::from_millis(50)).await,
+            reach(&probe, HERE, Duration::from_millis(50)).await.unwrap(),
             Err("no answer within 50ms".to_owned())
         );
     }
 
     #[tokio::test]
     async fn a_port_is_well_where_something_listens() {
+        // On Linux, 127.0.0.2 is an address of the machine that a connection to 127.0.0.1 does not reach, like a LAN address.
+        let addresses = ["127.0.0.1:0"].into_iter().chain(cfg!(target_os = "linux").then_some("127.0.0.2:0"));
+        for address in addresses {
+            let listener = TcpListener::bind(address).await.unwrap();
+            let probe = Probe::Port(listener.local_addr().unwrap().port());
+            assert_eq!(reach(&probe, HERE, LONG).await.unwrap(), Ok(()), "{address}");
+            drop(listener);
+            assert!(reach(&probe, HERE, LONG).await.unwrap().is_err(), "{address}");
+        }
+    }
+
+    /// Runs again in a child process with a low limit, so that the other tests keep their file descriptors.
+    #[tokio::test]
+    async fn a_check_without_a_file_descriptor_has_no_verdict() {
+        const IN_CHILD: &str = "PHALANX_TEST_FEW_FILES";
+        if std::env::var_os(IN_CHILD).is_none() {
+            let mut child = std::process::Command::new("sh");
+            child.args(["-c", "ulimit -n 64 && exec \"$0\" a_check_without_a_file_descriptor"]);
+            let output = child.arg(std::env::current_exe().unwrap()).env(IN_CHILD, "1").output().unwrap();
+            return assert!(String::from_utf8_lossy(&output.stdout).contains(" 1 passed"), "{output:?}");
+        }
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let probe = Probe::Port(listener.local_addr().unwrap().port());
-        assert_eq!(reach(&probe, HERE, LONG).await, Ok(()));
-        drop(listener);
-        assert!(reach(&probe, HERE, LONG).await.is_err());
+        let port = listener.local_addr().unwrap().port();
+        let files: Vec<_> = std::iter::from_fn(|| std::fs::File::open("/dev/null").ok()).collect();
+        for probe in [Probe::Port(port), Probe::Http { port, path: "/".into() }] {
+            assert!(reach(&probe, HERE, LONG).await.is_err(), "{probe}");
+        }
+        drop(files);
+        assert_eq!(reach(&Probe::Port(port), HERE, LONG).await.unwrap(), Ok(()));
     }
 }

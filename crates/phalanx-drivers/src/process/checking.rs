@@ -129,18 +129,21 @@ impl Checks {
             let mut course = Course::new(self.check.clone(), Instant::now().into_std());
             loop {
                 sleep(course.pause(Instant::now().into_std())).await;
-                let answer = match course.probe() {
+                let made = match course.probe() {
                     Probe::Command(words) => {
-                        let command = beside(&self.run, words, environment.clone());
-                        match self.command(command).await {
-                            Ok(answer) => answer,
-                            Err(Unmade(why)) => {
-                                tracing::warn!(task = %self.cx.id(), why, "a health check cannot be made, and does not count");
-                                continue;
-                            }
-                        }
+                        self.command(beside(&self.run, words, environment.clone())).await
                     }
-                    probe => reach(probe, Ipv4Addr::LOCALHOST.into(), course.timeout()).await,
+                    probe => {
+                        let reached = reach(probe, Ipv4Addr::UNSPECIFIED.into(), course.timeout()).await;
+                        reached.map_err(|error| Unmade(error.to_string()))
+                    }
+                };
+                let answer = match made {
+                    Ok(answer) => answer,
+                    Err(Unmade(why)) => {
+                        tracing::warn!(task = %self.cx.id(), why, "a health check cannot be made, and does not count");
+                        continue;
+                    }
                 };
                 self.cx.note_health(answer.is_ok()).await;
                 if let Some(why) = course.handle(Instant::now().into_std(), answer) {
