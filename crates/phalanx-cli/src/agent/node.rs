@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use phalanx::{
     Boot, ClusterEvent, ClusterEvents, Config, Control, Credential, Environment, FileStore, FileStoreError,
-    MemberEvent, Role, SecretChangeError, StartError, StoreError, Worker,
+    MemberEvent, Role, SecretChangeError, StartError, StoreError, SystemMeter, Worker,
 };
 use phalanx_operator::Operated;
 use tokio::time::{sleep, timeout};
@@ -213,6 +213,7 @@ async fn environment(settings: &Settings) -> Result<Environment, Failure> {
     made.map_err(|error| Failure::failed(format!("{}: {error}", folder.display())))?;
     let path = folder.join(STORE);
     let opened = first_free(|| open_store(&path, settings.role), is_in_use).await;
+    let environment = environment.with_meter(SystemMeter::for_directory(folder));
     Ok(environment.with_store(opened.map_err(Failure::failed)?))
 }
 

@@ -1,17 +1,24 @@
 //! How full a node's machine is, measured now and then and smoothed, for the choice of a worker.
 
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use phalanx_base::Usage;
 use phalanx_jobs::{Spawn, WorkerService};
 use phalanx_placement::Metrics;
-use sysinfo::{Disks, System};
+use sysinfo::System;
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
 /// How often a node measures: as often as it reports.
 const INTERVAL: Duration = Duration::from_secs(5);
+
+/// The `memory.stat` of the container's cgroup, in version 1 and in version 2, with the keys that count reclaimable memory.
+const MEMORY_STATS: [(&str, &[&str]); 2] = [
+    ("/sys/fs/cgroup/memory/memory.stat", &["total_active_file", "total_inactive_file"]),
+    ("/sys/fs/cgroup/memory.stat", &["active_file", "inactive_file", "slab_reclaimable"]),
+];
 
 /// Measures how much of a machine is in use.
 pub trait Meter: Send + Sync + 'static {
@@ -19,23 +26,33 @@ pub trait Meter: Send + Sync + 'static {
     fn measure(&self) -> Metrics;
 }
 
-/// The machine that the process runs on, as the operating system tells it; memory by the limit of the process's control group,
-/// where it has one. What the system does not tell is not known.
+/// Measures the machine that the process runs on. In a container, memory is measured against the cgroup's limit. Page cache does not
+/// count as used. A value that the operating system does not report is `None`.
 pub struct SystemMeter(Mutex<Measured>);
 
 struct Measured {
     system: Option<System>,
-    disks: Option<Disks>,
+    /// A path on the file system that is measured.
+    directory: PathBuf,
     /// How much processor time was used is known from the second time on.
     knows_cpu: bool,
 }
 
 impl SystemMeter {
-    /// A meter that has measured nothing yet.
+    /// A meter that reports the root file system as the disk.
     #[must_use]
     pub fn new() -> Self {
-        let (system, disks) = (System::new().ok(), Disks::new().ok());
-        Self(Mutex::new(Measured { system, disks, knows_cpu: false }))
+        Self::for_directory("/")
+    }
+
+    /// A meter that reports the file system of `directory` as the disk, with the same percentage as `df`.
+    #[must_use]
+    pub fn for_directory(directory: impl Into<PathBuf>) -> Self {
+        Self(Mutex::new(Measured {
+            system: System::new().ok(),
+            directory: directory.into(),
+            knows_cpu: false,
+        }))
     }
 }
 
@@ -48,7 +65,7 @@ impl Default for SystemMeter {
 impl Meter for SystemMeter {
     fn measure(&self) -> Metrics {
         let mut measured = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let Measured { system, disks, knows_cpu } = &mut *measured;
+        let Measured { system, directory, knows_cpu } = &mut *measured;
         let mut metrics = Metrics::default();
         if let Some(system) = system {
             system.refresh_cpu_usage();
@@ -57,10 +74,7 @@ impl Meter for SystemMeter {
             (metrics.memory, metrics.load) = (memory(system), load(system));
             *knows_cpu = true;
         }
-        if let Some(disks) = disks {
-            disks.refresh(true);
-            metrics.disk = disk(disks);
-        }
+        metrics.disk = disk(directory);
         metrics
     }
 }
@@ -73,22 +87,43 @@ fn share(used: f64, of: f64) -> Option<f64> {
 fn memory(system: &System) -> Option<f64> {
     match system.cgroup_limits().filter(|limits| limits.total_memory > 0) {
         Some(limits) => {
-            let used = limits.total_memory.saturating_sub(limits.free_memory);
+            let charged = limits.total_memory.saturating_sub(limits.free_memory);
+            let cache = MEMORY_STATS
+                .iter()
+                .find_map(|(path, keys)| Some(sum_of(&std::fs::read_to_string(path).ok()?, keys)));
+            let used = cache.map_or(limits.rss, |cache| charged.saturating_sub(cache));
             share(used as f64, limits.total_memory as f64)
         }
         None => share(system.used_memory() as f64, system.total_memory() as f64),
     }
 }
 
+/// Adds up the values of `keys` in the text of a `memory.stat`.
+fn sum_of(stat: &str, keys: &[&str]) -> u64 {
+    let entries = stat.lines().filter_map(|line| line.split_once(' '));
+    entries.filter(|(key, _)| keys.contains(key)).filter_map(|(_, bytes)| bytes.parse::<u64>().ok()).sum()
+}
+
 fn load(system: &System) -> Option<f64> {
     share(System::load_average().ok()?.one, system.cpus().len() as f64)
 }
 
-/// The disk of the root folder: the one with the shortest path.
-fn disk(disks: &Disks) -> Option<f64> {
-    let root = disks.into_iter().min_by_key(|disk| disk.mount_point().as_os_str().len())?;
-    let (total, free) = (root.total_space(), root.available_space());
-    share(total.saturating_sub(free) as f64, total as f64)
+/// As in `df`, the blocks that are reserved for root count as neither used nor available.
+#[cfg(unix)]
+fn disk(directory: &Path) -> Option<f64> {
+    let stat = rustix::fs::statvfs(directory).ok()?;
+    let used = stat.f_blocks.saturating_sub(stat.f_bfree) as f64;
+    share(used, used + stat.f_bavail as f64)
+}
+
+/// The innermost mount that contains the directory.
+#[cfg(not(unix))]
+fn disk(directory: &Path) -> Option<f64> {
+    let (directory, mut disks) = (std::path::absolute(directory).ok()?, sysinfo::Disks::new().ok()?);
+    disks.refresh(true);
+    let mounts = (&disks).into_iter().filter(|disk| directory.starts_with(disk.mount_point()));
+    let disk = mounts.max_by_key(|disk| disk.mount_point().as_os_str().len())?;
+    share(disk.total_space().saturating_sub(disk.available_space()) as f64, disk.total_space() as f64)
 }
 
 /// Measures for as long as the worker runs.
@@ -122,5 +157,29 @@ mod tests {
             assert!(share.is_some_and(|share| (0.0..=1.0).contains(&share)), "{memory:?} {cpu:?} {load:?}");
         }
         assert!(disk.is_none_or(|share| (0.0..=1.0).contains(&share)), "{disk:?}");
+    }
+
+    #[test]
+    fn page_cache_is_reclaimable_and_shared_memory_is_not() {
+        let [(_, version_1), (_, version_2)] = MEMORY_STATS;
+        let stat = "cache 9\nactive_file 1\ntotal_rss 20\ntotal_shmem 5\ntotal_inactive_file 200\ntotal_active_file 30\n";
+        assert_eq!(sum_of(stat, version_1), 230);
+        let stat = "anon 20\nfile 235\nshmem 5\ninactive_file 200\nactive_file 30\nslab_reclaimable 2\n";
+        assert_eq!(sum_of(stat, version_2), 232);
+    }
+
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn the_disk_is_the_file_system_of_the_directory_as_df_reports_it() {
+        for directory in [std::env::temp_dir(), PathBuf::from("/dev")] {
+            let df = std::process::Command::new("df").arg("-P").arg(&directory).output().unwrap();
+            let table = String::from_utf8(df.stdout).unwrap();
+            let percent = table.split_whitespace().rev().find_map(|word| word.strip_suffix('%'));
+            let Some(percent) = percent else { continue };
+            let ours = SystemMeter::for_directory(&directory).measure().disk.unwrap() * 100.0;
+            // `df` rounds up, and other tests write meanwhile.
+            assert!((ours - percent.parse::<f64>().unwrap()).abs() < 2.0, "{ours}: {table}");
+        }
+        assert_eq!(SystemMeter::for_directory("/no/such/directory").measure().disk, None);
     }
 }
