@@ -1,6 +1,7 @@
 //! SIGHUP: an agent reads its files again, and goes on with what it can take over while it runs. The log names the rest.
 //!
-//! The same signal says that a terminal has gone. An agent that was started there ends with it, as other programs do.
+//! The same signal says that a terminal has gone. An agent that was started there ends with it, as other programs do, unless
+//! it was started with the signal ignored, as by `nohup`. Such an agent still reloads.
 
 use std::fs::File;
 use std::future::pending;
@@ -28,9 +29,8 @@ const TERMINAL_PAUSE: Duration = Duration::from_millis(100);
 
 /// Waits for the signal.
 pub(super) struct Reload {
-    /// None where this program was started to ignore it, as by `nohup`.
-    hangups: Option<Signal>,
-    has_terminal: bool,
+    hangups: Signal,
+    ends_with_terminal: bool,
     parts: Parts,
 }
 
@@ -55,20 +55,21 @@ impl Reload {
         secrets: Arc<Notify>,
     ) -> Result<Self, Failure> {
         let kind = SignalKind::hangup();
-        let hangups = if is_ignored(kind) { None } else { Some(signal(kind).map_err(Failure::failed)?) };
+        // Installing the handler replaces the inherited disposition, so that is read first.
+        let ends_with_terminal = !is_ignored(kind) && File::open(TERMINAL).is_ok();
+        let hangups = signal(kind).map_err(Failure::failed)?;
         let authorities = settings.mqtt.tls.as_ref().and_then(|tls| tls.client_authorities.as_ref());
         let files = [("mqtt-client-authorities", authorities)];
         let files = files.into_iter().filter_map(|(key, path)| Some((key, path?.clone())));
         let at_start = files.map(|(key, path)| (key, path.clone(), mark(&path))).collect();
         let parts = Parts { source, filter, certificates, secrets, at_start };
-        Ok(Self { hangups, has_terminal: File::open(TERMINAL).is_ok(), parts })
+        Ok(Self { hangups, ends_with_terminal, parts })
     }
 
     /// Reads everything again at each signal. Returns once the terminal has gone at which the agent was started.
-    pub(super) async fn follow(self) {
-        let Some(mut hangups) = self.hangups else { return pending().await };
-        while hangups.recv().await.is_some() {
-            if self.has_terminal {
+    pub(super) async fn follow(mut self) {
+        while self.hangups.recv().await.is_some() {
+            if self.ends_with_terminal {
                 sleep(TERMINAL_PAUSE).await;
                 if File::open(TERMINAL).is_err() {
                     return;

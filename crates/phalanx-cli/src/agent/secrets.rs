@@ -32,6 +32,8 @@ pub(super) struct SecretFile {
     source: CredentialSource,
     /// The file that was read last.
     read: Option<Mark>,
+    /// Why the last read failed, if it did.
+    failure: Option<String>,
     again: Arc<Notify>,
 }
 
@@ -41,7 +43,7 @@ impl SecretFile {
         let source = CredentialSource::of(settings);
         let read = source.file().and_then(mark);
         let (proof, warning) = source.read()?;
-        Ok((Self { source, read, again: Arc::default() }, proof, warning))
+        Ok((Self { source, read, failure: None, again: Arc::default() }, proof, warning))
     }
 
     /// Lets the file be read again at once.
@@ -49,18 +51,20 @@ impl SecretFile {
         self.again.clone()
     }
 
-    /// Gives the node what the file has, whenever that has changed. What cannot be read changes nothing, and people are told.
+    /// Loads the file whenever it changes. After a failure the node keeps its secrets, and the read is retried every second: a repair
+    /// such as `chown` does not change the file's [`Mark`].
     pub(super) async fn follow(mut self, node: &Node) -> Infallible {
         let Some(path) = self.source.file().map(Path::to_owned) else { return pending().await };
         let mut seen = self.read;
         loop {
             tokio::select! {
                 biased;
-                () = self.again.notified() => {}
+                // An explicit reload logs its failure even if that is the same as before.
+                () = self.again.notified() => self.failure = None,
                 () = sleep(LOOK_PAUSE) => {
                     // A file that is still being written is left until it stays as it is.
                     let before = std::mem::replace(&mut seen, mark(&path));
-                    if seen == self.read || seen != before {
+                    if seen != before || (seen == self.read && self.failure.is_none()) {
                         continue;
                     }
                 }
@@ -71,12 +75,13 @@ impl SecretFile {
         }
     }
 
-    fn take(&self, node: &Node, path: &Path) {
+    fn take(&mut self, node: &Node, path: &Path) {
         let taken = self.source.shared().and_then(|(credential, warning)| {
             let changed = node.change_secrets(&credential);
             changed.map_err(|error| Failure::usage(format!("{}: {error}", path.display())))?;
             Ok((credential.secrets(), warning))
         });
+        let former = std::mem::replace(&mut self.failure, taken.as_ref().err().map(Failure::to_string));
         match taken {
             Ok((secrets, warning)) => {
                 let file = path.display();
@@ -85,6 +90,7 @@ impl SecretFile {
                     tracing::warn!("{warning}");
                 }
             }
+            Err(_) if self.failure == former => {}
             Err(failure) => {
                 tracing::error!("the node goes on with the secrets that it has: {failure}");
                 node.note_unread_secrets(&format!(

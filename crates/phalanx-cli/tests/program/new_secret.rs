@@ -230,6 +230,25 @@ fn a_file_that_cannot_be_read_leaves_the_node_with_what_it_had() {
     ask().ends_with(0);
 }
 
+/// As after `chown`, the repair changes neither the size, the modification time nor the inode.
+#[test]
+fn a_file_that_could_not_be_read_is_retried() {
+    let place = Place::new();
+    let both = ["other", "secret"].map(|name| fs::read_to_string(place.path(name)).unwrap()).concat();
+    let agent = place.agent("control-1", &[]);
+    agent.wait_until_ready();
+    let overwrite = |text: &str| {
+        let mut file = fs::OpenOptions::new().write(true).open(place.path("secret")).unwrap();
+        file.write_all(text.as_bytes()).unwrap();
+        file.set_modified(std::time::UNIX_EPOCH).unwrap();
+    };
+    overwrite(&"?".repeat(both.len()));
+    eventually("the failure is reported", || notice(&agent, "secrets-unread"));
+    overwrite(&both);
+    eventually("both secrets are loaded", || notice(&agent, "secret-changes"));
+    assert_eq!(notice(&agent, "secrets-unread"), None);
+}
+
 #[test]
 fn a_secrets_file_is_changed_in_place() {
     let place = Place::new();

@@ -86,16 +86,18 @@ fn open_terminal() -> (OwnedFd, Stdio) {
 #[test]
 fn an_agent_ends_with_its_terminal_unless_it_is_to_stay() {
     for (by, stays) in [
-        (&["setsid", "--ctty"][..], false),
-        (&["setsid", "--ctty", "sh", "-c", "trap '' HUP; exec \"$@\"", "sh"], true),
+        (["setsid", "--ctty", "sh", "-c", "exec \"$@\" 2> a.log", "sh"], false),
+        (["setsid", "--ctty", "sh", "-c", "trap '' HUP; exec \"$@\" 2> a.log", "sh"], true),
     ] {
         let place = Place::new();
-        configure(&place, "");
+        configure(&place, "log = \"info\"\n");
         let (terminal, input) = open_terminal();
-        let mut agent = place.start_by(by, &FIXED, input);
+        let mut agent = place.start_by(&by, &FIXED, input);
         wait_until_ready(&place);
-        // Read again, and nothing else, while the terminal is there.
+        // While the terminal is there, the signal only reloads, with and without `nohup`.
         agent.signal(Signal::HUP);
+        let log = || fs::read_to_string(place.path("a.log")).unwrap();
+        eventually("the agent reloads", || log().contains("SIGHUP").then_some(()));
         wait_until_ready(&place);
         drop(terminal);
         if stays {
