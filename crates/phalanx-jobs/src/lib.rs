@@ -48,6 +48,7 @@ mod transfer;
 mod transmit;
 pub mod wire;
 mod worker;
+mod worker_drain;
 
 pub use any_error::AnyError;
 pub use attempts::CallOptions;
@@ -127,3 +128,5 @@ pub use topic_questions::{ShareQuestions, TopicQuestions};
 pub use transfer::{OutgoingTransfer, Transfer, TransferError};
 pub use transmit::Transmit;
 pub use worker::{SUPERSEDED_GRACE, WorkerCore, WorkerEvent, WorkerIdentity};
+#[doc(hidden)]
+pub use worker_drain::{DrainKind, DrainStore};

@@ -7,7 +7,7 @@ use std::time::Duration;
 use phalanx::NodeId;
 use phalanx_operator::Client;
 use phalanx_operator::forms::Trouble;
-use phalanx_operator::forms::leaving::{Leaving, Listener};
+use phalanx_operator::forms::leaving::{DrainKind, Leaving, Listener};
 use serde_json::Value;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -23,7 +23,7 @@ const FIRST_WORD: Duration = Duration::from_secs(10);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Order {
     /// To let its tasks go elsewhere, or end, for so long; then to stop those that are left, with this grace.
-    Drain { deadline: Duration, grace: Option<Duration> },
+    Drain { deadline: Duration, grace: Option<Duration>, kind: DrainKind },
     /// To stop its tasks, which have so long for it.
     Stop { deadline: Duration },
 }
@@ -65,7 +65,7 @@ async fn run(client: Client, node: NodeId, order: Order, told: watch::Sender<Hea
     let leaving = async {
         let mut worker = Leaving::new(client, &node, Teller(told.clone())).await?;
         match order {
-            Order::Drain { deadline, grace } => worker.drain(deadline, grace).await,
+            Order::Drain { deadline, grace, kind } => worker.with_kind(kind).drain(deadline, grace).await,
             Order::Stop { deadline } => worker.stop(deadline).await,
         }
     };

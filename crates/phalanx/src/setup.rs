@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use phalanx_base::{Boot, ClusterSeal, Generation, Labels, NodeId, Role, planted};
 use phalanx_discovery::{ClusterScope, Discover, DiscoverContext, DynDiscover};
-use phalanx_jobs::{JobHandlers, RegisterError, Tracer, WorkerIdentity};
+use phalanx_jobs::{DrainKind, DrainStore, JobHandlers, RegisterError, Tracer, WorkerIdentity};
 use phalanx_transport::{
     BindError, ClusterId, Credential, Endpoint, EndpointConfig, LocalNode, Login, WireRange,
 };
@@ -22,6 +22,7 @@ use crate::runtime::environment::Environment;
 use crate::runtime::notice::NoticeBoard;
 use crate::runtime::spawn::NodeSpawn;
 use crate::runtime::stored;
+use crate::runtime::stored_drain::StoredDrain;
 use crate::runtime::storing::Storing;
 
 /// What both builders offer, written once.
@@ -205,6 +206,7 @@ impl Setup {
         let begin = |login| OwnPassport::begin(login, &self.credential, &storing, &environment);
         let passport = self.login.map(begin).transpose()?;
         let (boot, previous) = boot(self.id, &environment, &storing).await?;
+        let drain = StoredDrain::load(environment.store.as_ref(), storing.clone(), &boot.node)?;
         let wall_clock = environment.wall_clock.clone();
         let links = SharedLinks::new(LinkTable::new(boot.clone(), wall_clock.clone()));
         let namesakes = Namesakes::new(boot.node.clone(), notices.clone(), wall_clock, spawn.clone());
@@ -226,7 +228,15 @@ impl Setup {
         let is_present = self.wire == WireRange::SUPPORTED;
         classes.extend(is_present.then(|| jobs.answer_metrics(metrics.clone())));
         classes.extend(passport.map(|passport| jobs.answer_passports(passport)));
-        let identity = WorkerIdentity { boot: boot.clone(), role, labels: self.labels, classes };
+        let mut identity = WorkerIdentity { boot: boot.clone(), role, labels: self.labels, classes };
+        if environment.store.is_durable() {
+            if drain.is_drained() {
+                tracing::info!("this node is drained, and takes no task until `phalanx node ready`");
+                // If the label does not fit, the node still starts in standby.
+                DrainKind::Persistent.mark(&mut identity.labels);
+            }
+            jobs.persist_drains(Arc::new(drain));
+        }
         Ok(Base {
             boot,
             endpoint,

@@ -94,3 +94,40 @@ fn a_folder_of_another_cluster_is_refused() {
     agent.ends_with(2);
     assert!(agent.log().contains("is of the cluster other"), "{}", agent.log());
 }
+
+#[test]
+fn a_forced_drain_fails_while_replicas_cannot_move() {
+    let place = Place::new();
+    let control = place.agent("control", &[]);
+    let role = ["--role", "worker", "--worker-credential-file", "worker", "--discover", &control.listen()];
+    let folder = place.path("disk");
+    let data = ["--drivers.data.folder", folder.to_str().unwrap(), "--drivers.data.bytes-max", "1GiB"];
+    let process = ["--drivers.process.programs", "sleep", "--drivers.process.roots", "/"];
+    let worker = place.agent("only", &[&role[..], &data, &process].concat());
+    worker.wait_until_ready();
+    control.ask(&["node", "drain", "only"]).ends_with(0);
+    control.ask(&["node", "ready", "only"]).ends_with(0);
+    control.ask(&["data", "create", "results", "--copies", "1"]).ends_with(0);
+    fs::write(place.path("one"), "work").unwrap();
+    control.ask(&["data", "put", "results/one", "one"]).ends_with(0);
+    place.run(&["task", "run", "only", "--socket", "control.sock", "--", "sleep", "600"]).ends_with(0);
+
+    let forced = control.ask(&["node", "drain", "only", "--deadline", "100ms", "--force"]).ends_with(1);
+    assert!(forced.err.contains("1 killed") && forced.err.contains("still holds replicas"), "{forced:?}");
+    let stopped = control.ask(&["node", "stop", "only"]).ends_with(0);
+    assert!(stopped.err.contains("drain it before you remove its machine"), "{stopped:?}");
+    assert_eq!(control.ask(&["data", "get", "results/one"]).ends_with(0).out, "work");
+
+    // A control node that has lost its metadata knows of no replica, but the worker does.
+    let listen = control.listen();
+    drop(control);
+    let amnesic = ["agent", "--cluster", "media", "--node", "control", "--secret-file", "secret"];
+    let at = ["--listen", &listen, "--socket", "amnesic.sock"];
+    let _control = place.start_for_good(&[&amnesic[..], &at].concat());
+    let ask = |arguments: &[&str]| place.run(&[arguments, &["--socket", "amnesic.sock"]].concat());
+    within(Duration::from_secs(60), "the worker is back", || {
+        ask(&["node", "describe", "only"]).out.contains("owner").then_some(())
+    });
+    let refused = ask(&["node", "drain", "only", "--deadline", "100ms"]).ends_with(1);
+    assert!(refused.err.contains("1 parts of results are left"), "{refused:?}");
+}

@@ -1,12 +1,14 @@
 //! Nodes that are labelled, turned, stopped and drained, and the small data of one.
 
 use std::collections::BTreeSet;
+use std::fs;
 use std::process::Stdio;
 
+use rustix::process::Signal;
 use serde_json::Value;
 
 use crate::agents::{Place, eventually};
-use crate::workers::{Cluster, at_control};
+use crate::workers::{Cluster, another, at_control};
 
 #[test]
 fn a_worker_is_labelled_and_turned() {
@@ -150,4 +152,75 @@ fn labels_for_good_outlive_the_worker_and_others_do_not() {
     });
     cluster.ask(&["node", "label", "worker-1"]).ends_with(2);
     cluster.ask(&["node", "label", "worker-1", "--reset", "gpu"]).ends_with(2);
+}
+
+#[test]
+fn a_drain_stops_per_node_jobs_after_all_other_work() {
+    let place = Place::new();
+    let cluster = Cluster::start(&place);
+    let script = |name: &str, delay: &str| {
+        let order = place.path("order");
+        let on_stop = format!("sleep {delay}; echo {name} >> {}; exit", order.display());
+        format!("trap '{on_stop}' TERM; touch {}; while :; do sleep 0.1; done", place.path(name).display())
+    };
+    let process = format!("program = \"sh\"\narguments = [\"-c\", {:?}]", script("collector", "0"));
+    let job = format!("name = \"collector\"\ncount = \"per-node\"\n[process]\n{process}\n");
+    fs::write(place.path("job.toml"), job).unwrap();
+    cluster.ask(&["job", "apply", "job.toml"]).ends_with(0);
+    place.run(&at_control(&["task", "run", "worker-1"], &["sh", "-c", &script("work", "0.3")])).ends_with(0);
+    eventually("both run", || {
+        (place.path("collector").exists() && place.path("work").exists()).then_some(())
+    });
+
+    cluster.ask(&["node", "drain", "worker-1", "--deadline", "100ms", "--force"]).ends_with(0);
+    assert_eq!(fs::read_to_string(place.path("order")).unwrap(), "work\ncollector\n");
+
+    fs::remove_file(place.path("collector")).unwrap();
+    cluster.ask(&["node", "ready", "worker-1"]).ends_with(0);
+    eventually("the per-node job runs again", || place.path("collector").exists().then_some(()));
+    let alone = cluster.ask(&["node", "drain", "worker-1"]).ends_with(0);
+    assert!(alone.err.contains("of 1 task"), "{alone:?}");
+}
+
+#[test]
+fn a_persistent_drain_outlasts_restarts_until_the_worker_is_made_ready() {
+    let place = Place::new();
+    let mut cluster = Cluster::start(&place);
+    cluster.ask(&["node", "drain", "worker-1", "--persist"]).ends_with(0);
+    // Neither a weaker drain nor new labels end it.
+    cluster.ask(&["node", "drain", "worker-1"]).ends_with(0);
+    cluster.ask(&["node", "label", "worker-1", "gpu"]).ends_with(0);
+    cluster.worker.signal(Signal::KILL);
+    cluster.worker.end();
+    cluster.worker = another(&place, "worker-1", &cluster.listen);
+    assert!(cluster.worker.status()["explanation"].as_str().unwrap().starts_with("standby"));
+    eventually("it has its labels", || {
+        (cluster.status() == "standby" && labels(&cluster).contains("gpu")).then_some(())
+    });
+    let listed = cluster.ask(&["node", "ls"]).ends_with(0).out;
+    assert!(listed.lines().any(|row| row.starts_with("worker-1") && row.ends_with("persistent")), "{listed}");
+    place.run(&at_control(&["task", "run", "worker-1"], &["sh"])).ends_with(1);
+
+    cluster.ask(&["node", "ready", "worker-1"]).ends_with(0);
+    cluster.restart_worker(&place);
+    // Rolling upgrades rely on the default: a restart ends the drain.
+    cluster.ask(&["node", "drain", "worker-1"]).ends_with(0);
+    cluster.restart_worker(&place);
+    assert!(!labels(&cluster).contains("draining"));
+}
+
+#[test]
+fn a_worker_without_a_data_directory_refuses_a_persistent_drain() {
+    let place = Place::new();
+    let cluster = Cluster::start(&place);
+    let identity = ["agent", "--cluster", "media", "--role", "worker", "--node", "diskless"];
+    let access = ["--worker-credential-file", "worker", "--discover", &cluster.listen, "--socket", "d.sock"];
+    let _worker = place.start_for_good(&[&identity[..], &access].concat());
+    let described = || cluster.ask(&["node", "describe", "diskless"]).out;
+    eventually("it is listed", || described().contains("ready").then_some(()));
+    let refused = cluster.ask(&["node", "drain", "diskless", "--persist"]).ends_with(1);
+    assert!(refused.err.contains("data-dir"), "{refused:?}");
+    eventually("it is not drained", || {
+        Some(described()).filter(|node| node.contains("ready") && !node.contains("draining"))
+    });
 }

@@ -2,9 +2,9 @@
 
 use tokio::sync::mpsc;
 
-use super::operations::OperationsHandler;
 use super::task_questions::{HealthHandler, QuestionsHandler};
 use super::worker::Input;
+use super::worker_drain::DrainHandler;
 use crate::class::JobClass;
 use crate::client_questions::ClientQuestions;
 use crate::data_questions::DataQuestions;
@@ -20,7 +20,7 @@ use crate::wire::ClassId;
 
 /// Adds those that came with this version of the wire, or before; returns their names.
 pub(super) fn register(jobs: &mut JobHandlers, inbox: &mpsc::Sender<Input>, wire: u16) -> Vec<ClassId> {
-    let operations = OperationsHandler { inbox: inbox.downgrade() };
+    let operations = DrainHandler::new(inbox, jobs.drain_store.take());
     let mut names = vec![jobs.register_builtin::<Operations, _>(operations)];
     if wire >= 2 {
         let questions = QuestionsHandler { inbox: inbox.downgrade() };

@@ -19,12 +19,13 @@ import { COLUMNS } from "./tasks.js";
 const told = ({ node, status }) => `${node} is ${status}.`;
 
 function Drain({ name, deed }) {
-  const drain = ({ deadline, force }) =>
-    deed.run(() => change("node/drain", { name, deadline, force }), () => `${name} is being drained. It says below what it waits for.`);
+  const drain = ({ deadline, force, persist }) =>
+    deed.run(() => change("node/drain", { name, deadline, force, persist }), () => `${name} is being drained. It says below what it waits for.`);
   return html`<${Asking} label="Drain…" title="Drain ${name}?" verb="Drain" disabled=${deed.isBusy} act=${drain}>
     <p>It gets no new task. Its tasks of jobs and its data move to other workers; all other tasks run to their end.</p>
     <label>Deadline <input name="deadline" defaultValue="10m" required /></label>
     <label class="check"><input type="checkbox" name="force" value="true" />Stop what still runs then</label>
+    <label class="check"><input type="checkbox" name="persist" value="true" />Stay drained across restarts</label>
   <//>`;
 }
 

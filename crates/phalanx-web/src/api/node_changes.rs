@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use axum::response::Response;
-use phalanx::{NodeId, Right};
-use phalanx_operator::forms::leaving::{explain, form as progress_form};
+use phalanx::{Labels, NodeId, Right};
+use phalanx_operator::forms::leaving::{DrainKind, explain, form as progress_form};
 use phalanx_operator::forms::{LabelChange, TimeSpan, Trouble, shown, word};
 use serde_json::{Value, json};
 
@@ -45,6 +45,7 @@ pub(super) const ROUTES: &[Route] = &[
             optional("deadline", "The time that its tasks may run on: 10m by default"),
             optional("force", "true: stop the tasks that still run at the deadline"),
             optional("grace", "With force, the time that they have to stop: 30s by default"),
+            optional("persist", "true: keep the worker drained across its restarts, until node/ready"),
         ],
         PROGRESS,
         |asked| Box::pin(drain(asked)),
@@ -109,7 +110,9 @@ async fn drain(asked: Asked) -> Result<Response, Trouble> {
     let deadline = duration(query, "deadline", Duration::from_secs(600))?;
     let grace = duration(query, "grace", Duration::from_secs(30))?;
     let is_forced = query.one("force")?.unwrap_or(false);
-    begin(&asked, Order::Drain { deadline, grace: is_forced.then_some(grace) }).await
+    let persists = query.one("persist")?.unwrap_or(false);
+    let kind = if persists { DrainKind::PersistRequested } else { DrainKind::UntilRestart };
+    begin(&asked, Order::Drain { deadline, grace: is_forced.then_some(grace), kind }).await
 }
 
 async fn stop(asked: Asked) -> Result<Response, Trouble> {
@@ -157,7 +160,10 @@ async fn label(asked: Asked) -> Result<Response, Trouble> {
     let labels =
         changes.iter().try_fold(before, |labels, change| change.apply(labels)).map_err(Trouble::usage)?;
     if !query.one("until_restart")?.unwrap_or(false) {
-        client.set_labels(name.clone(), Some(labels.clone())).await?;
+        // A drain is no permanent label.
+        let mut permanent = labels.clone();
+        permanent.remove(Labels::DRAINING);
+        client.set_labels(name.clone(), Some(permanent)).await?;
     }
     // The control node that hosts it does so too a moment later: now, so that the next question sees it.
     worker.set_labels(labels.clone()).await?;

@@ -13,6 +13,7 @@ pub(crate) mod own_thread;
 pub(crate) mod spawn;
 pub(crate) mod store;
 pub(crate) mod stored;
+pub(crate) mod stored_drain;
 pub(crate) mod storing;
 pub(crate) mod tally;
 pub(crate) mod timer;

@@ -15,3 +15,5 @@ pub(crate) const HOSTED: &str = "hosted";
 pub(crate) const RETAINED: &str = "retained";
 /// The passport of a worker, with its key.
 pub(crate) const LOGIN: &str = "login";
+/// The drain that outlasts a restart.
+pub(crate) const DRAIN: &str = "drain";

@@ -2,7 +2,7 @@
 
 use clap::Args;
 use phalanx::NodeId;
-use phalanx_operator::forms::leaving::{Leaving, Listener};
+use phalanx_operator::forms::leaving::{DrainKind, Leaving, Listener};
 use phalanx_operator::forms::{TimeSpan, Trouble};
 use serde_json::Value;
 
@@ -30,9 +30,10 @@ pub(crate) struct Stop {
 
 #[derive(Debug, Args)]
 #[command(
-    after_help = "The worker refuses new tasks. Tasks of jobs start on other workers, and end here when they run there; all others \
-run to their end. Its data moves to other workers. At the deadline the command names each task that still runs, with the reason, and ends with code 1; with --force \
-the worker stops them then. `phalanx node ready` makes it accept tasks again.
+    after_help = "The worker refuses new tasks. Tasks of jobs and replicas move to other workers, other tasks run to their end, and tasks of \
+per-node jobs are stopped last. Exit code 0 means that the machine can be removed. At the deadline the command names what is left and exits \
+with 1; --force stops the tasks then, but still exits with 1 if replicas are left. The drain ends with `phalanx node ready` or, without \
+--persist, when the worker restarts.
 Example: phalanx node drain camera-7 --deadline 10m --force"
 )]
 pub(crate) struct Drain {
@@ -47,6 +48,9 @@ pub(crate) struct Drain {
     /// The time that tasks have to stop
     #[arg(long, value_name = "DURATION", default_value = "30s", requires = "force")]
     grace: TimeSpan,
+    /// Keep the worker drained across its restarts, until `phalanx node ready`
+    #[arg(long)]
+    persist: bool,
     #[command(flatten)]
     target: Target,
     #[command(flatten)]
@@ -64,7 +68,8 @@ impl Stop {
 impl Drain {
     pub(crate) async fn run(self) -> Result<(), Failure> {
         let user = User { format: self.format.output, said: String::new() };
-        let mut worker = Leaving::new(self.target.connect().await?, &self.node, user).await?;
+        let kind = if self.persist { DrainKind::PersistRequested } else { DrainKind::UntilRestart };
+        let mut worker = Leaving::new(self.target.connect().await?, &self.node, user).await?.with_kind(kind);
         Ok(worker.drain(*self.deadline, self.force.then_some(*self.grace)).await?)
     }
 }

@@ -1,7 +1,7 @@
 //! The command that labels a node anew.
 
 use clap::Args;
-use phalanx::NodeId;
+use phalanx::{Labels, NodeId};
 use phalanx_operator::forms::LabelChange;
 use serde_json::json;
 
@@ -46,7 +46,10 @@ impl Label {
         let labels = self.changes.iter().try_fold(before, |labels, change| change.apply(labels));
         let labels = labels.map_err(Failure::usage)?;
         if !self.until_restart {
-            client.set_labels(self.node.clone(), Some(labels.clone())).await?;
+            // A drain is no permanent label.
+            let mut permanent = labels.clone();
+            permanent.remove(Labels::DRAINING);
+            client.set_labels(self.node.clone(), Some(permanent)).await?;
         }
         // The control node that hosts it does so too a moment later: now, so that the next command sees it.
         worker.set_labels(labels.clone()).await?;

@@ -5,6 +5,7 @@ mod label;
 
 use clap::{Args, Subcommand};
 use phalanx::{NodeId, NodeStatus, Usage};
+use phalanx_operator::forms::leaving::DrainKind;
 use phalanx_operator::forms::{Rows, rows};
 use phalanx_operator::{MissingNode, Node, NodeDetails, Part};
 use serde_json::json;
@@ -147,7 +148,10 @@ fn table(rows: &Rows<'_>) -> Table {
     let mut columns = vec!["NODE", "ROLE", "STATUS", "OWNER", "TASKS", "LABELS"];
     let has_missing = rows.values().any(|known| known.missing.is_some());
     columns.extend(has_missing.then_some("MISSING SINCE"));
-    let mut table = Table::new(&columns).keeps(&["NODE", "STATUS"]);
+    let has_drains = rows.values().any(|known| known.worker.and_then(drain).is_some());
+    columns.extend(has_drains.then_some("DRAIN"));
+    let kept: &[&str] = if has_drains { &["NODE", "STATUS", "DRAIN"] } else { &["NODE", "STATUS"] };
+    let mut table = Table::new(&columns).keeps(kept);
     for (name, known) in rows {
         let of_worker = |say: fn(&Node) -> String| known.worker.map(say);
         let of_missing = |say: fn(&MissingNode) -> String| known.missing.map(say);
@@ -164,9 +168,22 @@ fn table(rows: &Rows<'_>) -> Table {
         if has_missing {
             row.push(of_missing(|missing| json::time(missing.since_unix_ms)).unwrap_or_default());
         }
+        if has_drains {
+            row.push(known.worker.and_then(drain).unwrap_or_default().to_owned());
+        }
         table.row(row);
     }
     table
+}
+
+/// The kind of a worker's drain, if it is drained.
+fn drain(worker: &Node) -> Option<&'static str> {
+    let kind = DrainKind::of(&worker.labels).filter(|_| !worker.status.takes_tasks())?;
+    Some(match kind {
+        DrainKind::Persistent => "persistent",
+        DrainKind::ScaleDown => "scale-down",
+        _ => "until-restart",
+    })
 }
 
 /// How many tasks ran there when it was seen last.

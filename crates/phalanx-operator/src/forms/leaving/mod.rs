@@ -1,22 +1,28 @@
 //! A worker that comes to an end: its tasks are watched as they go, and each of them is accounted for.
 
 mod account;
-mod copies;
+mod clearance;
 mod progress;
+mod replicas;
 mod staying;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use phalanx::{
-    CallOptions, EndedTask, Instance, NodeId, NodeStatus, OperationError, StopProgress, TaskId, WorkerHandle,
+    CallOptions, EndedTask, Instance, JobName, JobSpec, NodeId, NodeStatus, OperationError, Reason,
+    StopProgress, TaskId, TaskInfo, WorkerHandle,
 };
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
 pub use account::Account;
-use copies::Copies;
+pub use clearance::is_per_node;
+use clearance::{Clearance, Obstacle};
+pub use phalanx_jobs::DrainKind;
 pub use progress::{blocking, form, words};
+use replicas::Replicas;
+pub use replicas::stores_replicas;
 pub use staying::explain;
 
 use super::{Ending, Trouble};
@@ -28,9 +34,8 @@ const PAUSE: Duration = Duration::from_millis(500);
 /// How long a worker has beyond the deadline of its tasks to say that they are gone.
 const MARGIN: Duration = Duration::from_secs(10);
 
-/// How often a worker is told again that it is drained. It says so by a label, and its next control node leaves it only the labels that
-/// operators have given it for good.
-const DRAIN_RENEWAL: Duration = Duration::from_secs(10);
+/// How often replicas are counted, which takes a request for each set.
+const DATA_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long a question goes on while links and owners change.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -50,6 +55,7 @@ pub struct Leaving<L> {
     calls: Calls,
     worker: WorkerHandle,
     listener: L,
+    kind: DrainKind,
     /// Every task that was seen, and whose it is.
     seen: BTreeMap<TaskId, Option<Instance>>,
 }
@@ -63,7 +69,8 @@ impl<L: Listener> Leaving<L> {
         let options = CallOptions { idempotent: true, patience: PATIENCE, ..CallOptions::default() };
         let calls = client.calls().await?;
         let worker = calls.worker(node).with(options);
-        let mut watch = Self { client, calls, worker, listener, seen: BTreeMap::new() };
+        let mut watch =
+            Self { client, calls, worker, listener, kind: DrainKind::UntilRestart, seen: BTreeMap::new() };
         watch.look().await?;
         Ok(watch)
     }
@@ -75,89 +82,196 @@ impl<L: Listener> Leaving<L> {
         Ok(())
     }
 
-    /// Lets no new task begin, and waits until the others have gone elsewhere or ended. Then, or at the deadline with a `grace` for those
-    /// that are left, it stops the worker.
-    ///
-    /// # Errors
-    /// [`Trouble`]; among it that tasks or data are left.
-    pub async fn drain(&mut self, deadline: Duration, grace: Option<Duration>) -> Result<(), Trouble> {
-        self.worker.drain().await?;
-        let (node, until) = (self.worker.id().clone(), Instant::now() + deadline);
-        let time = humantime::format_duration(deadline);
-        match (self.emptied(until).await?, grace) {
-            (None, _) => {
-                // It gives its data away as long as it runs, so that it is stopped last.
-                let data = Copies::moved(&self.calls, &node, until, &mut self.listener).await?;
-                self.stop(Duration::ZERO).await?;
-                data.map_or(Ok(()), |data| {
-                    Err(Trouble::failed(format!(
-                        "{node} runs no task, and {data} after {time}: leave it running until other workers have room for them"
-                    )))
-                })
-            }
-            (Some(_), Some(grace)) => self.stop(grace).await,
-            (Some(progress), None) => {
-                self.tell_staying(&progress).await?;
-                let left = blocking(&node, &progress);
-                Err(Trouble::failed(format!(
-                    "{node} takes no new task, and {left} after {time}: wait for them, or drain it with --force"
-                )))
-            }
-        }
+    /// Chooses the kind of [`drain`](Self::drain). The default ends when the worker restarts.
+    #[must_use]
+    pub fn with_kind(self, kind: DrainKind) -> Self {
+        Self { kind, ..self }
     }
 
-    /// Tells the tasks to stop, waits until none is left, and accounts for all of them.
+    /// Makes the worker refuse new tasks, waits until its tasks and replicas have left, and stops the tasks of per-node jobs last.
+    /// With `force`, the tasks that still run at the deadline are stopped, with that grace period.
     ///
     /// # Errors
-    /// [`Trouble`]; among it that tasks are left.
+    /// [`Trouble`] unless the worker may be removed. `force` does not override replicas.
+    pub async fn drain(&mut self, deadline: Duration, force: Option<Duration>) -> Result<(), Trouble> {
+        let mut clearance = self.wait_for_clearance(Instant::now() + deadline).await?;
+        if let Some(grace) = force.filter(|_| !clearance.work.is_empty()) {
+            self.look().await?;
+            if clearance.per_node.is_empty() {
+                self.stop_and_wait(grace).await?;
+                clearance = self.clearance().await?;
+            }
+            // Unlike `stop_tasks`, this spares per-node jobs, and reaches the tasks that would outlive the agent.
+            self.stop_each(clearance.work.iter().map(|task| (task.task.clone(), grace)).collect()).await?;
+            clearance = self.clearance().await?;
+        }
+        if clearance.obstacle.is_none() || force.is_some() {
+            self.stop_per_node(&clearance.per_node).await?;
+            self.stop_and_wait(Duration::ZERO).await?;
+            self.account().await?;
+        }
+        let (node, time) = (self.worker.id().clone(), humantime::format_duration(deadline));
+        let message = match clearance.obstacle {
+            None => return Ok(()),
+            Some(Obstacle::Tasks(_)) => {
+                let progress = self.worker.stop_progress().await?;
+                self.tell_staying(&progress).await?;
+                let left = blocking(&node, &progress);
+                format!(
+                    "{node} takes no new task, and {left} after {time}: wait for them, or drain it with --force"
+                )
+            }
+            Some(left @ Obstacle::Replicas(_)) => format!(
+                "{node} still holds replicas: {left} after {time}: leave it running until other workers have capacity for them"
+            ),
+            Some(unknown @ Obstacle::Unknown(_)) => {
+                format!("{node} must keep running: {unknown} after {time}: drain it again later")
+            }
+        };
+        Err(Trouble::failed(message))
+    }
+
+    /// Stops all tasks, and reports how each has ended. Replicas stay on the worker; the listener is warned of them.
+    ///
+    /// # Errors
+    /// [`Trouble`], for example if tasks are left.
     pub async fn stop(&mut self, grace: Duration) -> Result<(), Trouble> {
-        // Those that have started since then.
-        self.look().await?;
-        self.worker.stop_tasks(grace).await?;
-        let until = Instant::now() + grace + MARGIN;
-        if let Some(progress) = self.until(until, |progress| progress.status == NodeStatus::Stopped).await? {
-            let node = self.worker.id();
-            return Err(Trouble::failed(format!(
-                "{node} is {}: {}",
-                progress.status,
-                blocking(node, &progress)
-            )));
+        self.stop_and_wait(grace).await?;
+        let (info, node) = (self.worker.info().await?, self.worker.id());
+        if let Some(obstacle) = Obstacle::of_data(&self.client, &self.calls, &self.worker, &info).await {
+            let warning = format!("{node}: {obstacle}: drain it before you remove its machine");
+            self.listener.hear(&obstacle.form(), &[warning], true)?;
         }
         self.account().await
     }
 
-    /// Waits until no task is left; gives what is left when the time is up.
-    async fn emptied(&mut self, deadline: Instant) -> Result<Option<StopProgress>, Trouble> {
-        loop {
-            let look_at = deadline.min(Instant::now() + DRAIN_RENEWAL);
-            match self.until(look_at, |progress| progress.tasks == 0).await? {
-                Some(progress) if look_at < deadline => {
-                    // Who made it ready meanwhile has taken the drain back.
-                    if progress.status == NodeStatus::Standby {
-                        self.worker.drain().await?;
-                    }
-                }
-                left => return Ok(left),
-            }
+    /// Checks that the worker is still drained and may be removed.
+    ///
+    /// # Errors
+    /// [`Trouble`] says why the worker must stay.
+    pub async fn confirm_drained(&mut self) -> Result<(), Trouble> {
+        let Clearance { info, obstacle, .. } = self.clearance().await?;
+        let node = self.worker.id();
+        match obstacle {
+            Some(obstacle) => Err(Trouble::failed(format!("{node} must keep running: {obstacle}"))),
+            None if info.status == NodeStatus::Stopped => Ok(()),
+            None => Err(Trouble::failed(format!("{node} is {} again", info.status))),
         }
     }
 
-    /// Waits, and says how far it is; gives what is left when the time is up.
-    async fn until(
-        &mut self,
-        deadline: Instant,
-        is_over: impl Fn(&StopProgress) -> bool,
-    ) -> Result<Option<StopProgress>, Trouble> {
+    async fn clearance(&mut self) -> Result<Clearance, Trouble> {
+        Clearance::of(&self.client, &self.calls, &self.worker).await
+    }
+
+    async fn begin_drain(&mut self) -> Result<(), Trouble> {
+        if self.worker.drain_as(self.kind).await? {
+            return Ok(());
+        }
+        Err(Trouble::failed(format!(
+            "{} cannot persist a drain, so none was begun: it needs version 0.1.13 or later and a writable data-dir",
+            self.worker.id()
+        )))
+    }
+
+    /// Drains the worker until it may be removed or the deadline has passed, and reports the progress.
+    async fn wait_for_clearance(&mut self, deadline: Instant) -> Result<Clearance, Trouble> {
+        let mut boot = self.worker.info().await?.boot;
+        self.begin_drain().await?;
+        let (mut reported, mut waits_for_data) = (None, false);
+        loop {
+            let clearance = self.clearance().await?;
+            let (info, node) = (&clearance.info, self.worker.id().clone());
+            if info.status == NodeStatus::Ready && info.boot == boot {
+                return Err(Trouble::failed(format!("the drain was cancelled: {node} was made ready")));
+            }
+            if info.status == NodeStatus::Ready {
+                // The worker has restarted, and may have taken new work.
+                boot = info.boot.clone();
+                self.begin_drain().await?;
+                continue;
+            }
+            if DrainKind::of(&info.labels).is_none() {
+                // A worker older than 0.1.13 loses the label when a control node relabels it.
+                self.begin_drain().await?;
+            }
+            if !waits_for_data {
+                let progress = self.worker.stop_progress().await?;
+                self.tell(&progress)?;
+            }
+            waits_for_data = clearance.work.is_empty();
+            match &clearance.obstacle {
+                None if reported.is_some() => {
+                    let none = Replicas::default();
+                    self.listener.hear(&none.form(), &[format!("{node}: {none}")], true)?;
+                }
+                None | Some(Obstacle::Tasks(_)) => {}
+                Some(obstacle) => {
+                    let line = format!("{node}: {obstacle}");
+                    if reported.replace(line.clone()).as_ref() != Some(&line) {
+                        self.listener.hear(&obstacle.form(), &[line], false)?;
+                    }
+                }
+            }
+            if clearance.obstacle.is_none() || Instant::now() >= deadline {
+                return Ok(clearance);
+            }
+            let interval = if waits_for_data { DATA_INTERVAL } else { PAUSE };
+            sleep(interval.min(deadline - Instant::now())).await;
+        }
+    }
+
+    /// Stops the tasks of per-node jobs, each with the grace period of its job.
+    async fn stop_per_node(&mut self, tasks: &[TaskInfo]) -> Result<(), Trouble> {
+        if tasks.is_empty() {
+            return Ok(());
+        }
+        let instances = tasks.iter().filter_map(|task| task.instance.as_ref());
+        let jobs = staying::jobs_of(&mut self.client.another().await?, instances).await?;
+        let grace = |task: &TaskInfo| {
+            let name: JobName = task.instance.as_ref()?.job().parse().ok()?;
+            Some(jobs.get(&name)?.spec.stop_grace)
+        };
+        let graces = tasks.iter().map(|task| (task.task.clone(), grace(task).unwrap_or(JobSpec::STOP_GRACE)));
+        self.stop_each(graces.collect()).await
+    }
+
+    /// Stops these tasks, each with its grace period, and waits until they have ended.
+    async fn stop_each(&mut self, tasks: BTreeMap<TaskId, Duration>) -> Result<(), Trouble> {
+        for (task, grace) in &tasks {
+            match self.worker.stop_task(task, *grace).await {
+                Err(error) if error.reason() != Some(&Reason::NoSuchTask) => return Err(error.into()),
+                _ => {}
+            }
+        }
+        let deadline = Instant::now() + tasks.values().max().copied().unwrap_or_default() + MARGIN;
         loop {
             let progress = self.worker.stop_progress().await?;
             self.tell(&progress)?;
-            if is_over(&progress) {
-                return Ok(None);
+            if !self.worker.tasks().await?.iter().any(|task| tasks.contains_key(&task.task)) {
+                return Ok(());
             }
             if Instant::now() >= deadline {
-                return Ok(Some(progress));
+                return Err(Trouble::failed(words(self.worker.id(), &progress)));
             }
-            sleep(PAUSE.min(deadline - Instant::now())).await;
+            sleep(PAUSE).await;
+        }
+    }
+
+    async fn stop_and_wait(&mut self, grace: Duration) -> Result<(), Trouble> {
+        // Those that have started since then.
+        self.look().await?;
+        self.worker.stop_tasks(grace).await?;
+        let deadline = Instant::now() + grace + MARGIN;
+        loop {
+            let progress = self.worker.stop_progress().await?;
+            self.tell(&progress)?;
+            if progress.status == NodeStatus::Stopped {
+                return Ok(());
+            }
+            if Instant::now() >= deadline {
+                return Err(Trouble::failed(words(self.worker.id(), &progress)));
+            }
+            sleep(PAUSE).await;
         }
     }
 

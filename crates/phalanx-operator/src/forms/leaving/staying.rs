@@ -91,7 +91,7 @@ pub(super) fn next_of<'d>(details: &'d JobDetails, instance: &Instance) -> Optio
 fn reason(details: &JobDetails, instance: &Instance, workers: &Workers) -> String {
     let JobSpec { class, requirements, preferences, restart, update, .. } = &details.spec;
     if details.spec.count == Count::PerNode {
-        return "runs on each node".to_owned();
+        return "runs on each node, and is stopped after all other work has left".to_owned();
     }
     if restart.when == RestartWhen::Never {
         return "is never started again, and is left to end by itself".to_owned();

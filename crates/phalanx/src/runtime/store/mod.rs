@@ -31,6 +31,11 @@ pub trait Store: Send + Sync + 'static {
     /// # Errors
     /// [`StoreError`] when it was not written; the value before stays.
     fn write(&self, name: &str, value: &[u8]) -> Result<(), StoreError>;
+
+    /// Whether values survive the process. A node whose store is not durable refuses a persistent drain.
+    fn is_durable(&self) -> bool {
+        true
+    }
 }
 
 /// A store that forgets when the process ends.
@@ -45,5 +50,9 @@ impl Store for MemoryStore {
     fn write(&self, name: &str, value: &[u8]) -> Result<(), StoreError> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(name.to_owned(), value.to_vec());
         Ok(())
+    }
+
+    fn is_durable(&self) -> bool {
+        false
     }
 }

@@ -1,0 +1,127 @@
+//! Both ends of a worker's drain: the request, and the handler that keeps the drain across label changes and restarts.
+
+use std::sync::Arc;
+
+use phalanx_base::{Labels, NodeStatus};
+use tokio::sync::{Mutex, mpsc, oneshot};
+
+use super::operation_error::OperationError;
+use super::operations::{Asked, OperationsHandler};
+use super::worker::Input;
+use super::worker_handle::WorkerHandle;
+use crate::class::Nothing;
+use crate::context::RequestContext;
+use crate::handler::JobHandler;
+use crate::operations::{NodeInfo, Operation, OperationReply, Operations};
+use crate::outcome::{CallError, Reason};
+use crate::worker_drain::{DrainKind, DrainStore};
+
+/// Wraps the handler of [`Operations`], so that only `Ready` ends a drain.
+pub(super) struct DrainHandler {
+    operations: OperationsHandler,
+    store: Option<Arc<dyn DrainStore>>,
+    /// Serializes `Ready` and `SetLabels`, which take several steps.
+    changing: Mutex<()>,
+}
+
+impl DrainHandler {
+    /// Must be called before the worker's driver runs: a stored drain becomes the driver's first input, ahead of any link, so no
+    /// control node ever sees the worker ready.
+    pub(super) fn new(inbox: &mpsc::Sender<Input>, store: Option<Arc<dyn DrainStore>>) -> Self {
+        if store.as_ref().is_some_and(|store| store.is_drained()) {
+            let standby = Asked { operation: Operation::Standby, call: None, reply: oneshot::channel().0 };
+            let is_queued = inbox.try_send(Input::Operation(standby)).is_ok();
+            assert!(is_queued, "the inbox of a worker that has not started is empty");
+        }
+        Self { operations: OperationsHandler { inbox: inbox.downgrade() }, store, changing: Mutex::new(()) }
+    }
+
+    /// Runs one step. `None` if the worker has stopped.
+    async fn operate(&self, operation: Operation) -> Option<OperationReply> {
+        let (reply, answer) = oneshot::channel();
+        let asked = Asked { operation, call: None, reply };
+        self.operations.inbox.upgrade()?.send(Input::Operation(asked)).await.ok()?;
+        answer.await.ok()
+    }
+
+    async fn make_ready(&self) -> Option<OperationReply> {
+        let _changing = self.changing.lock().await;
+        if let Some(store) = self.store.as_ref().filter(|store| store.is_drained()) {
+            store.clear().await;
+        }
+        self.operate(Operation::Ready).await
+    }
+
+    /// Sets the labels, but keeps the drain's label: control nodes replace all labels whenever a worker attaches.
+    async fn set_labels(&self, mut labels: Labels) -> Option<OperationReply> {
+        let _changing = self.changing.lock().await;
+        let OperationReply::Info(NodeInfo { status, labels: before, .. }) =
+            self.operate(Operation::Info).await?
+        else {
+            return None;
+        };
+        let current = DrainKind::of(&before).filter(|_| status != NodeStatus::Ready);
+        let kind = match (current, DrainKind::of(&labels), &self.store) {
+            (Some(DrainKind::Persistent), ..) => current,
+            (_, Some(DrainKind::PersistRequested), Some(store)) if store.set().await => {
+                if status == NodeStatus::Ready {
+                    self.operate(Operation::Standby).await?;
+                }
+                Some(DrainKind::Persistent)
+            }
+            // The label never claims that a drain is stored when it is not.
+            (_, Some(DrainKind::PersistRequested | DrainKind::Persistent), _) => {
+                Some(DrainKind::UntilRestart)
+            }
+            (_, Some(_), _) => None,
+            (_, None, _) => current,
+        };
+        if kind.is_some_and(|kind| !kind.mark(&mut labels)) {
+            tracing::warn!("the new labels leave no space for {}: remove some", Labels::DRAINING);
+        }
+        self.operate(Operation::SetLabels(labels)).await
+    }
+}
+
+impl JobHandler<Operations> for DrainHandler {
+    async fn request(&self, cx: RequestContext, operation: Operation) -> Result<OperationReply, Nothing> {
+        let reply = match operation {
+            Operation::Ready => self.make_ready().await,
+            Operation::SetLabels(labels) => self.set_labels(labels).await,
+            operation => return self.operations.request(cx, operation).await,
+        };
+        match reply {
+            Some(reply) => Ok(reply),
+            None => cx.refuse().await,
+        }
+    }
+}
+
+impl WorkerHandle {
+    /// Like [`drain`](Self::drain), with a kind. Returns `false`, and leaves the worker as it was, if the drain was to be persisted and
+    /// the worker did not store it.
+    ///
+    /// # Errors
+    /// As [`drain`](Self::drain).
+    #[doc(hidden)]
+    pub async fn drain_as(&self, kind: DrainKind) -> Result<bool, OperationError> {
+        let before = self.labels().await?;
+        // The provisioner cancels its own drains, so it must not relabel an operator's.
+        if kind != DrainKind::ScaleDown || DrainKind::of(&before).is_none() {
+            let mut labels = before.clone();
+            if !kind.mark(&mut labels) {
+                let bytes_max = Labels::LENGTH_MAX as u64;
+                return Err(CallError::NotExecuted(Reason::TooLarge { bytes: bytes_max + 1, bytes_max }));
+            }
+            self.set_labels(labels).await?;
+        }
+        if kind == DrainKind::PersistRequested
+            && DrainKind::of(&self.labels().await?) != Some(DrainKind::Persistent)
+        {
+            self.set_labels(before).await?;
+            return Ok(false);
+        }
+        self.standby().await?;
+        Ok(true)
+    }
+}

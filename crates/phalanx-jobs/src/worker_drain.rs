@@ -1,0 +1,72 @@
+//! The drain of a worker: the label that marks it, and the store that makes it outlast a restart.
+
+use std::sync::Arc;
+
+use futures_util::future::BoxFuture;
+use phalanx_base::{Item, Labels};
+
+use crate::registry::JobHandlers;
+
+/// The kind of a worker's drain, encoded in the keys of the label [`Labels::DRAINING`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum DrainKind {
+    /// Ends when the worker restarts or is made ready.
+    UntilRestart,
+    /// Like `UntilRestart`, but begun by the provisioner, which may cancel it.
+    ScaleDown,
+    /// Asks the worker to persist the drain. The worker answers with `Persistent` once the drain is stored. A worker older than
+    /// 0.1.13 echoes the request, so the caller can tell that nothing was stored.
+    PersistRequested,
+    /// Is in the worker's store, and ends only when an operator makes the worker ready.
+    Persistent,
+}
+
+impl DrainKind {
+    /// The drain that these labels mark, if any.
+    #[must_use]
+    pub fn of(labels: &Labels) -> Option<Self> {
+        let item = labels.item(Labels::DRAINING)?;
+        let is_marked = |kind: &Self| kind.key().is_some_and(|(key, value)| item.value(key) == Some(value));
+        let marked = [Self::Persistent, Self::PersistRequested, Self::ScaleDown].into_iter().find(is_marked);
+        Some(marked.unwrap_or(Self::UntilRestart))
+    }
+
+    /// Marks the labels with this drain. Returns `false`, and changes nothing, if the label does not fit.
+    pub fn mark(self, labels: &mut Labels) -> bool {
+        let item = Item::new(Labels::DRAINING).and_then(|item| match self.key() {
+            Some((key, value)) => item.with_value(key, value),
+            None => Ok(item),
+        });
+        item.is_ok_and(|item| labels.update(item).is_ok())
+    }
+
+    fn key(self) -> Option<(&'static str, &'static str)> {
+        match self {
+            Self::UntilRestart => None,
+            Self::ScaleDown => Some(("by", "provision")),
+            Self::PersistRequested => Some(("persist", "requested")),
+            Self::Persistent => Some(("persist", "true")),
+        }
+    }
+}
+
+/// Durable storage for one flag: whether the worker is drained.
+pub trait DrainStore: Send + Sync + 'static {
+    /// The flag's current value.
+    fn is_drained(&self) -> bool;
+
+    /// Sets the flag. Returns whether it is durable; if not, the flag is cleared.
+    fn set(&self) -> BoxFuture<'_, bool>;
+
+    /// Clears the flag. The store retries a failed write by itself.
+    fn clear(&self) -> BoxFuture<'_, ()>;
+}
+
+impl JobHandlers {
+    /// Lets the worker persist a drain. If the store holds one, the worker starts in standby.
+    #[doc(hidden)]
+    pub fn persist_drains(&mut self, store: Arc<dyn DrainStore>) {
+        self.drain_store = Some(store);
+    }
+}

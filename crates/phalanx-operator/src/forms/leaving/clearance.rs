@@ -1,0 +1,82 @@
+//! The one check that decides whether a worker may be removed. Drain, stop and scale-down all use it.
+
+use std::fmt;
+
+use phalanx::{NodeId, NodeInfo, TaskInfo, WorkerHandle};
+
+use super::replicas::Replicas;
+use crate::forms::Trouble;
+use crate::{Calls, Client};
+
+/// Whether a task is an instance of a per-node job. Such a task serves its node's other work, so it never keeps the node.
+#[must_use]
+pub fn is_per_node(node: &NodeId, task: &TaskInfo) -> bool {
+    task.instance.as_ref().is_some_and(|instance| instance.name() == node.as_str())
+}
+
+/// The state of a worker, as far as it matters for its removal.
+pub(super) struct Clearance {
+    pub(super) info: NodeInfo,
+    /// All tasks but those of per-node jobs. Transfers of files and objects run as tasks, so they are included.
+    pub(super) work: Vec<TaskInfo>,
+    pub(super) per_node: Vec<TaskInfo>,
+    /// `None` if the worker may be removed.
+    pub(super) obstacle: Option<Obstacle>,
+}
+
+/// The first reason why a worker must stay.
+#[derive(Debug)]
+pub(super) enum Obstacle {
+    Tasks(usize),
+    Replicas(Replicas),
+    /// A node did not say whether the worker holds replicas.
+    Unknown(Trouble),
+}
+
+impl Clearance {
+    /// Fails if the worker does not answer.
+    pub(super) async fn of(client: &Client, calls: &Calls, worker: &WorkerHandle) -> Result<Self, Trouble> {
+        let info = worker.info().await?;
+        let (per_node, work): (Vec<_>, Vec<_>) =
+            worker.tasks().await?.into_iter().partition(|task| is_per_node(worker.id(), task));
+        let obstacle = match work.len() {
+            0 => Obstacle::of_data(client, calls, worker, &info).await,
+            tasks => Some(Obstacle::Tasks(tasks)),
+        };
+        Ok(Self { info, work, per_node, obstacle })
+    }
+}
+
+impl Obstacle {
+    pub(super) async fn of_data(
+        client: &Client,
+        calls: &Calls,
+        worker: &WorkerHandle,
+        info: &NodeInfo,
+    ) -> Option<Self> {
+        match Replicas::of(client, calls, worker, info).await {
+            Ok(replicas) if replicas.is_empty() => None,
+            Ok(replicas) => Some(Self::Replicas(replicas)),
+            Err(error) => Some(Self::Unknown(error)),
+        }
+    }
+
+    pub(super) fn form(&self) -> serde_json::Value {
+        match self {
+            Self::Tasks(tasks) => serde_json::json!({"tasks": tasks}),
+            Self::Replicas(replicas) => replicas.form(),
+            Self::Unknown(error) => serde_json::json!({"unknown": error.message}),
+        }
+    }
+}
+
+impl fmt::Display for Obstacle {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Tasks(1) => f.write_str("1 task is left"),
+            Self::Tasks(tasks) => write!(f, "{tasks} tasks are left"),
+            Self::Replicas(replicas) => replicas.fmt(f),
+            Self::Unknown(error) => write!(f, "it is unknown whether replicas are left ({error})"),
+        }
+    }
+}

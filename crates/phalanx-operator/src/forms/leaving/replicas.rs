@@ -1,0 +1,133 @@
+//! The replicas that a worker still holds.
+
+use std::collections::BTreeMap;
+
+use phalanx::{ClassId, JobClass, NodeInfo, WorkerHandle};
+use phalanx_data::wire::{CopyAnswer, CopyQuestion, NAMES_MAX};
+use phalanx_data::{Copies, PARTS, Part, SetName};
+use serde_json::{Value, json};
+
+use crate::forms::Trouble;
+use crate::{Calls, Client, FailureKind, Liveness};
+
+/// How many shards of a set a message names.
+const NAMED_MAX: usize = 10;
+
+/// How many pages of a worker's report are read: enough for every shard of a cluster's 1,000 sets.
+const PAGES_MAX: usize = 1_000 * PARTS as usize / NAMES_MAX + 1;
+
+/// Whether a worker with these job classes can store replicas.
+#[must_use]
+pub fn stores_replicas(classes: &[ClassId]) -> bool {
+    classes.iter().any(|class| &*class.name == Copies::NAME)
+}
+
+/// The shards of each set that a worker holds.
+#[derive(Debug, Default)]
+pub(super) struct Replicas(BTreeMap<SetName, Vec<Part>>);
+
+impl Replicas {
+    /// The replicas of a worker, according to the control node and, since that may be behind, to the worker itself.
+    ///
+    /// An empty result is certain: if a node that could know better does not answer, the result is an error.
+    pub(super) async fn of(
+        client: &Client,
+        calls: &Calls,
+        worker: &WorkerHandle,
+        info: &NodeInfo,
+    ) -> Result<Self, Trouble> {
+        let placed = match calls.data_parts_at(worker.id()).await {
+            Ok(placed) => placed,
+            // A control node older than 0.1.6 has no sets.
+            Err(error) if error.kind == FailureKind::NotUnderstood => BTreeMap::new(),
+            Err(error) => return Err(error.into()),
+        };
+        if !placed.is_empty() || !stores_replicas(&info.classes) {
+            return Ok(Self(placed));
+        }
+        let stored = Self::stored(worker).await?;
+        if stored.is_empty() {
+            // A node closes a connection that was idle for a minute.
+            check_control_nodes(&mut client.another().await?).await?;
+        }
+        Ok(stored)
+    }
+
+    /// The shards with entries on the worker's disk, from the first page of its report that has any.
+    async fn stored(worker: &WorkerHandle) -> Result<Self, Trouble> {
+        let (mut stored, mut after) = (Self::default(), None);
+        for _ in 0..PAGES_MAX {
+            let answer = worker.request::<Copies>(CopyQuestion::Report { after }).await;
+            let answer = answer.map_err(|error| Trouble::of_call(&error, ToString::to_string))?;
+            let CopyAnswer::Report { copies, .. } = answer else { break };
+            for copy in copies.iter().filter(|copy| copy.size.entries > 0) {
+                stored.0.entry(copy.of.set.clone()).or_default().push(copy.of.part);
+            }
+            if copies.len() < NAMES_MAX || !stored.is_empty() {
+                return Ok(stored);
+            }
+            after = copies.last().map(|copy| copy.of.clone());
+        }
+        Err(Trouble::failed("the worker's report of its replicas is invalid"))
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(super) fn form(&self) -> Value {
+        let parts = |parts: &Vec<Part>| parts.iter().map(|part| part.number()).collect::<Vec<u8>>();
+        let sets: BTreeMap<&str, Vec<u8>> =
+            self.0.iter().map(|(set, of)| (set.as_str(), parts(of))).collect();
+        json!({"data": sets})
+    }
+}
+
+/// Fails if another control node may have placed replicas that this one does not know of.
+async fn check_control_nodes(client: &mut Client) -> Result<(), Trouble> {
+    let status = client.status().await?;
+    let name = &status.node.node;
+    let control = match &status.part {
+        crate::Part::Control(control) if status.ready && control.majority => control,
+        _ => return Err(Trouble::failed(format!("{name} is {}", status.explanation))),
+    };
+    let silent = client.nodes().await?.silent;
+    let mut live = control
+        .members
+        .iter()
+        .filter(|member| matches!(member.liveness, Liveness::Alive | Liveness::Suspect));
+    match live.find(|member| silent.contains(&member.node.node)) {
+        Some(member) => {
+            Err(Trouble::failed(format!("the control node {} does not answer", member.node.node)))
+        }
+        None => Ok(()),
+    }
+}
+
+impl std::fmt::Display for Replicas {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        if self.0.is_empty() {
+            return f.write_str("no data is left");
+        }
+        for (number, (set, parts)) in self.0.iter().enumerate() {
+            let named: Vec<String> = parts.iter().take(NAMED_MAX).map(Part::to_string).collect();
+            let more = if parts.len() > NAMED_MAX { ", …" } else { "" };
+            let begin = if number == 0 { "" } else { "; " };
+            write!(f, "{begin}{} parts of {set} are left ({}{more})", parts.len(), named.join(", "))?;
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_is_left_is_named() {
+        let parts: Vec<Part> = Part::all().take(12).collect();
+        let left = Replicas([("photos".parse().unwrap(), parts)].into());
+        assert_eq!(left.to_string(), "12 parts of photos are left (0, 1, 2, 3, 4, 5, 6, 7, 8, 9, …)");
+        assert_eq!(left.form()["data"]["photos"].as_array().unwrap().len(), 12);
+    }
+}
