@@ -25,6 +25,7 @@ impl From<&Notice> for NodeNotice {
             Notice::NotLetIn { since_unix_ms, .. } => ("not-let-in", *since_unix_ms),
             Notice::SecretChanges { since_unix_ms, .. } => ("secret-changes", *since_unix_ms),
             Notice::SecretsUnread { since_unix_ms, .. } => ("secrets-unread", *since_unix_ms),
+            Notice::Provisioning { since_unix_ms, .. } => ("provisioning", *since_unix_ms),
             // The library and this protocol have one version.
             _ => ("other", 0),
         };

@@ -14,6 +14,9 @@ pub(super) fn notices(facts: &Facts) -> Vec<Finding> {
             "store-behind" => {
                 "Make room on its disk, or repair it. Do not stop the node before: its last changes would be lost."
             }
+            "provisioning" => {
+                "Fix the programs in `provision.start` and `provision.stop`; they are retried. `phalanx node forget` gives up a disconnected machine."
+            }
             "name-twice" => "Give each node a name of its own.",
             "wrong-address" => "Give the node the address where others reach it, by its key `advertise`.",
             _ => "The words say what to do.",

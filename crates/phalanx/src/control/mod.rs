@@ -5,6 +5,7 @@
 
 mod builder;
 mod leaving;
+mod provisioning;
 mod workers;
 
 use std::borrow::Borrow;

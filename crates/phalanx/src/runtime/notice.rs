@@ -69,6 +69,14 @@ pub enum Notice {
         /// What is wrong with them, and what to do.
         reason: String,
     },
+    /// The control node that provisions workers cannot start or stop a machine.
+    #[non_exhaustive]
+    Provisioning {
+        /// Since when, in milliseconds since the Unix epoch by the node's clock.
+        since_unix_ms: u64,
+        /// The affected machines and the errors, with the output of the failed programs.
+        reason: String,
+    },
 }
 
 impl Notice {
@@ -90,6 +98,7 @@ impl fmt::Display for Notice {
             Self::Unreached { reason, .. }
             | Self::WrongAddress { reason, .. }
             | Self::NameTwice { reason, .. }
+            | Self::Provisioning { reason, .. }
             | Self::SecretsUnread { reason, .. } => f.write_str(reason),
             Self::NotLetIn { reason, .. } => write!(f, "control nodes do not let this worker in: {reason}"),
             Self::SecretChanges { .. } => f.write_str(

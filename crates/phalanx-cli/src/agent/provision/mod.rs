@@ -1,90 +1,245 @@
-//! Starts workers by a command while jobs wait for room, and ends them once they are idle.
+//! Starts machines for workers while jobs wait for capacity, and stops those that are idle or dead.
 //!
-//! The `plan` decides. One control node acts for all that have the same configuration: the one to which the name of this work falls, as
-//! jobs do. What it must know after another one has acted is in the names of the workers.
+//! The `plan` decides; this module carries out its orders. Of the control nodes with the same configuration only one acts, chosen as
+//! the supervisor of a job is. The others follow its events, so that they know every machine when they take over.
 
 mod plan;
+mod program;
+mod survey;
 
-use std::collections::BTreeMap;
-use std::path::Path;
-use std::process::{Command, Stdio};
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use phalanx::{Control, Count, Entropy, InstanceState, Job, NodeId, NodeStatus, SystemEntropy};
-use serde_json::json;
-use tokio::time::{Instant, interval, sleep, timeout};
+use phalanx::{ClusterEvent, Control, Entropy, NodeId, NodeSummary, Right, Rights, SystemEntropy};
+use phalanx_operator::forms::Trouble;
+use phalanx_operator::forms::leaving::{DrainKind, Leaving, Listener};
+use phalanx_operator::{Door, Visitor};
+use serde_json::{Value, json};
+use tokio::task::{AbortHandle, JoinSet};
+use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use crate::config::Provision;
-use plan::{Order, Plan, Seen};
+use plan::{Order, Plan};
+use program::FailureKind;
 
-/// How often the cluster is looked at.
-const LOOK_INTERVAL: Duration = Duration::from_secs(5);
+/// How often the cluster is surveyed.
+const SURVEY_INTERVAL: Duration = Duration::from_secs(5);
 
-/// How long a command may take: it begins the start or the end of a worker, and does not wait for it.
-const COMMAND_MAX: Duration = Duration::from_secs(60);
+/// How long an idle worker may refuse tasks while its replicas move. Transfers that take longer go on, and a later drain succeeds.
+const DRAIN_MAX: Duration = Duration::from_secs(2 * 60);
 
-/// How often a command is asked whether it has ended.
-const COMMAND_PAUSE: Duration = Duration::from_millis(100);
-
-/// The event that tells of each start and each end.
+/// The event that reports each start and each stop.
 const EVENT: &str = "phalanx.provision";
 
-/// Sees to the workers for as long as it is polled.
+struct Provisioner {
+    control: Control,
+    provision: Provision,
+    cluster: String,
+    plan: Plan,
+    is_acting: bool,
+    drains: JoinSet<(NodeId, Result<(), Trouble>)>,
+    draining: BTreeMap<NodeId, AbortHandle>,
+}
+
+/// Provisions workers for as long as it is polled.
 pub(super) async fn run(control: Control, provision: Provision, cluster: String) {
-    let mut looks = interval(LOOK_INTERVAL);
-    let mut plan = Plan::new(provision.limits);
-    let mut acts = false;
+    let (mut events, mut forgotten) = (control.subscribe(), control.subscribe_forgotten());
+    let mut surveys = interval(SURVEY_INTERVAL);
+    surveys.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let (plan, drains, draining) = (Plan::new(provision.limits), JoinSet::new(), BTreeMap::new());
+    let mut this = Provisioner { control, provision, cluster, plan, is_acting: false, drains, draining };
     loop {
-        looks.tick().await;
-        if !is_mine(&control) {
-            acts = false;
-            continue;
+        tokio::select! {
+            biased;
+            Ok(worker) = forgotten.recv() => match this.is_acting {
+                true => this.plan.handle_forgotten(now(), &worker),
+                false => this.plan.handle_removed(&worker),
+            },
+            Some(drained) = this.drains.join_next() => match drained {
+                Ok((worker, outcome)) => this.handle_drained(&worker, outcome).await,
+                Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
+                Err(_) => {}
+            },
+            _ = surveys.tick() => this.turn().await,
+            Some(event) = events.next() => {
+                this.follow(&event);
+                continue;
+            }
         }
-        if !std::mem::replace(&mut acts, true) {
+        this.control.set_provisioning_notice(this.plan.problems().filter(|_| this.is_acting));
+    }
+}
+
+fn now() -> std::time::Instant {
+    Instant::now().into_std()
+}
+
+impl Provisioner {
+    /// Whether this control node serves, and is the one that provisions.
+    fn is_responsible(&self) -> bool {
+        let control = &self.control;
+        let work = NodeId::new(EVENT).expect("the name of the event is a valid name");
+        let knows_all = control.knowledge().borrow().is_whole && control.formation().borrow().is_formed();
+        let has_majority = control.cluster().borrow().majority;
+        knows_all
+            && has_majority
+            && control.ownership().borrow().acting_owner(&work).as_ref() == Some(control.id())
+    }
+
+    /// Records the machines that another control node starts and stops.
+    fn follow(&mut self, event: &ClusterEvent) {
+        let ClusterEvent::User { from, name, payload } = event else { return };
+        if name != EVENT || from == self.control.id() {
+            return;
+        }
+        let event: Value = serde_json::from_slice(payload).unwrap_or_default();
+        let worker = event["worker"].as_str().and_then(|worker| NodeId::new(worker).ok());
+        let Some(worker) = worker.filter(|worker| survey::is_ours(worker, &self.provision.prefix)) else {
+            return;
+        };
+        match event["what"].as_str().filter(|_| event["error"].is_null()) {
+            Some("start") => self.plan.handle_started_elsewhere(now(), worker),
+            Some("end") => self.plan.handle_removed(&worker),
+            _ => {}
+        }
+    }
+
+    async fn turn(&mut self) {
+        let was_acting = self.is_acting;
+        self.is_acting = self.is_responsible();
+        if !self.is_acting {
+            self.drains.abort_all();
+            return self.draining.clear();
+        }
+        if !was_acting {
             tracing::info!("this control node starts workers for jobs that wait, and ends idle ones");
-            plan = Plan::new(provision.limits);
+            self.plan.handle_takeover(now());
         }
-        let seen = look(&control, &provision.prefix).await;
-        let orders = plan.handle_seen(Instant::now().into_std(), &seen, || new_name(&provision.prefix));
+        let prefix = &self.provision.prefix;
+        let Some((seen, nodes)) = survey::survey(&self.control, prefix).await else { return };
+        let orders = self.plan.handle_seen(now(), &seen, || new_name(prefix));
+        let cancelled = self.draining.extract_if(.., |worker, _| !self.plan.is_draining(worker));
+        cancelled.for_each(|(_, drain)| drain.abort());
         for order in orders {
-            carry_out(&control, &provision, &cluster, order, &mut plan).await;
+            match order {
+                Order::Start(worker) => self.start(&worker).await,
+                Order::Drain(worker) => self.drain(worker, &nodes),
+                // If the worker does not answer, the next survey orders it again.
+                Order::Resume(worker) => drop(self.control.worker(&worker).take_tasks().await),
+                Order::StopDrained(worker) => self.stop_drained(&worker).await,
+                Order::StopLost(worker) => self.stop_lost(&worker).await,
+                Order::Forget(worker) => drop(self.control.forget(&worker).await),
+            }
+        }
+    }
+
+    async fn start(&mut self, worker: &NodeId) {
+        let outcome = program::run(&self.provision.start, worker, &self.cluster).await;
+        self.report(worker, "start", &outcome);
+        let Err(failure) = outcome else { return };
+        if failure.kind == FailureKind::Exited {
+            // The program may have created the machine before it failed. Usually it has not, so that `stop` fails too.
+            if let Err(error) = program::run(&self.provision.stop, worker, &self.cluster).await {
+                tracing::debug!(%worker, %error, "cannot clean up after a failed start");
+            }
+        }
+        self.plan.handle_start_failed(now(), worker, &failure.to_string());
+        if failure.kind != FailureKind::Unknown {
+            self.plan.handle_removed(worker);
+        }
+    }
+
+    fn drain(&mut self, worker: NodeId, nodes: &[NodeSummary]) {
+        let draining: BTreeSet<NodeId> = self.draining.keys().cloned().collect();
+        if let Some(set) = survey::pinning_set(&self.control, &worker, nodes, &draining) {
+            if self.plan.handle_pinned(now(), &worker) {
+                tracing::info!(%worker, %set, "an idle worker stays: too few other workers can hold the replicas of this set");
+            }
+            return;
+        }
+        let (control, name) = (self.control.clone(), worker.clone());
+        let drain = self.drains.spawn(async move {
+            let outcome = async { leaving(&control, &name).await?.drain(DRAIN_MAX, None).await };
+            let outcome = Box::pin(outcome).await;
+            (name, outcome)
+        });
+        self.draining.insert(worker, drain);
+    }
+
+    async fn handle_drained(&mut self, worker: &NodeId, outcome: Result<(), Trouble>) {
+        // The drain may have ended just before it was cancelled.
+        if self.draining.remove(worker).is_some() {
+            match outcome {
+                Ok(()) => self.stop_drained(worker).await,
+                Err(error) => self.keep(worker, &error),
+            }
+        }
+    }
+
+    fn keep(&mut self, worker: &NodeId, reason: &Trouble) {
+        tracing::info!(%worker, %reason, "an idle worker stays, and is drained again later");
+        self.plan.handle_drain_failed(now(), worker);
+    }
+
+    async fn stop_drained(&mut self, worker: &NodeId) {
+        // Programs for other machines may have run for minutes since the drain.
+        let confirmed = async { leaving(&self.control, worker).await?.confirm_drained().await };
+        match Box::pin(confirmed).await {
+            Ok(()) => self.stop(worker).await,
+            Err(error) => self.keep(worker, &error),
+        }
+    }
+
+    async fn stop_lost(&mut self, worker: &NodeId) {
+        // The worker may have come back since the survey.
+        if self
+            .control
+            .nodes()
+            .await
+            .nodes
+            .iter()
+            .all(|node| node.node != *worker || !node.status.runs_requests())
+        {
+            self.stop(worker).await;
+        }
+    }
+
+    async fn stop(&mut self, worker: &NodeId) {
+        let outcome = program::run(&self.provision.stop, worker, &self.cluster).await;
+        self.report(worker, "end", &outcome);
+        match outcome {
+            Ok(()) => self.plan.handle_stopped(now(), worker),
+            Err(failure) => self.plan.handle_stop_failed(now(), worker, &failure.to_string()),
+        }
+    }
+
+    fn report(&self, worker: &NodeId, what: &str, outcome: &Result<(), program::Failure>) {
+        match outcome {
+            Ok(()) => tracing::info!(%worker, "told a worker to {what}"),
+            Err(failure) => tracing::warn!(%worker, "cannot {what} a worker: {failure}"),
+        }
+        // Events reach every worker, so they leave out the output, which may describe the cloud account.
+        let error = outcome.as_ref().err().map(|failure| &failure.summary);
+        let event = json!({ "worker": worker.as_str(), "what": what, "error": error });
+        if let Err(error) = self.control.publish(EVENT, event.to_string()) {
+            tracing::debug!(%error, "cannot publish a provisioning event");
         }
     }
 }
 
-/// Whether this control node acts: it serves, and is the one to which the work falls.
-fn is_mine(control: &Control) -> bool {
-    let work = NodeId::new(EVENT).expect("the name of the event is a valid name");
-    let knows_all = control.knowledge().borrow().is_whole && control.formation().borrow().is_formed();
-    let has_majority = control.cluster().borrow().majority;
-    knows_all
-        && has_majority
-        && control.ownership().borrow().acting_owner(&work).as_ref() == Some(control.id())
+/// The same drain, and so the same check, as that of `phalanx node drain`.
+async fn leaving(control: &Control, worker: &NodeId) -> Result<Leaving<Quiet>, Trouble> {
+    let client = Door::new(control).client(Visitor::new("provision", Rights::new(Right::Admin))).await?;
+    Ok(Leaving::new(client, worker, Quiet).await?.with_kind(DrainKind::ScaleDown))
 }
 
-async fn look(control: &Control, prefix: &str) -> Seen {
-    let nodes = control.nodes().await.nodes.into_iter();
-    let ours = nodes.filter(|node| is_ours(&node.node, prefix) && node.status != NodeStatus::NotConnected);
-    let workers: BTreeMap<NodeId, u32> = ours.map(|node| (node.node, node.tasks)).collect();
-    let waiting = control.jobs().list().await.iter().map(waiting).sum();
-    Seen { workers, waiting }
-}
+/// Ignores the progress of a drain.
+struct Quiet;
 
-/// How many instances of a job wait for a worker. One that fails wherever it runs does not, nor one that is to be on each node.
-fn waiting(job: &Job) -> usize {
-    let Count::Exactly(count) = job.spec.count else { return 0 };
-    if job.spec.stopped || job.is_being_removed {
-        return 0;
+impl Listener for Quiet {
+    fn hear(&mut self, _: &Value, _: &[String], _: bool) -> Result<(), Trouble> {
+        Ok(())
     }
-    let has_place = |state| matches!(state, InstanceState::Pending);
-    let waits = job.instances.iter().filter(|instance| {
-        has_place(instance.state) && (instance.failures == 0 || instance.waits_for().is_some())
-    });
-    waits.count() + (count as usize).saturating_sub(job.instances.len())
-}
-
-fn is_ours(worker: &NodeId, prefix: &str) -> bool {
-    worker.as_str().strip_prefix(prefix).is_some_and(|rest| rest.starts_with('-'))
 }
 
 /// A name that no worker has had.
@@ -92,83 +247,4 @@ fn new_name(prefix: &str) -> NodeId {
     let number = SystemEntropy::new().bits64() & 0xffff_ffff;
     NodeId::new(&format!("{prefix}-{number:08x}"))
         .expect("the configuration has a valid prefix that is short")
-}
-
-async fn carry_out(control: &Control, provision: &Provision, cluster: &str, order: Order, plan: &mut Plan) {
-    let (worker, what, program) = match &order {
-        Order::Start(worker) => (worker, "start", &provision.start),
-        Order::End(worker) => {
-            if !rests(control, worker).await {
-                return plan.handle_kept(worker);
-            }
-            (worker, "end", &provision.stop)
-        }
-    };
-    let outcome = execute(program, worker, cluster).await;
-    match &outcome {
-        Ok(()) => tracing::info!(%worker, "told a worker to {what}"),
-        Err(error) => {
-            tracing::warn!(%worker, program = %program.display(), "cannot {what} a worker: {error}")
-        }
-    }
-    let told = json!({ "worker": worker.as_str(), "what": what, "error": outcome.as_ref().err() });
-    if let Err(error) = control.publish(EVENT, told.to_string()) {
-        tracing::debug!(%error, "the other nodes do not hear of it");
-    }
-    if outcome.is_err() {
-        match &order {
-            Order::Start(worker) => plan.handle_failed(Instant::now().into_std(), worker),
-            Order::End(worker) => {
-                plan.handle_kept(worker);
-                // It works on. One that does not answer is looked at again.
-                let _ = control.worker(worker).take_tasks().await;
-            }
-        }
-    }
-}
-
-/// Lets a worker take no new task. Says whether it has none: one that has got one a moment ago goes on.
-async fn rests(control: &Control, worker: &NodeId) -> bool {
-    let worker = control.worker(worker);
-    let is_empty = worker.standby().await.is_ok() && worker.tasks().await.is_ok_and(|tasks| tasks.is_empty());
-    if !is_empty {
-        // One that does not answer is looked at again.
-        let _ = worker.take_tasks().await;
-    }
-    is_empty
-}
-
-/// Runs a command with the name of a worker, as an agent reads it. It gets none of this agent's own settings, the secret among them.
-async fn execute(program: &Path, worker: &NodeId, cluster: &str) -> Result<(), String> {
-    let mut command = Command::new(program);
-    for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("PHALANX_")) {
-        command.env_remove(name);
-    }
-    command
-        .env("PHALANX_NODE", worker.as_str())
-        .env("PHALANX_CLUSTER", cluster)
-        .env("PHALANX_ROLE", "worker");
-    command.env_remove("NOTIFY_SOCKET").stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
-    let mut child = command.spawn().map_err(|error| error.to_string())?;
-    let ended = timeout(COMMAND_MAX, async {
-        loop {
-            match child.try_wait() {
-                Ok(None) => sleep(COMMAND_PAUSE).await,
-                ended => return ended,
-            }
-        }
-    });
-    let ended = ended.await;
-    match ended {
-        Ok(Ok(Some(status))) if status.success() => Ok(()),
-        Ok(Ok(Some(status))) => Err(format!("it ended with {status}")),
-        Ok(Ok(None)) => Err("it has not ended".to_owned()),
-        Ok(Err(error)) => Err(error.to_string()),
-        Err(_) => {
-            // One that has ended meanwhile cannot be killed.
-            let _ = child.kill();
-            let _ = child.wait();
-            Err(format!("it did not end within {} seconds", COMMAND_MAX.as_secs()))
-        }
-    }
 }

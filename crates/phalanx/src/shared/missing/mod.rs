@@ -17,6 +17,7 @@ use phalanx_jobs::wire::{ClassId, Instance, TaskId};
 use phalanx_jobs::{MISSED_TASKS_MAX, MissedWorker};
 use phalanx_metadata::{Key, Rule};
 use serde::{Deserialize, Serialize};
+use tokio::sync::broadcast;
 
 use super::metadata::MetadataHandle;
 use super::tables::{Declared, table};
@@ -171,13 +172,20 @@ impl Stored {
     }
 }
 
+/// How many forgotten workers are buffered for a subscriber that is busy.
+const FORGOTTEN_MAX: usize = 256;
+
 /// The missing workers, for those who ask this node. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct Missing(Arc<(MetadataHandle, Arc<Known>)>);
+pub(crate) struct Missing(Arc<(MetadataHandle, Arc<Known>, broadcast::Sender<NodeId>)>);
 
 impl Missing {
     pub(crate) fn new(metadata: MetadataHandle, known: Arc<Known>) -> Self {
-        Self(Arc::new((metadata, known)))
+        Self(Arc::new((metadata, known, broadcast::Sender::new(FORGOTTEN_MAX))))
+    }
+
+    pub(crate) fn subscribe_forgotten(&self) -> broadcast::Receiver<NodeId> {
+        self.0.2.subscribe()
     }
 
     pub(crate) fn known(&self) -> &Known {
@@ -186,6 +194,8 @@ impl Missing {
 
     /// A worker will not come back. Says whether it was missing.
     pub(crate) async fn forget(&self, worker: &NodeId) -> bool {
+        // Most nodes have no subscriber.
+        let _ = self.0.2.send(worker.clone());
         if self.known().find(worker).is_none() {
             return false;
         }

@@ -1,0 +1,276 @@
+#![allow(clippy::disallowed_methods, reason = "any instant will do")]
+
+use std::collections::BTreeSet;
+
+use super::*;
+
+const MINUTE: Duration = Duration::from_secs(60);
+const SURVEY: Duration = Duration::from_secs(5);
+
+/// A cloud and a cluster in virtual time.
+struct World {
+    plan: Plan,
+    now: Instant,
+    seen: Seen,
+    machines: BTreeSet<NodeId>,
+    started: usize,
+    stops: usize,
+    /// Whether new workers connect, take waiting instances, and store replicas.
+    connects: bool,
+    takes_work: bool,
+    has_data: bool,
+    /// Whether drains end at once, and whether `stop` succeeds.
+    drains_end: bool,
+    stop_works: bool,
+}
+
+impl World {
+    fn new(min: usize, max: usize) -> Self {
+        Self {
+            plan: Plan::new(Limits { min, max, idle: 10 * MINUTE }),
+            now: Instant::now(),
+            seen: Seen::default(),
+            machines: BTreeSet::new(),
+            started: 0,
+            stops: 0,
+            connects: true,
+            takes_work: true,
+            has_data: false,
+            drains_end: true,
+            stop_works: true,
+        }
+    }
+
+    fn survey(&mut self) -> Vec<Order> {
+        self.plan.handle_seen(self.now, &self.seen, || {
+            self.started += 1;
+            worker(self.started)
+        })
+    }
+
+    fn run(&mut self, time: Duration) {
+        for _ in 0..time.as_secs() / SURVEY.as_secs() {
+            self.now += SURVEY;
+            for order in self.survey() {
+                self.carry_out(order);
+                assert!(self.machines.len() <= self.plan.limits.max, "{:?}", self.machines);
+            }
+            for worker in self.seen.workers.values_mut() {
+                if self.takes_work && worker.is_idle && !worker.is_drained && self.seen.waiting > 0 {
+                    (worker.is_idle, self.seen.waiting) = (false, self.seen.waiting - 1);
+                }
+            }
+        }
+    }
+
+    fn carry_out(&mut self, order: Order) {
+        match order {
+            Order::Start(worker) => {
+                self.machines.insert(worker.clone());
+                let seen = SeenWorker { is_idle: true, is_drained: false, has_data: self.has_data };
+                self.seen.workers.extend(self.connects.then_some((worker, seen)));
+            }
+            Order::Drain(worker) => {
+                self.seen.workers.get_mut(&worker).unwrap().is_drained = true;
+                if self.drains_end {
+                    self.stop(&worker);
+                }
+            }
+            Order::Resume(worker) => self.seen.workers.get_mut(&worker).unwrap().is_drained = false,
+            Order::StopDrained(worker) | Order::StopLost(worker) => self.stop(&worker),
+            Order::Forget(worker) => drop(self.seen.missing.remove(&worker)),
+        }
+    }
+
+    fn stop(&mut self, worker: &NodeId) {
+        self.stops += 1;
+        if !self.stop_works {
+            return self.plan.handle_stop_failed(self.now, worker, "access denied");
+        }
+        self.machines.remove(worker);
+        self.kill(worker);
+        self.plan.handle_stopped(self.now, worker);
+    }
+
+    fn kill(&mut self, worker: &NodeId) {
+        self.seen
+            .missing
+            .extend(self.seen.workers.remove(worker).map(|seen| (worker.clone(), seen.has_data)));
+    }
+
+    fn forget(&mut self, worker: &NodeId) {
+        self.seen.missing.remove(worker);
+        self.plan.handle_forgotten(self.now, worker);
+    }
+
+    fn end_work(&mut self) {
+        self.seen.waiting = 0;
+        self.seen.workers.values_mut().for_each(|worker| worker.is_idle = true);
+    }
+
+    fn problems(&self) -> String {
+        self.plan.problems().unwrap_or_default()
+    }
+}
+
+fn worker(number: usize) -> NodeId {
+    NodeId::new(&format!("auto-{number}")).unwrap()
+}
+
+#[test]
+fn a_job_gets_its_workers_and_they_are_gone_ten_minutes_after_it() {
+    let mut world = World::new(0, 20);
+    world.run(MINUTE);
+    assert_eq!(world.started, 0);
+    world.seen.waiting = 5;
+    world.run(MINUTE);
+    assert_eq!((world.machines.len(), world.seen.waiting), (5, 0));
+    world.run(60 * MINUTE);
+    assert_eq!((world.machines.len(), world.started), (5, 5), "they stay as long as they work");
+    world.end_work();
+    world.run(9 * MINUTE);
+    assert_eq!(world.machines.len(), 5);
+    world.run(2 * MINUTE);
+    assert_eq!((world.machines.len(), world.started), (0, 5));
+    world.run(60 * MINUTE);
+    assert_eq!(world.stops, 5);
+    assert!(world.plan.machines.is_empty() && world.seen.missing.is_empty());
+}
+
+#[test]
+fn there_are_never_fewer_or_more_than_allowed() {
+    let mut world = World::new(2, 6);
+    world.run(MINUTE);
+    assert_eq!(world.machines.len(), 2);
+    world.seen.waiting = 50;
+    world.run(MINUTE);
+    assert_eq!((world.machines.len(), world.seen.waiting), (6, 44));
+    world.end_work();
+    world.run(60 * MINUTE);
+    assert_eq!(world.machines.len(), 2);
+}
+
+#[test]
+fn what_no_new_worker_can_run_starts_few_and_not_again() {
+    let mut world = World { takes_work: false, ..World::new(0, 100) };
+    world.seen.waiting = 3;
+    world.run(120 * MINUTE);
+    assert_eq!((world.started, world.machines.len()), (3, 0));
+    (world.seen.waiting, world.takes_work) = (5, true);
+    world.run(MINUTE);
+    assert_eq!(world.started, 5, "two more are another matter");
+}
+
+#[test]
+fn failed_starts_back_off_and_are_reported_until_one_succeeds() {
+    let mut world = World::new(1, 1);
+    for _ in 0..60 * 60 / 5 {
+        world.now += SURVEY;
+        for order in world.survey() {
+            let Order::Start(worker) = order else { panic!("none is there: {order:?}") };
+            world.plan.handle_start_failed(world.now, &worker, "quota");
+            world.plan.handle_removed(&worker);
+        }
+        assert!(world.problems().contains("quota"));
+    }
+    assert!((8..=13).contains(&world.started), "{}", world.started);
+    world.run(11 * MINUTE);
+    assert_eq!((world.machines.len(), world.plan.problems()), (1, None));
+}
+
+#[test]
+fn a_worker_that_stays_connected_is_stopped_again() {
+    let mut world = World::new(1, 1);
+    world.run(MINUTE);
+    world.plan.handle_stopped(world.now, &worker(1));
+    assert_eq!(world.survey(), [], "it still counts towards max");
+    world.now += STOP_MAX;
+    assert_eq!(world.survey(), [Order::StopDrained(worker(1))]);
+}
+
+#[test]
+fn a_machine_that_never_connects_is_stopped() {
+    let mut world = World { connects: false, ..World::new(1, 1) };
+    world.seen.has_sets = true;
+    world.run(9 * MINUTE);
+    assert_eq!((world.started, world.stops), (1, 0));
+    world.run(2 * MINUTE);
+    assert_eq!((world.started, world.stops), (2, 1));
+    assert!(world.problems().contains("did not connect"));
+}
+
+#[test]
+fn a_dead_machine_is_stopped_before_it_is_replaced_at_max() {
+    for is_listed_as_missing in [true, false] {
+        let mut world = World::new(1, 1);
+        world.run(MINUTE);
+        world.kill(&worker(1));
+        world.seen.missing.retain(|_, _| is_listed_as_missing);
+        world.run(4 * MINUTE);
+        assert_eq!((world.started, world.stops), (1, 0), "it may be rebooting");
+        world.run(60 * MINUTE);
+        assert_eq!((world.machines, world.stops), ([worker(2)].into(), 1));
+    }
+}
+
+#[test]
+fn a_dead_machine_that_may_hold_replicas_waits_for_an_operator() {
+    let mut world = World { has_data: true, ..World::new(1, 2) };
+    world.seen.has_sets = true;
+    world.run(MINUTE);
+    world.kill(&worker(1));
+    world.run(60 * MINUTE);
+    assert_eq!((world.started, world.stops), (2, 0));
+    assert!(world.problems().contains("node forget auto-1"));
+    world.forget(&worker(1));
+    world.run(SURVEY);
+    assert_eq!((world.plan.problems(), world.machines), (None, [worker(2)].into()));
+}
+
+#[test]
+fn a_failed_stop_is_retried_until_the_worker_is_forgotten() {
+    let mut world = World { stop_works: false, ..World::new(1, 1) };
+    world.run(MINUTE);
+    world.kill(&worker(1));
+    world.run(60 * MINUTE);
+    assert!(world.started == 1 && (5..15).contains(&world.stops), "{}", world.stops);
+    assert!(world.problems().contains("access denied"));
+    world.machines.clear();
+    world.forget(&worker(1));
+    world.run(MINUTE);
+    assert_eq!((world.started, world.plan.problems()), (2, None));
+}
+
+#[test]
+fn a_drain_ends_when_work_arrives_when_it_fails_and_after_a_takeover() {
+    let endings: [fn(&mut World); 3] = [
+        |world| world.seen.waiting = 1,
+        |world| world.plan.handle_drain_failed(world.now, &worker(1)),
+        |world| world.plan = Plan::new(world.plan.limits),
+    ];
+    for end in endings {
+        let mut world = World { drains_end: false, ..World::new(0, 5) };
+        world.seen.waiting = 1;
+        world.run(MINUTE);
+        world.end_work();
+        world.run(11 * MINUTE);
+        assert!(world.plan.is_draining(&worker(1)));
+        end(&mut world);
+        world.run(MINUTE);
+        assert!(!world.seen.workers[&worker(1)].is_drained);
+        assert_eq!((world.started, world.stops, world.seen.waiting), (1, 0, 0));
+    }
+}
+
+#[test]
+fn a_machine_that_another_control_node_started_is_taken_over() {
+    let mut world = World::new(1, 1);
+    world.machines.insert(worker(9));
+    world.plan.handle_started_elsewhere(world.now, worker(9));
+    world.now += 60 * MINUTE;
+    world.plan.handle_takeover(world.now);
+    world.run(9 * MINUTE);
+    assert_eq!((world.started, world.stops), (0, 0));
+    world.run(2 * MINUTE);
+    assert_eq!(world.machines, [worker(1)].into());
+}
