@@ -181,14 +181,8 @@ impl<'a> Running<'a> {
                     return Err(ProcessError::CannotStart(why));
                 }
                 Woken::Told(Ok(Told::Started { pid, holds_deadlines })) => {
-                    if let Some(Started { in_force, folder, has_timeout }) = started.take() {
-                        if has_timeout && !holds_deadlines {
-                            return Err(ProcessError::CannotStart(OLD_SUPERVISOR.to_owned()));
-                        }
-                        self.supervised.update_deadlines(self.cx).await;
-                        let pid = u32::try_from(pid).unwrap_or_default();
-                        self.telling.emit(Said::Started { pid, folder, in_force }).await?;
-                        self.ask_environment().await;
+                    if let Some(started) = started.take() {
+                        self.handle_started(started, pid, holds_deadlines).await?;
                     }
                 }
                 Woken::Told(Ok(told)) => self.handle_told(told).await?,
@@ -198,6 +192,23 @@ impl<'a> Running<'a> {
                 }
             }
         }
+    }
+
+    async fn handle_started(
+        &mut self,
+        started: Started,
+        pid: i32,
+        holds_deadlines: bool,
+    ) -> Result<(), ProcessError> {
+        let Started { in_force, folder, has_timeout } = started;
+        if has_timeout && !holds_deadlines {
+            return Err(ProcessError::CannotStart(OLD_SUPERVISOR.to_owned()));
+        }
+        self.supervised.update_deadlines(self.cx).await;
+        let pid = u32::try_from(pid).unwrap_or_default();
+        self.telling.emit(Said::Started { pid, folder, in_force }).await?;
+        self.ask_environment().await;
+        Ok(())
     }
 
     /// Tells that the program was kept, and what it has written since.

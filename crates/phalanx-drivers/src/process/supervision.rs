@@ -91,6 +91,14 @@ impl Sink {
         work(&mut self.state.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
+    fn open_log(&self, begin: &Begin) {
+        self.with(|state| {
+            let has_log = begin.log_bytes_max > 0;
+            state.log = has_log.then(|| LogWriter::new(begin.folder.clone(), begin.log_bytes_max));
+            state.tells_output = begin.tells_output;
+        });
+    }
+
     pub(super) fn tell(&self, told: &Told) {
         self.with(|state| _ = state.tell(told));
     }
@@ -153,11 +161,7 @@ impl SinkState {
 fn supervise(begin: &Begin, sink: &Arc<Sink>) -> io::Result<Ended> {
     // Held for as long as this process lives: a worker that clears old logs sees that this one is in use.
     let _in_use = super::folders::lock(&begin.folder)?;
-    sink.with(|state| {
-        let has_log = begin.log_bytes_max > 0;
-        state.log = has_log.then(|| LogWriter::new(begin.folder.clone(), begin.log_bytes_max));
-        state.tells_output = begin.tells_output;
-    });
+    sink.open_log(begin);
     if is_abandoned(&begin.folder) {
         return Err(io::Error::other("the worker's next process has given it up"));
     }

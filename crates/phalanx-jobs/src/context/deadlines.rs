@@ -25,12 +25,16 @@ struct Values {
 }
 
 impl Deadlines {
-    pub(crate) fn new(on_disconnect: OnDisconnect) -> Self {
+    pub(crate) fn new(on_disconnect: OnDisconnect, worker_lease: Option<Instant>) -> Self {
         let stop_after = match on_disconnect {
             OnDisconnect::Keep => None,
             OnDisconnect::StopAfter { milliseconds } => Some(Duration::from_millis(milliseconds)),
         };
-        Self { stop_after, values: Mutex::default(), changed: async_channel::bounded(1) }
+        let deadlines = Self { stop_after, values: Mutex::default(), changed: async_channel::bounded(1) };
+        if let Some(lease) = worker_lease {
+            deadlines.renew(lease);
+        }
+        deadlines
     }
 
     pub(crate) fn set_stop_grace(&self, grace: Duration) {

@@ -11,7 +11,7 @@ use futures_util::future::{AbortHandle, BoxFuture, abortable};
 use phalanx_base::{NodeStatus, Spawn};
 
 use super::WorkerTransfer;
-use super::shelving::Shelving;
+use super::shelving::{Held, Shelving};
 use super::spans::Spans;
 use crate::context::{Deadlines, FromUser, TaskLife, ToTask};
 use crate::driver::outflow::serve;
@@ -83,16 +83,20 @@ impl RunningTasks {
         let held = self.shelving.as_ref().and_then(|shelving| shelving.find(&task, kept, &mut body));
         let held = held.map(Arc::new);
         let told_to_stop = Arc::new(AtomicBool::new(false));
-        let deadlines = Arc::new(Deadlines::new(on_disconnect));
-        if let Some(lease) = self.lease {
-            deadlines.renew(lease);
-        }
+        let deadlines = Arc::new(Deadlines::new(on_disconnect, self.lease));
         let scope = scope.map(Arc::new);
         let follow = |scope: &Arc<Scope>| self.spans.follow(scope.trace(), job.name().name.into_owned());
         let followed = scope.as_ref().map(follow);
         let (signals, signals_receiver) = Signals::new();
         let (transfers, transfers_receiver) = async_channel::bounded(TRANSFERS_WAITING_MAX);
         let (outgoing, outgoing_receiver) = async_channel::bounded(TRANSFERS_WAITING_MAX);
+        let life = TaskLife {
+            kept,
+            on_disconnect,
+            told_to_stop: told_to_stop.clone(),
+            deadlines: deadlines.clone(),
+            scope,
+        };
         let parts = TaskParts {
             task: task.clone(),
             instance,
@@ -102,30 +106,10 @@ impl RunningTasks {
             outgoing: outgoing_receiver,
             answers: self.answers.clone(),
             spawn: self.spawn.clone(),
-            life: TaskLife {
-                kept,
-                on_disconnect,
-                told_to_stop: told_to_stop.clone(),
-                deadlines: deadlines.clone(),
-                scope: scope.clone(),
-            },
+            life,
             data: None,
         };
-        let beside = held.clone();
-        let (handler, abort) = abortable(async move {
-            let data = match beside {
-                Some(beside) => beside.take().await,
-                None => Ok(None),
-            };
-            // It begins now, and no span outlives its call.
-            if let Some(scope) = scope {
-                scope.end(None);
-            }
-            match data {
-                Ok(data) => job.task(TaskParts { data, ..parts }, body).await,
-                Err(end) => end,
-            }
-        });
+        let (handler, abort) = abortable(run(job, parts, body, held.clone()));
         let (answers, ended, is_told) = (self.answers.clone(), abort.clone(), told_to_stop.clone());
         self.slots
             .insert(task.clone(), TaskSlot { signals, transfers, outgoing, told_to_stop, deadlines, abort });
@@ -225,5 +209,21 @@ impl RunningTasks {
             // A driver that has stopped has no link to keep.
             let _ = answers.send(FromUser::TransferEnd { link, is_incoming, bytes }).await;
         }));
+    }
+}
+
+/// Waits for the task's pinned input, if it has one, and runs its handler.
+async fn run(job: Arc<dyn AnyJob>, parts: TaskParts, body: Bytes, input: Option<Arc<Held>>) -> TaskEnd {
+    let data = match input {
+        Some(input) => input.take().await,
+        None => Ok(None),
+    };
+    // It begins now, and no span outlives its call.
+    if let Some(scope) = &parts.life.scope {
+        scope.end(None);
+    }
+    match data {
+        Ok(data) => job.task(TaskParts { data, ..parts }, body).await,
+        Err(end) => end,
     }
 }
