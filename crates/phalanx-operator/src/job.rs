@@ -1,10 +1,11 @@
 //! Jobs, as lists and details show them.
 
-use phalanx::{InstanceRecord, Job as Known, JobName, JobSpec};
+use phalanx::{
+    Attempt, InstanceName, InstanceRecord, InstanceState, Job as Known, JobName, JobSpec, JobState,
+};
 use serde::{Deserialize, Serialize};
 
 use crate::limits::PAGE_BYTES_MAX;
-use crate::tell::job_status;
 
 /// One job, in a list.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -40,9 +41,42 @@ fn count(number: usize) -> u32 {
     u32::try_from(number).unwrap_or(u32::MAX)
 }
 
+/// A request about one job that [`Request`](crate::Request) lacks. The order of the variants is the wire format.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum JobRequest {
+    UpdateState,
+    Retry,
+    Restart,
+}
+
+/// The state that the job's records alone show. A node replaces it with one that includes the update.
 fn status(job: &Known) -> String {
-    let status = if job.is_being_removed { "removing" } else { job_status(job.status()) };
-    status.to_owned()
+    let state =
+        if job.is_being_removed { JobState::Removing } else { JobState::of(&job.spec, &job.instances, None) };
+    state.to_string()
+}
+
+/// Adds a pending record for each numbered instance that has never had a worker.
+fn with_unplaced(job: &mut Known) {
+    let is_recorded =
+        |name: &InstanceName| job.instances.binary_search_by(|record| record.instance.cmp(name)).is_ok();
+    let wanted = job.desired().filter(|_| !job.is_being_removed).unwrap_or(0);
+    let pending = |instance| InstanceRecord {
+        job: job.spec.name.clone(),
+        instance,
+        attempt: Attempt::FIRST,
+        revision: 0,
+        state: InstanceState::Pending,
+        task_version: 0,
+        place: None,
+        failures: 0,
+        replaces_lost: false,
+        ended: Vec::new(),
+    };
+    let unplaced: Vec<_> =
+        (0..wanted).map(InstanceName::Index).filter(|name| !is_recorded(name)).map(pending).collect();
+    job.instances.extend(unplaced);
+    job.instances.sort_by(|a, b| a.instance.cmp(&b.instance));
 }
 
 impl From<&Known> for JobLine {
@@ -59,8 +93,9 @@ impl From<&Known> for JobLine {
 }
 
 impl From<Known> for JobDetails {
-    fn from(job: Known) -> Self {
+    fn from(mut job: Known) -> Self {
         let status = status(&job);
+        with_unplaced(&mut job);
         let all = job.instances.len();
         let mut bytes = 0;
         let fits = |record: &InstanceRecord| {

@@ -4,10 +4,11 @@
 //! for as long as the operator listens. An operator that sends anything meanwhile ends the stream of events.
 
 use bytes::Bytes;
-use phalanx::{Address, Boot, JobName, JobSpec, Labels, NodeId};
+use phalanx::{Address, Boot, JobName, JobSpec, Labels, NodeId, UpdateState};
 use serde::{Deserialize, Serialize};
 
 use crate::audit::{AuditAsked, AuditTold};
+use crate::job::JobRequest;
 use crate::mqtt::{MqttAsked, MqttTold};
 use crate::passports::{PassportsAsked, PassportsTold};
 use crate::tokens::{TokensAsked, TokensTold};
@@ -170,6 +171,8 @@ pub(crate) enum LaterRequest {
     Audit(AuditAsked),
     /// Something about tokens for HTTP.
     Tokens(TokensAsked),
+    /// A request about one job.
+    Job(JobName, JobRequest),
 }
 
 impl LaterRequest {
@@ -181,6 +184,7 @@ impl LaterRequest {
             | Self::Events(_)
             | Self::Missing { .. }
             | Self::Audit(_)
+            | Self::Job(_, JobRequest::UpdateState)
             | Self::Topics(
                 TopicsAsked::Subscribe(_) | TopicsAsked::Status { .. } | TopicsAsked::Retained { .. },
             )
@@ -189,6 +193,8 @@ impl LaterRequest {
             Self::Topics(TopicsAsked::Publish(publication)) => {
                 ("publish_topic", publication.topic.to_string())
             }
+            Self::Job(name, JobRequest::Retry) => ("retry_job", name.to_string()),
+            Self::Job(name, JobRequest::Restart) => ("restart_job", name.to_string()),
             Self::Mqtt(MqttAsked::Kick(client)) => ("kick_client", client.clone()),
             Self::Mqtt(MqttAsked::Password(client)) => ("show_password", client.clone()),
             Self::Mqtt(MqttAsked::UserPassword(user)) => ("show_user_password", user.clone()),
@@ -242,6 +248,10 @@ pub(crate) enum LaterReply {
     Audit(AuditTold),
     /// To [`LaterRequest::Tokens`].
     Tokens(TokensTold),
+    /// To [`JobRequest::UpdateState`].
+    UpdateState(Option<UpdateState>),
+    /// To [`JobRequest::Retry`] and [`JobRequest::Restart`]: the job's new spec.
+    JobChanged(Box<JobSpec>),
 }
 
 /// What came of one address of [`Request::Join`].

@@ -115,8 +115,8 @@ fn job_event(event: JobEvent) -> EventKind {
     }
 }
 
-/// A job's status in a word.
-pub(crate) fn job_status(status: JobStatus) -> &'static str {
+/// The name of a job's status in events.
+fn job_status(status: JobStatus) -> &'static str {
     match status {
         JobStatus::Placing => "placing",
         JobStatus::Placed => "placed",

@@ -9,13 +9,15 @@ use crate::name::Tag;
 
 /// The pause with up to a quarter more.
 pub(crate) fn jittered(pause: Duration, seed: u64, tag: &Tag) -> Duration {
-    let mut lot = mixed(seed ^ tag.attempt.0);
-    for byte in tag.job.as_str().bytes().chain(tag.instance.to_string().bytes()) {
-        lot = mixed(lot ^ u64::from(byte));
-    }
+    let lot = hashed(hashed(mixed(seed ^ tag.attempt.0), tag.job.as_str()), &tag.instance.to_string());
     let more = pause / 4;
     // The upper 32 bits as a share of what may be added.
     more.mul_f64((lot >> 32) as f64 / f64::from(u32::MAX)) + pause
+}
+
+/// Derives a seed from another one and a name.
+pub(crate) fn hashed(seed: u64, name: &str) -> u64 {
+    name.bytes().fold(seed, |hash, byte| mixed(hash ^ u64::from(byte)))
 }
 
 /// A number for a choice by lot.

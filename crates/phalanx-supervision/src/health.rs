@@ -8,7 +8,7 @@ use phalanx_base::NodeId;
 
 use crate::instance::Instance;
 use crate::job::Job;
-use crate::name::{JobName, Tag};
+use crate::name::{InstanceName, JobName, Tag};
 use crate::reconcile::Turn;
 use crate::record::TaskName;
 use crate::spec::JobSpec;
@@ -58,15 +58,15 @@ impl Instance {
             .filter(|_| self.state() == InstanceState::Running)
             .map(|since| since + spec.update.healthy_after)
     }
+}
 
-    /// Whether it has done its work for long enough.
-    pub(crate) fn is_healthy(&self, now: Instant, spec: &JobSpec) -> bool {
-        self.healthy_at(spec).is_some_and(|at| now >= at)
-    }
-
-    /// Whether something waits until it is healthy.
-    fn is_awaited(&self) -> bool {
-        self.state() == InstanceState::Running && (self.change.is_some() || self.record.set_aside().is_some())
+impl Job {
+    /// Whether an update or a move waits for the instance to pass its health check.
+    fn awaits_check(&self, instance: &Instance) -> bool {
+        let is_updating = self.rollout.is_some() && instance.holds_update_slot(&self.spec);
+        instance.state() == InstanceState::Running
+            && (is_updating || instance.change.is_some() || instance.record.set_aside().is_some())
+            && self.spec_of(instance).requirements.is_checked()
     }
 }
 
@@ -99,10 +99,10 @@ impl HealthQuestions {
 
 /// Asks about the instances whose health something waits for.
 pub(crate) fn ask(job: &mut Job, turn: &mut Turn<'_>) {
-    if !job.spec.requirements.is_checked() {
-        return;
-    }
-    for instance in job.instances.values_mut().filter(|one| one.is_awaited() && !one.health.is_asked) {
+    let awaited = job.instances.values().filter(|one| !one.health.is_asked && job.awaits_check(one));
+    let names: Vec<InstanceName> = awaited.map(|one| one.record.instance.clone()).collect();
+    for name in names {
+        let Some(instance) = job.instances.get_mut(&name) else { continue };
         let at = instance.health.ask_at.unwrap_or(turn.now);
         if at > turn.now || turn.questions.is_full() {
             turn.wake(at.max(turn.now + HEALTH_PAUSE / 10));

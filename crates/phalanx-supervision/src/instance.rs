@@ -12,21 +12,19 @@ use crate::end::{End, EndKind};
 use crate::event::{Events, JobEvent};
 use crate::health::Health;
 use crate::name::{Attempt, InstanceName, JobName};
-use crate::policy::{LostPolicy, RestartWhen};
 use crate::record::{EndedAttempt, InstanceRecord, Place};
+use crate::restart::Failures;
 use crate::spec::JobSpec;
 use crate::state::InstanceState;
 use crate::text;
 
-/// How long an instance waits at least that was stopped from outside twice in a row before it was healthy.
-const INTERRUPTED_PAUSE_MIN: Duration = Duration::from_secs(1);
 /// How long the last records of a former supervisor may take, and the answer to a start.
 const INHERITED_GRACE: Duration = Duration::from_secs(20);
 
 /// Why an instance is on its way from one attempt to the next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Change {
-    /// To a new version of the task.
+    /// To a new version of the task. Cleared when that version starts.
     Update,
     /// To another worker, since its own drains or does not match any more.
     Move,
@@ -44,18 +42,20 @@ pub(crate) struct Instance {
     is_inherited: bool,
     /// Whether the start of a `Starting` attempt went out.
     pub(crate) is_start_sent: bool,
+    /// When this supervisor sent that start; `None` if another one did.
+    pub(crate) start_sent_at: Option<Instant>,
     pub(crate) running_since: Option<Instant>,
     pub(crate) health: Health,
-    /// A pending attempt waits until then.
+    /// Whether the instance has been healthy in its task version for long enough, and has not been down since.
+    pub(crate) is_proven: bool,
+    /// A pending attempt does not start before this time, and an unknown one is not looked for again.
     pub(crate) wait_until: Option<Instant>,
     /// How often in a row a worker did not take it, and which did so last.
     pub(crate) refusals: u32,
     pub(crate) avoided: Option<NodeId>,
     /// Where the last one was full: from when on the pause ends as soon as there is room.
     pub(crate) room_from: Option<Instant>,
-    failures_since: Option<Instant>,
-    /// How often in a row it was stopped from outside before it was healthy.
-    interruptions: u32,
+    pub(crate) failures: Failures,
     /// Whether its worker has had this attempt before, or later ones.
     pub(crate) is_behind: bool,
     /// A listing with a greater number resolves whether it runs.
@@ -88,14 +88,15 @@ impl Instance {
             since: now,
             is_inherited: false,
             is_start_sent: false,
+            start_sent_at: None,
             running_since: None,
             health: Health::default(),
+            is_proven: false,
             wait_until: None,
             refusals: 0,
             avoided: None,
             room_from: None,
-            failures_since: None,
-            interruptions: 0,
+            failures: Failures::default(),
             is_behind: false,
             doubt: None,
             stop_at: None,
@@ -109,12 +110,13 @@ impl Instance {
         let revision = record.revision;
         let mut instance = Self::with(record.clipped(), moment.now);
         (instance.sent, instance.durable, instance.is_inherited) = (revision, revision, true);
-        instance.failures_since = (instance.record.failures > 0).then_some(moment.now);
+        instance.failures = Failures::inherited(instance.record.failures, moment.now);
+        instance.change = instance.was_stopped_for_update(spec).then_some(Change::Update);
         if instance.state().is_live() {
             // Its start may have gone out.
             instance.is_start_sent = true;
             instance.doubt(moment, "its supervisor is another one now");
-        } else if instance.record.failures > 0 {
+        } else if instance.record.failures > 0 || instance.record.has_succeeded(spec) {
             instance.wait_for(spec.restart.pause(instance.record.failures), moment);
         }
         instance
@@ -133,14 +135,18 @@ impl Instance {
         self.is_inherited && now < self.since + INHERITED_GRACE
     }
 
+    /// Postpones the verdict on an unanswered start that the former supervisor may still be sending. Returns whether it did.
+    pub(crate) fn await_inherited_start(&mut self, now: Instant) -> bool {
+        let is_awaited = self.start_sent_at.is_none() && self.may_have_begun(now);
+        if is_awaited {
+            (self.doubt, self.wait_until) = (None, Some(self.since + INHERITED_GRACE));
+        }
+        is_awaited
+    }
+
     /// Whether its worker has ever said that it runs.
     pub(crate) fn has_task(&self) -> bool {
         self.record.place.as_ref().is_some_and(|place| place.task.is_some())
-    }
-
-    /// Whether it runs a version of the task that is not the present one.
-    pub(crate) fn is_outdated(&self, spec: &JobSpec) -> bool {
-        self.state().is_live() && self.record.task_version < spec.task_version
     }
 
     /// The record has changed.
@@ -161,8 +167,9 @@ impl Instance {
         (self.stop_at, self.stops) = ((to == InstanceState::Stopping).then_some(moment.now), 0);
         if matches!(to, InstanceState::Running) {
             (self.refusals, self.avoided, self.doubt, self.is_behind) = (0, None, None, false);
-            self.record.replaces_lost = false;
+            (self.record.replaces_lost, self.wait_until) = (false, None);
         }
+        self.is_proven &= !to.is_terminal() || to == InstanceState::Succeeded;
         let (tag, node) = (self.record.tag(), self.node().cloned());
         moment.events.push(JobEvent::InstanceChanged { tag, from, to, node, reason: reason.to_owned() });
         true
@@ -172,7 +179,7 @@ impl Instance {
     pub(crate) fn doubt(&mut self, moment: &mut Moment<'_>, reason: &str) {
         // An attempt that was to stop is told so anew once it is found.
         self.go(InstanceState::Unknown, reason, moment);
-        self.change = None;
+        self.change.take_if(|change| *change == Change::Move);
     }
 
     /// The attempt was ended by supervision, or withdrawn before it began.
@@ -180,11 +187,16 @@ impl Instance {
         self.close(state, End { reason: reason.to_owned(), ..End::new(EndKind::Killed) }, true, moment);
     }
 
-    /// The worker did not take it: not an end that counts. It waits longer each time.
+    /// Records that the worker refused the start. The restart policy does not count it, but the backoff grows with each refusal.
     pub(crate) fn refuse(&mut self, reason: &str, spec: &JobSpec, moment: &mut Moment<'_>) {
         (self.refusals, self.avoided) = (self.refusals.saturating_add(1), self.node().cloned());
-        let end = End { reason: reason.to_owned(), ..End::new(EndKind::Failed) };
-        self.close(InstanceState::Failed, end, false, moment);
+        if self.room_from.is_some() {
+            // A full worker has not seen the attempt, so the same one waits for another worker.
+            self.unplace();
+        } else {
+            let end = End { reason: reason.to_owned(), ..End::new(EndKind::Failed) };
+            self.close(InstanceState::Failed, end, false, moment);
+        }
         self.wait_for(spec.restart.pause(self.refusals), moment);
     }
 
@@ -205,9 +217,11 @@ impl Instance {
         self.wait_for(spec.restart.pause(1), moment);
     }
 
-    /// The order to start it was lost on its way. That says nothing of the task: the next attempt follows after a moment.
+    /// Records that the start never reached the worker. The task has not run, so another attempt follows under every policy.
     pub(crate) fn miss_start(&mut self, spec: &JobSpec, moment: &mut Moment<'_>) {
-        self.lose(false, "the order to start it did not reach its worker", moment);
+        let end =
+            End { reason: "the start did not reach the worker".to_owned(), ..End::new(EndKind::Killed) };
+        self.close(InstanceState::Killed, end, false, moment);
         self.wait_for(spec.restart.pause(1), moment);
     }
 
@@ -217,35 +231,6 @@ impl Instance {
         self.close(InstanceState::Lost, end, false, moment);
         if let Some(ended) = self.record.ended.last_mut() {
             ended.may_run = may_run;
-        }
-    }
-
-    /// It ended by itself, or this supervisor did not ask for it: that counts.
-    pub(crate) fn end(&mut self, end: End, spec: &JobSpec, moment: &mut Moment<'_>) {
-        let is_over = |since: Instant| moment.now.saturating_duration_since(since) > spec.restart.window;
-        if self.failures_since.is_none_or(is_over) {
-            (self.failures_since, self.record.failures) = (Some(moment.now), 0);
-        }
-        self.record.failures = self.record.failures.saturating_add(1);
-        let state = end.state();
-        self.close(state, end, false, moment);
-        if let Some(ended) = self.record.ended.last_mut() {
-            ended.counts = true;
-        }
-        self.wait_for(spec.restart.pause(self.record.failures), moment);
-    }
-
-    /// Something other than supervision has stopped it, or it was lost with the boot of its worker. That says nothing of the task: another
-    /// attempt follows at once, on another worker where there is one. From the second time in a row on it waits as after failures, so that
-    /// whatever ends it again and again does not keep the cluster busy.
-    pub(crate) fn interrupt(&mut self, end: End, spec: &JobSpec, moment: &mut Moment<'_>) {
-        let has_run = |since: Instant| moment.now >= since + spec.update.healthy_after;
-        let was_healthy = self.state() == InstanceState::Running && self.running_since.is_some_and(has_run);
-        self.interruptions = if was_healthy { 0 } else { self.interruptions.saturating_add(1) };
-        self.avoided = self.node().cloned();
-        self.close(end.state(), end, false, moment);
-        if self.interruptions > 1 {
-            self.wait_for(spec.restart.pause(self.interruptions - 1).max(INTERRUPTED_PAUSE_MIN), moment);
         }
     }
 
@@ -269,11 +254,11 @@ impl Instance {
         Some(aside)
     }
 
-    fn wait_for(&mut self, pause: Duration, moment: &Moment<'_>) {
+    pub(crate) fn wait_for(&mut self, pause: Duration, moment: &Moment<'_>) {
         self.wait_until = Some(moment.now + jittered(pause, moment.seed, &self.record.tag()));
     }
 
-    fn close(&mut self, state: InstanceState, end: End, was_asked: bool, moment: &mut Moment<'_>) {
+    pub(crate) fn close(&mut self, state: InstanceState, end: End, was_asked: bool, moment: &mut Moment<'_>) {
         let end = End { reason: text::reason(end.reason), ..end };
         if self.go(state, &end.reason, moment) {
             self.note_end(state, end, was_asked);
@@ -296,44 +281,15 @@ impl Instance {
         self.record.push(ended);
     }
 
-    /// Whether another attempt follows the one that is over.
-    pub(crate) fn has_successor(&self, spec: &JobSpec) -> bool {
-        let Some(ended) = self.record.end() else { return false };
-        if self.record.task_version < spec.task_version || ended.was_asked {
-            return true;
-        }
-        let when = spec.restart.when;
-        if !ended.counts {
-            let may_stay_lost = when == RestartWhen::Never && spec.on_lost == LostPolicy::Keep;
-            return ended.state != InstanceState::Lost || !may_stay_lost;
-        }
-        let is_left = spec.restart.restarts_max.is_none_or(|max| self.record.failures <= max);
-        match when {
-            RestartWhen::Never => false,
-            RestartWhen::OnFailure => ended.state != InstanceState::Succeeded && is_left,
-            RestartWhen::Always => is_left,
-        }
-    }
-
-    /// The next attempt takes the place of the one that is over.
-    pub(crate) fn begin_next(&mut self, spec: &JobSpec) {
-        let (is_lost, was_asked) = self.record.end().map_or((false, false), |ended| {
-            (ended.state == InstanceState::Lost && !ended.counts, ended.was_asked)
-        });
-        self.record.replaces_lost |= is_lost;
-        if was_asked {
-            self.wait_until = None;
-        }
-        if self.record.task_version < spec.task_version {
-            self.forgive();
-        }
-        self.advance();
-    }
-
-    fn advance(&mut self) {
+    /// Makes the next attempt the current one.
+    pub(crate) fn advance(&mut self) {
         self.record.attempt = self.record.attempt.next();
+        self.unplace();
+    }
+
+    fn unplace(&mut self) {
         (self.record.state, self.record.place) = (InstanceState::Pending, None);
-        self.is_start_sent = false;
+        (self.is_start_sent, self.start_sent_at, self.doubt) = (false, None, None);
         self.touch();
     }
 
@@ -342,11 +298,6 @@ impl Instance {
         if std::mem::take(&mut self.is_behind) {
             self.record.attempt = self.record.attempt.doubled().max(self.record.attempt.next());
         }
-    }
-
-    /// What failed was another version of the task.
-    pub(crate) fn forgive(&mut self) {
-        (self.record.failures, self.failures_since, self.wait_until) = (0, None, None);
     }
 
     /// Whether nothing of it can run any more, so that its record may go.

@@ -25,7 +25,7 @@ impl<'a> JobView<'a> {
     /// Whether a new version is on its way, and waits since something failed.
     #[must_use]
     pub fn is_rollout_paused(&self) -> bool {
-        self.0.rollout.as_ref().is_some_and(|rollout| rollout.is_paused)
+        self.0.is_paused()
     }
 
     /// Its instances as they are, in the order of their names; the last changes may not be durable yet.

@@ -65,11 +65,17 @@ pub(crate) struct Nodes {
     listings: u64,
     in_flight: usize,
     round: Round,
+    /// The workers that the cluster no longer admits.
+    pub(crate) revoked: BTreeSet<NodeId>,
 }
 
 impl Nodes {
     pub(crate) fn node(&self, node: &NodeId) -> Option<&Node> {
         self.table.get(node)
+    }
+
+    pub(crate) fn is_revoked(&self, node: &NodeId) -> bool {
+        self.revoked.contains(node)
     }
 
     /// The number of the last listing that was asked for.

@@ -190,7 +190,7 @@ impl Placing {
     }
 
     /// The workers that lack nothing but room, if there are any: it is those that an instance waits for.
-    fn full(&self, nodes: &Nodes) -> Option<Obstacle> {
+    pub(crate) fn full(&self, nodes: &Nodes) -> Option<Obstacle> {
         let full = nodes.iter().filter_map(|(_, node)| Some((node, self.full_at(node)?)));
         let caps = full.filter(|(node, _)| self.suits(node).is_ok()).map(|(_, at)| at);
         caps.fold(None, |known, at| {

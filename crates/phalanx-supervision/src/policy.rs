@@ -44,9 +44,8 @@ pub enum RestartWhen {
 
 /// Whether, when and how often an instance is started again after its task ended by itself.
 ///
-/// The pause before the n-th restart of a row is `pause_initial × 2^(n - 1)`, at most `pause_max`, and up to a quarter more by
-/// a lot, so that what failed together does not come back together. A row ends when `window` has passed since its first
-/// failure.
+/// The backoff after the n-th consecutive failure is `pause_initial × 2^(n - 1)`, at most `pause_max`, plus up to a quarter of
+/// jitter. It is reset by a success, and by an attempt that runs for longer than `window`. A success is restarted after `pause_initial`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestartPolicy {
     /// After which ends.
@@ -55,10 +54,10 @@ pub struct RestartPolicy {
     pub pause_initial: Duration,
     /// The longest pause, before the lot.
     pub pause_max: Duration,
-    /// How many restarts there are in one window; after that the instance is `Failed` and stays it until the job changes.
-    /// `None`: as many as it takes.
+    /// How many failures are restarted in one window. After the next one the instance stays `Failed` until it is retried or the task
+    /// changes. `None`: no limit.
     pub restarts_max: Option<u32>,
-    /// How long a row of failures lasts.
+    /// The window of `restarts_max`, which begins with a failure.
     pub window: Duration,
 }
 

@@ -60,11 +60,11 @@ pub struct InstanceRecord {
     pub revision: u64,
     /// How the present attempt is.
     pub state: InstanceState,
-    /// The version of the task that was started last; 0 before the first start.
+    /// The version of the task that was started last; 0 if it is unknown, or the instance waits for its first start in a version.
     pub task_version: u64,
     /// Where it is, from `Starting` on.
     pub place: Option<Place>,
-    /// How many ends in a row counted for the restart policy.
+    /// Consecutive failures; if the job limits restarts, only those in the current window.
     pub failures: u32,
     /// The present attempt replaces one that was lost with its worker: it waits for leave.
     pub replaces_lost: bool,

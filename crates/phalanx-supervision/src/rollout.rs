@@ -1,172 +1,201 @@
-//! One after the other: how a new version takes the place of the old one, and how instances leave workers that drain.
+//! Rolling updates: a new task version replaces the old one, `max_parallel` instances at a time.
 //!
-//! An update stops the present attempt first and starts the next one then. An instance that leaves its worker goes the other way round: the
-//! present attempt is set aside ([`aside`](crate::job)), and ends once the next one is healthy. Where two attempts must not run at one time
-//! (`LostPolicy::StopAfter`, `RestartWhen::Never`), it too stops first. Both count against the same `max_parallel`. An instance is on its
-//! way until the next attempt has run for `healthy_after`, and of a job with health checks has passed them for so long.
+//! An instance holds one of those slots from the moment its old task is stopped until the new one has been healthy for `healthy_after`,
+//! or has succeeded. Only that evidence frees a slot: an instance whose state is unknown keeps it. Until its turn comes, an instance
+//! restarts and moves in the [stable version](crate::job::Job::stable_for), so that nothing but the update spreads the new one.
 
 use std::time::Instant;
 
-use phalanx_base::{Labels, planted};
+use phalanx_base::planted;
 
 use crate::event::JobEvent;
-use crate::instance::{Change, Instance, Moment};
+use crate::instance::{Change, Instance};
 use crate::job::{Fate, Job};
+use crate::job_record::UpdateState;
 use crate::name::InstanceName;
-use crate::nodes::Node;
-use crate::placing::Crowd;
-use crate::policy::RestartWhen;
+use crate::nodes::{Node, Nodes};
 use crate::reconcile::Turn;
-use crate::spec::Count;
+use crate::spec::JobSpec;
 use crate::state::InstanceState;
+use crate::text;
 
-/// A new version on its way.
+/// An update that has not completed.
 #[derive(Debug)]
 pub(crate) struct Rollout {
-    pub(crate) is_paused: bool,
-    /// When an instance last became healthy, or when it began.
+    pub(crate) state: UpdateState,
+    /// The start of the progress deadline.
     progress_at: Instant,
 }
 
-/// Moves the rollout and the moves on.
-pub(crate) fn advance(job: &mut Job, turn: &mut Turn<'_>) {
-    let arrived = arrive(job, turn);
-    let outdated = job.instances.values().filter(|instance| instance.is_outdated(&job.spec)).count();
-    follow(job, turn, outdated, arrived);
-    if job.is_removed || job.spec.stopped {
+impl Rollout {
+    pub(crate) fn new(state: UpdateState, now: Instant) -> Self {
+        Self { state, progress_at: now }
+    }
+}
+
+impl Instance {
+    /// Whether the instance runs an old task version, or is about to restart in one.
+    pub(crate) fn is_outdated(&self, spec: &JobSpec) -> bool {
+        let version = self.record.task_version;
+        version < spec.task_version
+            && (self.state().is_live() || self.state() == InstanceState::Pending && version > 0)
+    }
+
+    /// Whether the instance holds a slot of the update, if there is one.
+    pub(crate) fn holds_update_slot(&self, spec: &JobSpec) -> bool {
+        match self.record.task_version == spec.task_version {
+            true => !self.is_proven,
+            false => self.change == Some(Change::Update),
+        }
+    }
+
+    /// Whether another supervisor's record shows that it stopped the old task in order to start a new version.
+    pub(crate) fn was_stopped_for_update(&self, spec: &JobSpec) -> bool {
+        let record = &self.record;
+        let was_asked = || record.last_run().is_some_and(|run| run.was_asked);
+        match record.state {
+            InstanceState::Stopping => record.task_version < spec.task_version,
+            InstanceState::Pending => record.task_version == 0 && was_asked(),
+            _ => false,
+        }
+    }
+}
+
+/// Starts an update if the job has instances of an old version.
+pub(crate) fn begin(job: &mut Job, turn: &mut Turn<'_>) {
+    if job.spec.stopped || job.is_removed {
+        job.rollout = None;
         return;
     }
-    let on_the_way = job.instances.values().filter(|instance| instance.change.is_some()).count();
-    let max_parallel = usize::try_from(job.spec.update.max_parallel).unwrap_or(usize::MAX);
-    let mut budget = max_parallel.saturating_sub(on_the_way);
-    let names: Vec<_> = job.instances.keys().cloned().collect();
-    for name in names {
-        if budget == 0 && !planted!("drained-at-once") {
-            break;
-        }
-        if job.fate(&name, turn.nodes) != Fate::Run {
-            continue;
-        }
-        let Some(change) = next_change(job, &job.instances[&name], turn) else { continue };
-        if change == Change::Move && !job.may_overlap() && missing(job, turn) >= max_parallel {
-            // It would be one more that does not run. A new supervisor does not know which of them are on their way.
-            continue;
-        }
-        budget = budget.saturating_sub(1);
-        begin(job, &name, change, turn);
+    let needs_update = |one: &Instance| one.is_outdated(&job.spec) || one.change == Some(Change::Update);
+    if job.rollout.is_none() && job.wanted(turn.nodes).any(needs_update) {
+        job.rollout = Some(Rollout::new(UpdateState::InProgress, turn.now));
+        let (job, task_version) = (job.spec.name.clone(), job.spec.task_version);
+        turn.events.push(JobEvent::RolloutStarted { job, task_version });
     }
 }
 
-/// How many instances do not run that are to.
-fn missing(job: &Job, turn: &Turn<'_>) -> usize {
-    let is_missing = |(name, instance): &(&InstanceName, &Instance)| {
-        let is_over = instance.state().is_terminal() && !instance.has_successor(&job.spec);
-        instance.state() != InstanceState::Running && !is_over && job.fate(name, turn.nodes) == Fate::Run
-    };
-    job.instances.iter().filter(is_missing).count()
-}
-
-/// Sends an instance on its way.
-fn begin(job: &mut Job, name: &InstanceName, change: Change, turn: &mut Turn<'_>) {
-    let may_overlap = job.may_overlap() && !planted!("drained-at-once");
-    let Some(instance) = job.instances.get_mut(name) else { return };
-    instance.change = Some(change);
-    let leaves = "its worker drains or does not match any more";
-    match change {
-        Change::Update => {
-            instance.go(InstanceState::Stopping, "another version takes its place", &mut turn.moment());
-        }
-        Change::Move if !may_overlap => {
-            instance.go(InstanceState::Stopping, leaves, &mut turn.moment());
-        }
-        Change::Move => {
-            let mut moment = Moment { now: turn.now, seed: turn.seed, events: turn.events };
-            job.set_aside(name, leaves, turn.nodes, &mut moment);
-        }
+/// Frees the slots of healthy instances, then completes, pauses or continues the update.
+pub(crate) fn advance(job: &mut Job, turn: &mut Turn<'_>) {
+    if job.rollout.is_none() {
+        return job.mark_stable();
     }
-}
-
-/// Takes note of those that are healthy, and says how many of a new version are so.
-fn arrive(job: &mut Job, turn: &mut Turn<'_>) -> usize {
-    let mut arrived = 0;
-    for instance in job.instances.values_mut().filter(|instance| instance.change.is_some()) {
-        // What has failed in its new version stays on its way: that pauses the rollout.
-        let has_failed = instance.change == Some(Change::Update) && instance.state() == InstanceState::Failed;
-        let is_over = instance.state().is_terminal() && !has_failed && !instance.has_successor(&job.spec);
-        if instance.is_healthy(turn.now, &job.spec) || is_over {
-            let was_update = instance.change.take() == Some(Change::Update);
-            arrived += usize::from(was_update && !is_over && !instance.is_outdated(&job.spec));
-        } else if let Some(at) = instance.healthy_at(&job.spec) {
-            turn.wake(at);
-        }
-    }
-    arrived
-}
-
-/// Begins, pauses and completes the rollout.
-fn follow(job: &mut Job, turn: &mut Turn<'_>, outdated: usize, arrived: usize) {
+    let has_progressed = free_slots(job, turn);
     let (name, task_version) = (job.spec.name.clone(), job.spec.task_version);
-    if job.rollout.is_none() && outdated > 0 && !job.spec.stopped && !job.is_removed {
-        job.rollout = Some(Rollout { is_paused: false, progress_at: turn.now });
-        turn.events.push(JobEvent::RolloutStarted { job: name.clone(), task_version });
-    }
-    let Some(rollout) = &mut job.rollout else { return };
-    if arrived > 0 {
-        rollout.progress_at = turn.now;
+    let outdated = job.wanted(turn.nodes).filter(|one| one.is_outdated(&job.spec)).count();
+    let held = job.wanted(turn.nodes).filter(|one| one.holds_update_slot(&job.spec)).count();
+    if has_progressed {
         turn.events.push(JobEvent::RolloutProgressed { job: name.clone(), outdated });
     }
-    let is_on_its_way = |instance: &&Instance| instance.change == Some(Change::Update);
-    if outdated == 0 && !job.instances.values().any(|instance| is_on_its_way(&instance)) {
+    if outdated + held == 0 {
         job.rollout = None;
-        turn.events.push(JobEvent::RolloutComplete { job: name, task_version });
+        job.mark_stable();
+        return turn.events.push(JobEvent::RolloutComplete { job: name, task_version });
+    }
+    if job.is_paused() {
         return;
     }
-    if rollout.is_paused {
-        return;
+    let failure = failure(job, turn.nodes);
+    let Some(rollout) = &mut job.rollout else { return };
+    // An update that only waits for old instances on lost workers has no deadline: it continues when they return.
+    if has_progressed || held == 0 {
+        rollout.progress_at = turn.now;
     }
-    let failed = job.instances.values().filter(is_on_its_way).find_map(|instance| {
-        let ended = instance.record.ended.last()?;
-        (ended.counts && ended.task_version == task_version && instance.record.failures > 0).then(|| {
-            format!(
-                "instance {} of the new version {}: {}",
-                instance.record.instance, ended.state, ended.reason
-            )
-        })
-    });
     let deadline = rollout.progress_at + job.spec.update.progress_deadline;
-    let reason = match failed {
-        Some(reason) => reason,
-        None if turn.now >= deadline && job.spec.requirements.is_checked() => {
+    let reason = match failure {
+        Some(reason) => text::reason(reason),
+        None if turn.now < deadline || held == 0 => {
+            if replace(job, held, turn) > 0 {
+                turn.wake(deadline);
+            }
+            return;
+        }
+        None if job.spec.requirements.is_checked() => {
             "no instance passed its health check for long enough before the deadline".to_owned()
         }
-        None if turn.now >= deadline => "no instance became healthy before the deadline".to_owned(),
-        None => return turn.wake(deadline),
+        None => "no instance became healthy before the deadline".to_owned(),
     };
-    rollout.is_paused = true;
+    rollout.state = UpdateState::Paused { reason: reason.clone() };
     turn.events.push(JobEvent::RolloutPaused { job: name, reason });
 }
 
-/// Whether an instance is to go on its way.
-fn next_change(job: &Job, instance: &Instance, turn: &Turn<'_>) -> Option<Change> {
-    let place = instance.record.place.as_ref()?;
-    if instance.state() != InstanceState::Running || instance.change.is_some() {
-        return None;
+/// Marks the instances that have proven the new version. Returns whether there were any.
+fn free_slots(job: &mut Job, turn: &mut Turn<'_>) -> bool {
+    let mut has_progressed = false;
+    let is_unproven =
+        |one: &&mut Instance| one.record.task_version == job.spec.task_version && !one.is_proven;
+    for instance in job.instances.values_mut().filter(is_unproven) {
+        match instance.healthy_at(&job.spec) {
+            _ if instance.record.has_succeeded(&job.spec) => instance.is_proven = true,
+            Some(at) if at <= turn.now => instance.is_proven = true,
+            Some(at) => turn.wake(at),
+            None => {
+                instance.is_proven =
+                    planted!("unknown-is-healthy") && instance.state() == InstanceState::Unknown
+            }
+        }
+        has_progressed |= instance.is_proven;
     }
-    let node = turn.nodes.node(&place.node).filter(|node| node.is_connected())?;
-    if instance.is_outdated(&job.spec) && job.rollout.as_ref().is_some_and(|rollout| !rollout.is_paused) {
-        return Some(Change::Update);
-    }
-    let is_numbered = matches!(job.spec.count, Count::Exactly(_));
-    let is_to_leave = match job.placing.keeps(node) {
-        true => is_drained(node) && job.spec.restart.when != RestartWhen::Never,
-        false => true,
-    };
-    // Where no other worker can take it, it stays as long as it can.
-    let is_place = || job.placing.place(turn.nodes, &Crowd::new(), Some(&place.node), turn.seed).is_ok();
-    (is_numbered && is_to_leave && is_place()).then_some(Change::Move)
+    has_progressed
 }
 
-/// Whether a worker is being emptied. One that only takes no new task keeps those that it has.
-fn is_drained(node: &Node) -> bool {
-    !node.status().takes_tasks() && node.report.labels.item(Labels::DRAINING).is_some()
+/// Describes a failure of the new version, if there is one.
+fn failure(job: &Job, nodes: &Nodes) -> Option<String> {
+    job.wanted(nodes).filter(|one| one.holds_update_slot(&job.spec)).find_map(
+        |Instance { record, .. }| {
+            let run = record.last_run().filter(|run| run.task_version == job.spec.task_version)?;
+            (run.counts && record.failures > 0 || record.has_failed(&job.spec)).then(|| {
+                format!("instance {} of the new version {}: {}", record.instance, run.state, run.reason)
+            })
+        },
+    )
+}
+
+/// Stops as many old tasks as there are free slots. Returns how many slots are held afterwards.
+fn replace(job: &mut Job, mut held: usize, turn: &mut Turn<'_>) -> usize {
+    let is_reachable =
+        |one: &Instance| one.node().and_then(|node| turn.nodes.node(node)).is_some_and(Node::is_connected);
+    let is_old = |one: &&Instance| one.is_outdated(&job.spec) && is_reachable(one);
+    // An old instance is down while it moves without overlap, and may be down until a listing has found it.
+    let is_down = |one: &&Instance| match one.change {
+        Some(Change::Move) => !job.may_overlap(),
+        Some(Change::Update) => false,
+        None => one.state() == InstanceState::Unknown && is_old(one),
+    };
+    let slots = job.max_parallel().saturating_sub(job.wanted(turn.nodes).filter(is_down).count());
+    let running = job.wanted(turn.nodes).filter(is_old).filter(|one| one.state() == InstanceState::Running);
+    let names: Vec<InstanceName> = running.map(|one| one.record.instance.clone()).collect();
+    for name in &names {
+        let Some(instance) = job.instances.get_mut(name) else { continue };
+        // An instance that still holds a slot of the previous update is replaced at once. A rollback depends on this.
+        if instance.change != Some(Change::Update) {
+            if held >= slots {
+                continue;
+            }
+            held += 1;
+        }
+        instance.change = Some(Change::Update);
+        instance.go(InstanceState::Stopping, "a new version replaces it", &mut turn.moment());
+    }
+    if held == 0 && names.is_empty() {
+        release_pending(job, turn);
+    }
+    held
+}
+
+/// Switches the instances that wait to restart in the stable version to the new one, which all others have proven.
+fn release_pending(job: &mut Job, turn: &mut Turn<'_>) {
+    let is_waiting = |(name, one): &(&InstanceName, &Instance)| {
+        one.state() == InstanceState::Pending
+            && one.is_outdated(&job.spec)
+            && job.fate(name, turn.nodes) == Fate::Run
+    };
+    let names: Vec<InstanceName> =
+        job.instances.iter().filter(is_waiting).map(|(name, _)| name.clone()).collect();
+    for name in &names {
+        if let Some(instance) = job.instances.get_mut(name) {
+            instance.set_task_version(0);
+            turn.is_unfinished = true;
+        }
+    }
 }

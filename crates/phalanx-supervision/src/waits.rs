@@ -1,7 +1,8 @@
-//! For which room an instance waits, in its record: so that any control node can say it, and not its supervisor alone.
+//! Marks in its record that an instance waits for a full worker, so that every control node can report it.
 //!
-//! It stands there as one more attempt that no worker took, which is what every version of a record can hold.
+//! The record format has no field for this. The marker is an entry of `ended` with attempt 0 and no worker; views hide it.
 
+use crate::name::Attempt;
 use crate::record::{EndedAttempt, InstanceRecord};
 use crate::state::InstanceState;
 use crate::text;
@@ -35,7 +36,7 @@ impl InstanceRecord {
         }
         self.forget_no_room();
         self.push(EndedAttempt {
-            attempt: self.attempt,
+            attempt: Attempt(0),
             task_version: self.task_version,
             node: None,
             state: InstanceState::Failed,
@@ -45,7 +46,6 @@ impl InstanceRecord {
             reason: text::reason(reason.to_owned()),
             last_lines: Vec::new(),
         });
-        self.attempt = self.attempt.next();
         true
     }
 

@@ -123,7 +123,8 @@ pub use phalanx_placement::{
 #[doc(inline)]
 pub use phalanx_supervision::{
     Attempt, Count, EndedAttempt, InstanceName, InstanceRecord, InstanceState, JobEvent, JobName, JobSpec,
-    JobStatus, LostPolicy, NameError, RestartPolicy, RestartWhen, SpecError, Tag, UpdatePolicy,
+    JobState, JobStatus, LostPolicy, NameError, RestartPolicy, RestartWhen, SpecError, Tag, UpdatePolicy,
+    UpdateState,
 };
 #[doc(inline)]
 pub use phalanx_topics::{

@@ -30,6 +30,8 @@ mod http;
 mod invited;
 mod job_files;
 #[cfg(all(feature = "kv", feature = "files", feature = "process"))]
+mod job_outcomes;
+#[cfg(all(feature = "kv", feature = "files", feature = "process"))]
 mod jobs;
 #[cfg(all(feature = "kv", feature = "files", feature = "process"))]
 mod json_logs;

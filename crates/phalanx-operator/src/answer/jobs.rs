@@ -2,13 +2,18 @@
 
 use phalanx::{Control, JobChangeError, JobName, JobSpec};
 
+use crate::job::JobRequest;
+use crate::message::LaterReply;
 use crate::page::{Page, next_page};
-use crate::{FailureKind, JobLine, Reply};
+use crate::{FailureKind, JobDetails, JobLine, Reply};
 
 /// Every job, in pages.
 pub(super) async fn list(control: &Control) -> Vec<Reply> {
-    let jobs = control.jobs().list().await;
-    let (mut jobs, mut pages) = (jobs.iter().map(JobLine::from).peekable(), Vec::new());
+    let mut lines = Vec::new();
+    for job in control.jobs().list().await {
+        lines.push(JobLine { status: control.jobs().state(&job).await.to_string(), ..JobLine::from(&job) });
+    }
+    let (mut jobs, mut pages) = (lines.into_iter().peekable(), Vec::new());
     loop {
         let Page { items: jobs, more } = next_page(&mut jobs);
         pages.push(Reply::Jobs { jobs, more });
@@ -20,7 +25,10 @@ pub(super) async fn list(control: &Control) -> Vec<Reply> {
 
 pub(super) async fn describe(control: &Control, name: JobName) -> Reply {
     match control.jobs().job(&name).await {
-        Some(job) => Reply::Job(Box::new(job.into())),
+        Some(job) => {
+            let status = control.jobs().state(&job).await.to_string();
+            Reply::Job(Box::new(JobDetails { status, ..job.into() }))
+        }
         None => refused(&JobChangeError::NotFound(name)),
     }
 }
@@ -37,6 +45,23 @@ pub(super) async fn remove(control: &Control, name: &JobName) -> Reply {
         Ok(()) => Reply::Done,
         Err(error) => refused(&error),
     }
+}
+
+pub(super) async fn answer(
+    control: &Control,
+    name: &JobName,
+    request: JobRequest,
+) -> Result<LaterReply, Reply> {
+    let (jobs, changed) = (control.jobs(), |spec| LaterReply::JobChanged(Box::new(spec)));
+    let answer = match request {
+        JobRequest::UpdateState => match jobs.job(name).await {
+            Some(job) => Ok(LaterReply::UpdateState(jobs.update_state(&job).await)),
+            None => Err(JobChangeError::NotFound(name.clone())),
+        },
+        JobRequest::Retry => jobs.retry(name).await.map(changed),
+        JobRequest::Restart => jobs.restart(name).await.map(changed),
+    };
+    answer.map_err(|error| refused(&error))
 }
 
 fn refused(error: &JobChangeError) -> Reply {

@@ -66,6 +66,16 @@ impl Operated {
             (Self::Control(control), LaterRequest::Missing { worker, after }) if is_later => {
                 missing::list(control, worker.as_ref(), after.as_ref())
             }
+            (_, LaterRequest::Job(name, request)) if is_later && asker == Asker::Connected => {
+                let answer = match self {
+                    Self::Control(control) => jobs::answer(control, &name, request).await,
+                    Self::Worker { worker, .. } => Err(Reply::Failed(control_only(worker))),
+                };
+                match answer {
+                    Ok(reply) => reply,
+                    Err(failure) => return Some(failure.encode()),
+                }
+            }
             (_, LaterRequest::Topics(asked))
                 if is_later && (asker == Asker::Connected || asked.may_be_passed_on()) =>
             {

@@ -1,6 +1,6 @@
 //! Whether workers are there, and get on with their work.
 
-use super::{Facts, Finding, named};
+use super::{Facts, Finding, JobFacts, named};
 
 /// Workers that went without a word.
 pub(super) fn missing_workers(facts: &Facts) -> Vec<Finding> {
@@ -13,20 +13,38 @@ pub(super) fn missing_workers(facts: &Facts) -> Vec<Finding> {
     vec![Finding::new("workers-missing", missing, words, remedy)]
 }
 
-/// Jobs with fewer instances than they are to have.
+/// Jobs that lack instances, have failed, or whose update is paused.
 pub(super) fn short_jobs(facts: &Facts) -> Vec<Finding> {
-    let is_short = |status: &str| matches!(status, "placing" | "degraded");
-    let short = facts.jobs.iter().filter(|facts| is_short(&facts.job.status));
-    let finding = |facts: &super::JobFacts| {
-        let job = &facts.job;
-        let wanted = job.desired.map_or_else(|| "one on each node".to_owned(), |count| count.to_string());
-        let why = facts.waits.as_ref().map_or_else(String::new, |waits| format!(": {waits}"));
-        let words = format!("The job {} is to have {wanted}, and {} run{why}.", job.name, job.running);
-        let remedy =
-            format!("`phalanx job describe {}` shows each instance, and why the last ones ended.", job.name);
-        Finding::new("job-short", vec![job.name.to_string()], words, &remedy)
+    let finding = |JobFacts { job, waits }: &JobFacts| {
+        let name = &job.name;
+        let why = waits.as_ref().map_or_else(String::new, |waits| format!(": {waits}"));
+        let (code, words, remedy) = match job.status.as_str() {
+            "placing" | "degraded" => {
+                let wanted = job.desired.map_or_else(|| "its per-node".to_owned(), |count| count.to_string());
+                let words = format!("Job {name}: {} of {wanted} instances are running{why}.", job.running);
+                (
+                    "job-short",
+                    words,
+                    format!("`phalanx job describe {name}` shows each instance and its last error."),
+                )
+            }
+            "failed" => {
+                let remedy = format!(
+                    "Read `phalanx job logs {name}`, fix the cause, and retry with `phalanx job start {name}`."
+                );
+                ("job-failed", format!("Job {name} has failed{why}."), remedy)
+            }
+            "paused" => {
+                let remedy = format!(
+                    "Apply a corrected or the previous job file, or resume with `phalanx job start {name}`."
+                );
+                ("job-update-paused", format!("Job {name} is paused{why}."), remedy)
+            }
+            _ => return None,
+        };
+        Some(Finding::new(code, vec![name.to_string()], words, &remedy))
     };
-    short.map(finding).collect()
+    facts.jobs.iter().filter_map(finding).collect()
 }
 
 /// Handlers that block the threads for the user's code.

@@ -128,7 +128,7 @@ fn instance(record: &InstanceRecord, ages: &Ages) -> Value {
         "running_ms": ages.get(&record.instance),
         "task_version": record.task_version,
         "failures": record.failures,
-        "ended": record.ended.iter().map(ended).collect::<Vec<_>>(),
+        "ended": record.ended.iter().filter(|ended| !ended.found_no_room()).map(ended).collect::<Vec<_>>(),
     })
 }
 

@@ -1,89 +1,137 @@
-//! What jobs wait for.
+//! Explains why a job is not running as specified.
 
 use std::collections::BTreeMap;
 
-use phalanx::{Count, InstanceRecord, InstanceState, JobName, JobSpec, Requirements};
+use phalanx::{
+    Count, InstanceRecord, InstanceState, JobName, JobSpec, LostPolicy, NodeId, Requirements, UpdateState,
+};
 
 use super::trouble::Trouble;
 use super::workers::Workers;
 use crate::{AskError, Client, FailureKind, JobDetails, JobLine};
 
-/// What jobs wait for, by their names.
+/// The explanations, by job name.
 pub type Waits = BTreeMap<JobName, String>;
 
-/// Of how many jobs a list says what they wait for: a screen of them, since each is asked for by itself.
+/// How many jobs of a list are explained: one screen, because each takes a request.
 const REASONS_MAX: usize = 50;
 
-/// Whether fewer instances are written down than there are to be: those that wait for their first worker.
-fn is_short(details: &JobDetails) -> bool {
-    let known = details.instances.len() + details.more as usize;
-    match details.spec.count {
-        _ if details.spec.stopped => false,
-        Count::Exactly(count) => known < count as usize,
-        Count::PerNode => known == 0,
-    }
-}
-
-/// An instance that waits, as far as one is written down.
-fn pending(details: &JobDetails) -> Option<&InstanceRecord> {
-    details.instances.iter().find(|record| record.state == InstanceState::Pending)
-}
-
-/// Why an instance waits, if one does.
+/// Explains what a job is waiting for, or why it has failed; `None` if nothing is wrong.
 pub async fn reason(client: &mut Client, details: &JobDetails) -> Result<Option<String>, Trouble> {
-    if pending(details).is_none() && !is_short(details) {
-        return Ok(None);
-    }
-    Ok(why(details, &Workers::new(client.nodes().await?)))
+    explain(client, details, &mut None).await
 }
 
-/// What the jobs of a list wait for, by their names: of the first 50 that do not run as they are to.
+/// Explains the first 50 jobs of a list that are not running as specified.
 pub async fn reasons(
     client: &mut Client,
     jobs: impl IntoIterator<Item = &JobLine>,
 ) -> Result<BTreeMap<JobName, String>, Trouble> {
-    let is_unsettled = |job: &&JobLine| matches!(job.status.as_str(), "placing" | "degraded");
+    let is_unsettled = |job: &&JobLine| !matches!(job.status.as_str(), "placed" | "complete" | "stopped");
     let names: Vec<JobName> =
         jobs.into_iter().filter(is_unsettled).take(REASONS_MAX).map(|job| job.name.clone()).collect();
-    let mut reasons = BTreeMap::new();
-    if names.is_empty() {
-        return Ok(reasons);
-    }
-    let workers = Workers::new(client.nodes().await?);
+    let (mut reasons, mut workers) = (BTreeMap::new(), None);
     for name in names {
         let details = match client.job(name.clone()).await {
             Err(AskError::Failed(failure)) if failure.kind == FailureKind::NotFound => continue,
             looked => looked?,
         };
-        reasons.extend(why(&details, &workers).map(|why| (name, why)));
+        reasons.extend(explain(client, &details, &mut workers).await?.map(|why| (name, why)));
     }
     Ok(reasons)
 }
 
-/// Why an instance waits, if one does, by what the workers say of themselves.
-fn why(details: &JobDetails, workers: &Workers) -> Option<String> {
-    let record = pending(details);
-    if record.is_none() && !is_short(details) {
-        return None;
+/// Fetches the worker list into `workers` only if the explanation needs it.
+async fn explain(
+    client: &mut Client,
+    details: &JobDetails,
+    workers: &mut Option<Workers>,
+) -> Result<Option<String>, Trouble> {
+    if details.status == "paused" {
+        match client.job_update_state(details.spec.name.clone()).await {
+            Ok(Some(UpdateState::Paused { reason })) => {
+                return Ok(Some(format!("the update is paused: {reason}")));
+            }
+            Err(AskError::Failed(failure)) if failure.kind == FailureKind::NotFound => return Ok(None),
+            other => drop(other?),
+        }
     }
+    let unknown = details.instances.iter().find(|record| record.state == InstanceState::Unknown);
+    let unknown = unknown.and_then(|record| record.place.as_ref());
+    let mut causes = Vec::from_iter(failed(details));
+    if unknown.is_some() || needs_worker(details) {
+        let workers = match workers {
+            Some(workers) => workers,
+            None => workers.insert(Workers::new(client.nodes().await?)),
+        };
+        causes.extend(unknown.map(|place| unreachable(details, &place.node, workers)));
+        causes.extend(needs_worker(details).then(|| unplaced(details, workers)));
+    }
+    Ok((!causes.is_empty()).then(|| causes.join("; ")))
+}
+
+/// Describes the instances that have failed for good.
+fn failed(details: &JobDetails) -> Option<String> {
+    let spec = &details.spec;
+    let is_failed =
+        |record: &&InstanceRecord| !spec.stopped && record.is_wanted(spec) && record.has_failed(spec);
+    let mut failed = details.instances.iter().filter(is_failed);
+    let first = failed.next()?;
+    let (instance, reason) = (&first.instance, &first.end()?.reason);
+    Some(match failed.count() {
+        0 => format!("instance {instance} has failed and will not restart: {reason}"),
+        others => format!("{} instances have failed and will not restart; {instance}: {reason}", others + 1),
+    })
+}
+
+fn unreachable(details: &JobDetails, node: &NodeId, workers: &Workers) -> String {
+    if workers.is_connected(node) {
+        return format!("worker {node} has not confirmed the state of its task yet");
+    }
+    match details.spec.on_lost {
+        LostPolicy::Keep => {
+            format!("worker {node} is unreachable; if it will not return, run `phalanx node forget {node}`")
+        }
+        _ => format!("worker {node} is unreachable; its task will be replaced as `on-lost` specifies"),
+    }
+}
+
+/// The first instance that waits for a worker or for the end of a backoff, other than between two successful runs.
+fn pending(details: &JobDetails) -> Option<&InstanceRecord> {
+    let is_waiting = |record: &&InstanceRecord| {
+        record.state == InstanceState::Pending && !record.has_succeeded(&details.spec)
+    };
+    details.instances.iter().find(is_waiting)
+}
+
+/// Whether an instance is pending. A node older than 0.1.13 does not list those that have never had a worker.
+fn needs_worker(details: &JobDetails) -> bool {
+    let spec = &details.spec;
+    let listed =
+        details.instances.iter().filter(|record| record.is_wanted(spec)).count() + details.more as usize;
+    let expected = match spec.count {
+        Count::Exactly(count) => count as usize,
+        Count::PerNode => 1,
+    };
+    !spec.stopped && details.status != "removing" && (pending(details).is_some() || listed < expected)
+}
+
+/// Explains why a pending instance has not started.
+fn unplaced(details: &JobDetails, workers: &Workers) -> String {
     let JobSpec { class, requirements, preferences, .. } = &details.spec;
     let requirements = Requirements { class: Some(class.clone()), ..requirements.clone() };
-    let explanation = workers.explain(&requirements, preferences);
-    if let (Ok(_), Some(room)) =
-        (&explanation.decision, details.instances.iter().find_map(InstanceRecord::waits_for))
-    {
-        return Some(room.to_owned());
+    if let Err(never) = workers.explain(&requirements, preferences).decision {
+        return format!("no worker matches: {never}");
     }
-    Some(match (explanation.decision, record) {
-        (Err(never), _) => format!("no worker matches: {never}"),
-        (Ok(_), Some(record)) if record.replaces_lost => {
-            "the worker of the attempt before is lost".to_owned()
+    if let Some(room) = details.instances.iter().find_map(InstanceRecord::waits_for) {
+        return room.to_owned();
+    }
+    let record = pending(details);
+    match (record, record.and_then(|record| record.ended.last())) {
+        (Some(record), _) if record.replaces_lost => "the worker of the previous attempt is lost".to_owned(),
+        (_, Some(last)) if last.was_refused() => format!("a worker refused the task: {}", last.reason),
+        (Some(InstanceRecord { failures: failures @ 1.., .. }), Some(last)) => {
+            format!("{failures} failures in a row, the last one: {}; it restarts after a pause", last.reason)
         }
-        (Ok(_), Some(record)) if record.failures > 0 => {
-            let last = record.ended.last().map(|ended| ended.reason.as_str()).unwrap_or_default();
-            let failures = record.failures;
-            format!("{failures} failures in a row, the last one: {last}; it restarts after a pause")
-        }
-        (Ok(_), _) => "it is about to be started".to_owned(),
-    })
+        _ => "it is about to be started".to_owned(),
+    }
 }

@@ -1,6 +1,6 @@
 //! Chooses a worker by what all workers say of themselves, by the very function with which control nodes choose.
 
-use phalanx::{Metrics, NodeId, Preferences, Requirements};
+use phalanx::{Metrics, NodeId, NodeStatus, Preferences, Requirements};
 use phalanx_base::Entropy;
 use phalanx_placement::{Class, Explanation, WorkerView, explain};
 
@@ -65,6 +65,11 @@ impl Workers {
                 format!("no worker matches: {never}; `phalanx task explain` gives the reason for each"),
             )),
         }
+    }
+
+    /// Whether a worker is connected to the cluster.
+    pub(super) fn is_connected(&self, worker: &NodeId) -> bool {
+        self.nodes.nodes.iter().any(|node| node.node == *worker && node.status != NodeStatus::NotConnected)
     }
 
     /// The control nodes that did not answer: the workers that they host are missing here.

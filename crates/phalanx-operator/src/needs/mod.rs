@@ -12,6 +12,7 @@ use phalanx_jobs::{
 };
 
 use crate::Request;
+use crate::job::JobRequest;
 use crate::message::LaterRequest;
 use crate::mqtt::MqttAsked;
 use crate::passports::PassportsAsked;
@@ -122,6 +123,8 @@ fn of_later(request: &LaterRequest) -> Needs {
             | PassportsAsked::List { .. }
             | PassportsAsked::Revoke(_) => ADMIN,
         },
+        LaterRequest::Job(_, JobRequest::UpdateState) => READ,
+        LaterRequest::Job(name, JobRequest::Retry | JobRequest::Restart) => Needs::Job(name.clone()),
         LaterRequest::Audit(_) => ADMIN,
         LaterRequest::Tokens(asked) => match asked {
             // It allows no more than the operator may do who asks.

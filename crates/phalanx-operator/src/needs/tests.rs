@@ -106,7 +106,16 @@ fn after_later(last: Option<&LaterRequest>) -> Option<LaterRequest> {
             rights: Rights::new(Right::Read),
             life_ms: 1,
         }),
-        Some(LaterRequest::Tokens(TokensAsked::Of { .. })) => return None,
+        Some(LaterRequest::Tokens(TokensAsked::Of { .. })) => {
+            LaterRequest::Job("web".parse().unwrap(), JobRequest::UpdateState)
+        }
+        Some(LaterRequest::Job(name, JobRequest::UpdateState)) => {
+            LaterRequest::Job(name.clone(), JobRequest::Retry)
+        }
+        Some(LaterRequest::Job(name, JobRequest::Retry)) => {
+            LaterRequest::Job(name.clone(), JobRequest::Restart)
+        }
+        Some(LaterRequest::Job(_, JobRequest::Restart)) => return None,
     })
 }
 

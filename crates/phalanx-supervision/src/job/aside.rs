@@ -55,11 +55,13 @@ impl Job {
         }
         let goes_on = |(name, instance): (&InstanceName, &Instance)| {
             let aside = instance.record.set_aside()?;
+            let healthy_at = instance.healthy_at(self.spec_of(instance));
             let is_needed = instance.state() != InstanceState::Succeeded
-                && !instance.is_healthy(now, &self.spec)
+                && !instance.record.has_succeeded(self.spec_of(instance))
+                && healthy_at.is_none_or(|at| now < at)
                 && self.fate(name, nodes) == Fate::Run;
             let stray = (name.clone(), aside.attempt, aside.node.clone()?);
-            is_needed.then(|| (stray, instance.healthy_at(&self.spec)))
+            is_needed.then(|| (stray, healthy_at))
         };
         self.instances.iter().filter_map(goes_on).collect()
     }

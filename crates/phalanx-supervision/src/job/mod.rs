@@ -6,14 +6,16 @@
 mod aside;
 mod reports;
 mod strays;
+mod versions;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
-use phalanx_base::NodeId;
+use phalanx_base::{NodeId, NodeStatus};
 
 use crate::event::JobStatus;
 use crate::instance::{Instance, Moment};
+use crate::job_record::TaskIdentity;
 use crate::name::InstanceName;
 use crate::nodes::Nodes;
 use crate::placing::Placing;
@@ -22,6 +24,7 @@ use crate::record::InstanceRecord;
 use crate::rollout::Rollout;
 use crate::spec::{Count, JobSpec};
 pub(crate) use strays::Strays;
+use versions::{RecordKey, Stable};
 
 /// What is to become of an instance.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -38,6 +41,10 @@ pub(crate) enum Fate {
 pub(crate) struct Job {
     pub(crate) spec: JobSpec,
     pub(crate) placing: Placing,
+    task: TaskIdentity,
+    stable: Option<Stable>,
+    /// Identifies the job record that the driver was given last.
+    recorded: Option<RecordKey>,
     pub(crate) is_removed: bool,
     pub(crate) instances: BTreeMap<InstanceName, Instance>,
     pub(crate) strays: Strays,
@@ -58,6 +65,9 @@ impl Job {
     pub(crate) fn new(spec: JobSpec) -> Self {
         Self {
             placing: Placing::new(&spec),
+            task: TaskIdentity::of(&spec),
+            stable: None,
+            recorded: None,
             spec,
             is_removed: false,
             instances: BTreeMap::new(),
@@ -72,13 +82,13 @@ impl Job {
         }
     }
 
-    /// The job has changed. A rollout that was paused goes on with the new version.
-    pub(crate) fn change(&mut self, spec: JobSpec) {
-        if spec.task_version > self.spec.task_version {
-            self.instances.values_mut().for_each(Instance::forgive);
-        }
-        self.placing = Placing::new(&spec);
-        (self.spec, self.rollout, self.explained) = (spec, None, None);
+    pub(crate) fn max_parallel(&self) -> usize {
+        usize::try_from(self.spec.update.max_parallel).unwrap_or(usize::MAX)
+    }
+
+    /// The instances that should run.
+    pub(crate) fn wanted<'a>(&'a self, nodes: &'a Nodes) -> impl Iterator<Item = &'a Instance> {
+        self.instances.values().filter(|instance| self.fate(&instance.record.instance, nodes) == Fate::Run)
     }
 
     /// Another supervisor's record of an instance. The newer of two records is the one that counts; what runs by ours is
@@ -124,32 +134,32 @@ impl Job {
         }
     }
 
-    /// A new supervisor does not know which instances were the last ones when a version is on its way: all of the new
-    /// version have to show their health again.
-    pub(crate) fn resume_rollout(&mut self) {
-        let spec = &self.spec;
-        if !self.instances.values().any(|instance| instance.is_outdated(spec)) {
-            return;
-        }
-        let new = self.instances.values_mut().filter(|one| one.record.task_version == spec.task_version);
-        new.for_each(|instance| instance.change = Some(crate::instance::Change::Update));
+    pub(crate) fn fate(&self, name: &InstanceName, nodes: &Nodes) -> Fate {
+        let fate = match (name, self.spec.count) {
+            _ if self.is_removed => Fate::Go,
+            (InstanceName::Index(index), Count::Exactly(count)) if *index < count => Fate::Run,
+            (InstanceName::Node(node), Count::PerNode) => self.fate_on(node, self.instances.get(name), nodes),
+            _ => Fate::Go,
+        };
+        if fate == Fate::Run && self.spec.stopped { Fate::Rest } else { fate }
     }
 
-    pub(crate) fn fate(&self, name: &InstanceName, nodes: &Nodes) -> Fate {
-        let lives = || self.instances.get(name).is_some_and(|instance| instance.state().is_live());
-        let is_named = match (name, self.spec.count) {
-            (InstanceName::Index(index), Count::Exactly(count)) => *index < count,
-            (InstanceName::Node(node), Count::PerNode) => match nodes.node(node) {
-                Some(node) => self.placing.matches(node) || (lives() && self.placing.keeps(node)),
-                // No node has told of the worker yet.
-                None => lives(),
-            },
-            _ => false,
-        };
-        match (is_named && !self.is_removed, self.spec.stopped) {
-            (true, false) => Fate::Run,
-            (true, true) => Fate::Rest,
-            (false, _) => Fate::Go,
+    /// The fate of a per-node instance.
+    fn fate_on(&self, name: &NodeId, instance: Option<&Instance>, nodes: &Nodes) -> Fate {
+        let lives = instance.is_some_and(|one| one.state().is_live());
+        // A final result is kept while its worker is away, or the task would run again when the worker returns.
+        let is_final =
+            instance.is_some_and(|one| one.state().is_terminal() && !one.record.has_successor(&self.spec));
+        let is_kept = lives || is_final;
+        let Some(node) = nodes.node(name) else { return if is_kept { Fate::Run } else { Fate::Go } };
+        let matches = self.placing.matches(node) || lives && self.placing.keeps(node);
+        let takes_tasks = node.report.status.takes_tasks() || node.report.status == NodeStatus::NotConnected;
+        match () {
+            () if !matches || !lives && nodes.is_revoked(name) => Fate::Go,
+            () if is_kept || takes_tasks => Fate::Run,
+            // The record keeps the attempt number, which this boot of the worker remembers too.
+            () if node.is_connected() => Fate::Rest,
+            () => Fate::Go,
         }
     }
 }

@@ -5,12 +5,12 @@ use std::time::{Duration, Instant};
 use phalanx_base::{Generation, NodeId, planted};
 
 use crate::end::{End, EndKind, StartFailure, StartFailureKind};
-use crate::instance::{Instance, Moment};
+use crate::instance::{Change, Instance, Moment};
 use crate::job::Job;
-use crate::name::{Attempt, Tag};
+use crate::name::{Attempt, InstanceName, Tag};
 use crate::node::Found;
 use crate::nodes::Nodes;
-use crate::policy::LostPolicy;
+use crate::policy::{LostPolicy, RestartWhen};
 use crate::record::{EndedAttempt, InstanceRecord, Place, TaskName};
 use crate::spec::JobSpec;
 use crate::state::InstanceState;
@@ -56,7 +56,9 @@ impl Job {
             {
                 match kind {
                     StartFailureKind::Superseded => instance.may_be_behind(&reason, moment),
-                    _ if instance.may_have_begun(moment.now) => instance.doubt(moment, &reason),
+                    _ if instance.room_from.is_none() && instance.may_have_begun(moment.now) => {
+                        instance.doubt(moment, &reason)
+                    }
                     _ => instance.refuse(&reason, &self.spec, moment),
                 }
             }
@@ -140,6 +142,13 @@ impl Job {
     ) {
         let Found { tag, task, end } = found;
         if let Some(end) = end {
+            // The answer to the start may have been lost. The task's name leads to its log.
+            let current =
+                self.instances.get_mut(&tag.instance).filter(|one| one.record.attempt == tag.attempt);
+            let place = current.and_then(|one| one.record.place.as_mut()).filter(|place| place.node == *node);
+            if let Some(place) = place.filter(|_| !task.0.is_empty()) {
+                place.task.get_or_insert(task);
+            }
             return self.handle_ended(&tag, node, end, nodes, moment);
         }
         let Some(instance) = self.instances.get_mut(&tag.instance) else {
@@ -185,13 +194,15 @@ impl Job {
     fn handle_newer(&mut self, tag: &Tag, place: Place, nodes: &Nodes, moment: &mut Moment<'_>) {
         self.abandon(&tag.instance, nodes, moment.now);
         let Some(instance) = self.instances.get_mut(&tag.instance) else { return };
+        // If the attempt has replaced an outdated one, it may be of the new version, so it holds a slot of the update.
+        let may_be_updated = instance.record.task_version > 0 && instance.is_outdated(&self.spec);
         instance.record = InstanceRecord {
             attempt: tag.attempt,
             state: InstanceState::Pending,
             place: Some(place),
             ..instance.record.clone()
         };
-        instance.change = None;
+        (instance.change, instance.is_proven) = (may_be_updated.then_some(Change::Update), false);
         instance.is_start_sent = true;
         instance.go(InstanceState::Starting, "another supervisor started it", moment);
         instance.go(InstanceState::Running, "it was found at its worker", moment);
@@ -229,10 +240,15 @@ impl Job {
                 InstanceState::Unknown if !is_same_boot => {
                     instance.lose(false, "its worker has started anew", moment);
                 }
+                InstanceState::Unknown if !instance.has_task() => {
+                    let may_run_twice = self.spec.restart.when == RestartWhen::Always;
+                    if may_run_twice || !instance.await_inherited_start(moment.now) {
+                        instance.miss_start(&self.spec, moment);
+                    }
+                }
                 InstanceState::Unknown if matches!(self.spec.on_lost, LostPolicy::StopAfter(_)) => {
                     instance.lose(false, "its worker has ended it, as it was lost", moment);
                 }
-                InstanceState::Unknown if !instance.has_task() => instance.miss_start(&self.spec, moment),
                 InstanceState::Unknown => {
                     let reason = "its worker does not know it, and its end was not reported".to_owned();
                     instance.end(End { reason, ..End::new(EndKind::Lost) }, &self.spec, moment);
@@ -248,6 +264,10 @@ impl Job {
         let reason = "its worker has stopped";
         self.clear(node, |instance, spec| match instance.state() {
             InstanceState::Stopping => instance.end_as_asked(InstanceState::Killed, reason, moment),
+            // The task may have finished before its worker stopped.
+            _ if spec.restart.when == RestartWhen::Never => {
+                instance.lose(false, "its worker stopped before it reported the task's outcome", moment);
+            }
             _ => {
                 let end = End { reason: reason.to_owned(), ..End::new(EndKind::Killed) };
                 instance.interrupt(end, spec, moment);
@@ -258,6 +278,10 @@ impl Job {
     /// A worker will not come back.
     pub(crate) fn handle_node_removed(&mut self, node: &NodeId, moment: &mut Moment<'_>) {
         self.clear(node, |instance, _| instance.lose(false, "its worker was removed", moment));
+        // Without a version its result is not final, so that the record of a per-node instance is dropped.
+        if let Some(instance) = self.instances.get_mut(&InstanceName::Node(node.clone())) {
+            instance.set_task_version(0);
+        }
     }
 
     /// Nothing runs at a worker any more: ends the attempts that are there.

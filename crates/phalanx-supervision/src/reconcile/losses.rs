@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use crate::instance::Instance;
+use crate::instance::{Change, Instance};
 use crate::job::Job;
 use crate::policy::LostPolicy;
 use crate::reconcile::{STOP_AFTER_MARGIN, Turn, UNSEEN_GRACE};
@@ -47,8 +47,7 @@ pub(crate) fn judge(job: &mut Job, turn: &mut Turn<'_>) {
                 // It is asked anew once it is back.
                 instance.doubt = None;
                 if instance.node().is_some_and(|node| turn.nodes.node(node).is_some()) {
-                    // It holds up no update for as long as its worker is away.
-                    instance.change = None;
+                    instance.change.take_if(|change| *change == Change::Move);
                 }
                 if give_up(instance, &job.spec, since, turn) {
                     job.sought.extend(instance.node().cloned());
@@ -75,10 +74,12 @@ fn whereabouts(instance: &Instance, turn: &Turn<'_>) -> Whereabouts {
 
 /// Has a worker that is there asked about what is in doubt.
 fn doubt_here(instance: &mut Instance, turn: &mut Turn<'_>) {
-    if instance.state() == InstanceState::Unknown
-        && instance.doubt.is_none()
-        && let Some(node) = instance.node()
-    {
+    if instance.state() != InstanceState::Unknown || instance.doubt.is_some() {
+        return;
+    }
+    if let Some(until) = instance.wait_until.filter(|until| turn.now < *until) {
+        turn.wake(until);
+    } else if let Some(node) = instance.node() {
         instance.doubt = Some(turn.nodes.need_listing(node));
     }
 }
@@ -88,7 +89,9 @@ fn give_up(instance: &mut Instance, spec: &JobSpec, since: Instant, turn: &mut T
     if instance.state() != InstanceState::Unknown {
         return false;
     }
+    let is_revoked = instance.node().is_some_and(|node| turn.nodes.is_revoked(node));
     let (at, reason) = match spec.on_lost {
+        LostPolicy::Keep | LostPolicy::Replace { .. } if is_revoked => (turn.now, "its worker was revoked"),
         LostPolicy::Keep => return false,
         LostPolicy::StopAfter(after) => {
             // A supervisor that has slept may not know that the worker was back: what counts is since when it looks after the task.
@@ -102,7 +105,8 @@ fn give_up(instance: &mut Instance, spec: &JobSpec, since: Instant, turn: &mut T
         return false;
     }
     if turn.may_replace {
-        instance.lose(true, reason, &mut turn.moment());
+        // The cluster can never stop a task on a revoked worker, so the record does not wait for that.
+        instance.lose(!is_revoked, reason, &mut turn.moment());
     }
     turn.may_replace
 }

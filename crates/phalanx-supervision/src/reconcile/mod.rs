@@ -15,12 +15,13 @@ use std::time::{Duration, Instant};
 use crate::action::Action;
 use crate::event::{Events, JobEvent, JobStatus};
 use crate::health::{self, HealthQuestions};
-use crate::instance::{Instance, Moment};
-use crate::job::{Fate, Job};
-use crate::name::Attempt;
-use crate::nodes::{Node, Nodes};
-use crate::rollout;
+use crate::instance::Moment;
+use crate::job::Job;
+use crate::job_state::JobState;
+use crate::name::{Attempt, InstanceName};
+use crate::nodes::Nodes;
 use crate::state::InstanceState;
+use crate::{moves, rollout};
 
 /// How many actions wait for the driver at most; what more there is to do is found by the next look.
 pub const ACTIONS_MAX: usize = 256;
@@ -87,22 +88,30 @@ pub(crate) fn reconcile(job: &mut Job, turn: &mut Turn<'_>) {
     losses::judge(job, turn);
     wanted::dismiss(job, turn);
     wanted::create(job, turn);
-    rollout::advance(job, turn);
+    rollout::begin(job, turn);
     wanted::succeed(job, turn);
+    // Instances that are down start first, so that the update counts them before it stops others.
     starting::place(job, turn);
+    rollout::advance(job, turn);
+    if moves::advance(job, turn) {
+        starting::place(job, turn);
+    }
     record(job, turn);
     starting::send(job, turn);
     stopping::send(job, turn);
     health::ask(job, turn);
-    say_status(job, turn);
+    report_status(job, turn);
     job.wake_at = turn.wake_at;
 }
 
-/// Gives changed records out. An instance that was never started has nothing worth keeping.
+/// Hands changed records to the driver. A numbered instance that has never had a worker needs none: the count implies it.
 fn record(job: &mut Job, turn: &mut Turn<'_>) {
     for instance in job.instances.values_mut() {
         let record = &instance.record;
-        let is_blank = record.attempt == Attempt::FIRST && record.state == InstanceState::Pending;
+        let is_blank = instance.sent == 0
+            && matches!(record.instance, InstanceName::Index(_))
+            && (record.attempt, record.state) == (Attempt::FIRST, InstanceState::Pending)
+            && record.ended.is_empty();
         if instance.sent < record.revision && !is_blank {
             if !turn.act(|| Action::Record(Box::new(record.clone()))) {
                 return;
@@ -112,37 +121,15 @@ fn record(job: &mut Job, turn: &mut Turn<'_>) {
     }
 }
 
-fn say_status(job: &mut Job, turn: &mut Turn<'_>) {
-    let status = status(job, turn.nodes);
+fn report_status(job: &mut Job, turn: &mut Turn<'_>) {
+    let mut records = job.instances.values().map(|instance| &instance.record);
+    let status = match job.is_removed {
+        true if records.any(|record| record.state.is_live()) => job.status,
+        true => JobStatus::Stopped,
+        false => JobState::of(&job.spec, records, None).into(),
+    };
     if status != job.status {
         job.status = status;
         turn.events.push(JobEvent::JobChanged { job: job.spec.name.clone(), status });
     }
-}
-
-fn status(job: &Job, nodes: &Nodes) -> JobStatus {
-    if job.spec.stopped || job.is_removed {
-        let is_live = job.instances.values().any(|instance| instance.state().is_live());
-        return if is_live { job.status } else { JobStatus::Stopped };
-    }
-    let wanted = || job.instances.iter().filter(|(name, _)| job.fate(name, nodes) == Fate::Run);
-    let is_done = |instance: &Instance| instance.state() == InstanceState::Succeeded;
-    let is_well = |instance: &Instance| {
-        let is_changing =
-            instance.change.is_some() && job.rollout.as_ref().is_none_or(|rollout| !rollout.is_paused);
-        let goes_on = || {
-            let aside = instance.record.set_aside().and_then(|aside| aside.node.as_ref());
-            aside.and_then(|node| nodes.node(node)).is_some_and(Node::is_connected)
-        };
-        instance.state() == InstanceState::Running || is_done(instance) || is_changing || goes_on()
-    };
-    if !wanted().all(|(_, instance)| is_well(instance)) {
-        return if matches!(job.status, JobStatus::Placing | JobStatus::Stopped) {
-            JobStatus::Placing
-        } else {
-            JobStatus::Degraded
-        };
-    }
-    let is_complete = wanted().next().is_some() && wanted().all(|(_, instance)| is_done(instance));
-    if is_complete { JobStatus::Complete } else { JobStatus::Placed }
 }

@@ -3,6 +3,7 @@
 use phalanx_base::NodeId;
 
 use crate::action::Action;
+use crate::backoff::hashed;
 use crate::event::JobEvent;
 use crate::instance::{Change, Instance};
 use crate::job::{Fate, Job};
@@ -68,7 +69,7 @@ pub(crate) fn place(job: &mut Job, turn: &mut Turn<'_>) {
     let mut in_flight = starting.count();
     let mut crowd = if pending.is_empty() { Crowd::new() } else { crowd(job) };
     let mut is_hopeless = false;
-    let mut has_room_again = None;
+    let (mut has_room_again, mut full) = (None, None);
     job.awaits_room = false;
     for name in pending {
         let Some(instance) = job.instances.get(&name) else { continue };
@@ -79,7 +80,12 @@ pub(crate) fn place(job: &mut Job, turn: &mut Turn<'_>) {
                 until = until.min(from);
             }
             if until > turn.now {
-                job.awaits_room |= instance.room_from.is_some();
+                if instance.room_from.is_some() {
+                    job.awaits_room = true;
+                    if let Some(full) = full.get_or_insert_with(|| job.placing.full(turn.nodes)) {
+                        waiting.count(|| Reason::obstacle(&name, full));
+                    }
+                }
                 turn.wake(until);
                 continue;
             }
@@ -88,7 +94,8 @@ pub(crate) fn place(job: &mut Job, turn: &mut Turn<'_>) {
             waiting.count(|| Reason::passing("many workers are lost at one time: nothing is replaced"));
             continue;
         }
-        if is_hopeless || in_flight >= STARTS_IN_FLIGHT_MAX {
+        let is_current = job.stable_for(instance).is_none();
+        if is_hopeless && is_current || in_flight >= STARTS_IN_FLIGHT_MAX {
             waiting.instances += usize::from(is_hopeless);
             continue;
         }
@@ -100,8 +107,8 @@ pub(crate) fn place(job: &mut Job, turn: &mut Turn<'_>) {
                 begin(job, &name, node, turn);
             }
             Err(reason) => {
-                // Instances with an index all need the same.
-                is_hopeless = matches!(name, InstanceName::Index(_));
+                // All numbered instances of one version have the same requirements.
+                is_hopeless |= is_current && matches!(name, InstanceName::Index(_));
                 waiting.count(|| reason);
             }
         }
@@ -119,11 +126,11 @@ fn choose(
 ) -> Result<NodeId, Reason> {
     let chosen = match name {
         InstanceName::Index(_) => {
-            let seed = turn.seed.wrapping_add(job.draws);
-            job.placing.place(turn.nodes, crowd, instance.avoided.as_ref(), seed)
+            let seed = hashed(turn.seed, job.spec.name.as_str()).wrapping_add(job.draws);
+            job.placing_of(instance).place(turn.nodes, crowd, instance.avoided.as_ref(), seed)
         }
         InstanceName::Node(node) => match turn.nodes.node(node) {
-            Some(found) => job.placing.check(found).map(|()| node.clone()),
+            Some(found) => job.placing_of(instance).check(found).map(|()| node.clone()),
             None => return Err(Reason::passing(format!("worker {node} is not known"))),
         },
     };
@@ -140,15 +147,14 @@ fn crowd(job: &Job) -> Crowd {
 
 fn begin(job: &mut Job, name: &InstanceName, node: NodeId, turn: &mut Turn<'_>) {
     let Some(generation) = turn.nodes.node(&node).map(|node| node.report.generation) else { return };
+    let Some(version) = job.instances.get(name).map(|one| job.spec_of(one).task_version) else { return };
     let Some(instance) = job.instances.get_mut(name) else { return };
     turn.nodes.count_sent(&node);
-    let before = instance.record.task_version;
-    if job.rollout.is_some() && before > 0 && before < job.spec.task_version {
-        instance.change = Some(Change::Update);
-    }
+    instance.change.take_if(|change| *change == Change::Update);
+    instance.is_proven &= instance.record.task_version == version;
     instance.record.forget_no_room();
     instance.record.place = Some(Place { node, generation, task: None });
-    instance.record.task_version = job.spec.task_version;
+    instance.record.task_version = version;
     (instance.is_start_sent, instance.wait_until, instance.room_from) = (false, None, None);
     instance.catch_up();
     instance.go(InstanceState::Starting, "a worker was chosen", &mut turn.moment());
@@ -185,16 +191,22 @@ pub(crate) fn send(job: &mut Job, turn: &mut Turn<'_>) {
         LostPolicy::StopAfter(after) => Some(after),
         LostPolicy::Keep | LostPolicy::Replace { .. } => None,
     };
-    for instance in job.instances.values_mut() {
+    let is_ready = |one: &&Instance| {
+        one.state() == InstanceState::Starting && !one.is_start_sent && one.durable >= one.record.revision
+    };
+    let task_of = |one: &Instance| {
+        let spec = job.spec_of(one);
+        (one.record.instance.clone(), spec.task_version, spec.class.clone(), spec.body.clone())
+    };
+    let ready: Vec<_> = job.instances.values().filter(is_ready).map(task_of).collect();
+    for (name, version, class, body) in ready {
+        let Some(instance) = job.instances.get_mut(&name) else { continue };
         let record = &instance.record;
-        let is_ready = record.state == InstanceState::Starting
-            && !instance.is_start_sent
-            && instance.durable >= record.revision;
-        let Some(place) = record.place.clone().filter(|_| is_ready) else { continue };
+        let Some(place) = record.place.clone() else { continue };
         let obstacle = if record.replaces_lost && !turn.may_replace {
             Some("many workers are lost at one time: nothing is replaced")
         } else {
-            (record.task_version != job.spec.task_version).then_some("another version is wanted by now")
+            (record.task_version != version).then_some("another version is wanted by now")
         };
         if let Some(reason) = obstacle {
             instance.end_as_asked(InstanceState::Killed, reason, &mut turn.moment());
@@ -202,12 +214,11 @@ pub(crate) fn send(job: &mut Job, turn: &mut Turn<'_>) {
             continue;
         }
         let tag = record.tag();
-        let (class, body) = (job.spec.class.clone(), job.spec.body.clone());
         let start =
             || Action::Start { tag, node: place.node, generation: place.generation, class, body, stop_after };
         if !turn.act(start) {
             return;
         }
-        instance.is_start_sent = true;
+        (instance.is_start_sent, instance.start_sent_at) = (true, Some(turn.now));
     }
 }

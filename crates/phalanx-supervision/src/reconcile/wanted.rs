@@ -15,7 +15,8 @@ pub(crate) fn dismiss(job: &mut Job, turn: &mut Turn<'_>) {
         let fate = job.fate(&name, turn.nodes);
         let Some(instance) = job.instances.get_mut(&name).filter(|_| fate != Fate::Run) else { continue };
         let reason = match (fate, job.is_removed) {
-            (Fate::Rest, _) => "the job is stopped",
+            (Fate::Rest, _) if job.spec.stopped => "the job is stopped",
+            (Fate::Rest, _) => "its worker takes no tasks",
             (_, true) => "the job was removed",
             _ => "it is not wanted any more",
         };
@@ -58,8 +59,10 @@ pub(crate) fn create(job: &mut Job, turn: &mut Turn<'_>) {
             names.filter(|name| !job.instances.contains_key(name)).take(turn.room).collect()
         }
         Count::PerNode => {
-            let fit =
-                turn.nodes.iter().filter(|(_, node)| node.lost_since.is_none() && job.placing.matches(node));
+            let fit = turn
+                .nodes
+                .iter()
+                .filter(|(_, node)| node.status().takes_tasks() && job.placing.matches(node));
             let names = fit.map(|(node, _)| InstanceName::Node(node.clone()));
             names.filter(|name| !job.instances.contains_key(name)).take(turn.room).collect()
         }
@@ -73,17 +76,14 @@ pub(crate) fn create(job: &mut Job, turn: &mut Turn<'_>) {
 
 /// Begins the next attempt at what has ended and is to run.
 pub(crate) fn succeed(job: &mut Job, turn: &mut Turn<'_>) {
-    let names: Vec<InstanceName> = job
-        .instances
-        .iter()
-        .filter(|(name, instance)| {
-            instance.has_successor(&job.spec) && job.fate(name, turn.nodes) == Fate::Run
-        })
-        .map(|(name, _)| name.clone())
-        .collect();
-    for name in names {
-        if let Some(instance) = job.instances.get_mut(&name) {
-            instance.begin_next(&job.spec);
+    let ended = job.wanted(turn.nodes).filter(|instance| instance.record.has_successor(&job.spec));
+    let next: Vec<(InstanceName, bool)> =
+        ended.map(|instance| (instance.record.instance.clone(), job.restarts_in_stable(instance))).collect();
+    for (name, keeps_version) in next {
+        let Some(instance) = job.instances.get_mut(&name) else { continue };
+        instance.begin_next();
+        if instance.record.task_version < job.spec.task_version && !keeps_version {
+            instance.set_task_version(0);
         }
     }
 }

@@ -15,6 +15,7 @@ use crate::event::{Events, JobEvent};
 use crate::health::HealthQuestions;
 use crate::instance::Moment;
 use crate::job::Job;
+use crate::job_record::JobRecord;
 use crate::job_view::JobView;
 use crate::name::{InstanceName, JobName, Tag};
 use crate::node::Found;
@@ -128,6 +129,8 @@ pub struct Supervisor {
     /// durable is never taken for its own.
     last_revision: u64,
     actions: VecDeque<Action>,
+    /// The job records that the driver has yet to store.
+    job_records: BTreeMap<JobName, JobRecord>,
     questions: HealthQuestions,
     events: Events,
 }
@@ -147,6 +150,7 @@ impl Supervisor {
             is_fitness_changed: false,
             last_revision: 0,
             actions: VecDeque::new(),
+            job_records: BTreeMap::new(),
             questions: HealthQuestions::default(),
             events: Events::default(),
         }
@@ -188,23 +192,33 @@ impl Supervisor {
         self.now = now;
         let job = self.jobs.entry(name.clone()).or_insert_with(|| Job::new(spec.clone()));
         if known.is_some_and(|known| given > known) {
-            job.change(spec);
+            job.change(spec, now);
         }
         let mut moment = Moment { now, seed: self.seed, events: &mut self.events };
         for record in records.into_iter().filter(|record| record.job == name) {
             job.adopt(record, &self.nodes, &mut moment);
         }
-        if known.is_none() {
-            job.resume_rollout();
-        }
         self.to_do.insert(name);
         Ok(())
+    }
+
+    /// Continues from the record of a job's previous supervisor. Call it once, directly after the [`handle_job`](Self::handle_job) that
+    /// takes the job over. Without it, a paused update resumes, and outdated instances restart in the new version.
+    pub fn handle_job_record(&mut self, now: Instant, record: JobRecord) {
+        self.with_job(now, &record.job.clone(), |job, _, _| job.restore(record, now));
+    }
+
+    /// The next job record that has changed. The driver stores it in place of the previous one, and deletes it with the job. Call it after
+    /// [`poll_action`](Self::poll_action), until it returns `None`.
+    pub fn poll_job_record(&mut self) -> Option<JobRecord> {
+        self.job_records.pop_first().map(|(_, record)| record)
     }
 
     /// A job was removed: its tasks are stopped, its records forgotten, and then the job. What runs at workers that are lost
     /// holds that up until they are back or removed, so that it is stopped when it comes back.
     pub fn handle_job_removed(&mut self, now: Instant, name: &JobName) {
         self.with_job(now, name, |job, _, _| job.is_removed = true);
+        self.job_records.remove(name);
     }
 
     /// Another control node supervises the job from now on: it is let go, and its tasks run on.
@@ -214,6 +228,7 @@ impl Supervisor {
             self.last_revision = revisions.fold(self.last_revision, u64::max);
         }
         self.to_do.remove(name);
+        self.job_records.remove(name);
         self.actions.retain(|action| action_job(action) != Some(name));
         self.questions.release(name);
     }
@@ -321,6 +336,7 @@ impl Supervisor {
         };
         reconcile(job, &mut turn);
         let is_unfinished = turn.is_unfinished;
+        self.job_records.extend(job.changed_record().map(|record| (name.clone(), record)));
         if job.is_removed && job.instances.is_empty() && job.strays.is_empty() {
             self.jobs.remove(&name);
             self.events.push(JobEvent::JobRemoved { job: name });

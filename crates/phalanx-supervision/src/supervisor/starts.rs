@@ -75,7 +75,7 @@ impl Supervisor {
         let Some(instance) = job.and_then(|job| job.instances.get_mut(&tag.instance)) else { return false };
         let is_withheld = instance.record.attempt == tag.attempt && instance.record.replaces_lost;
         if is_withheld {
-            instance.is_start_sent = false;
+            (instance.is_start_sent, instance.start_sent_at) = (false, None);
             self.to_do.insert(tag.job.clone());
         }
         is_withheld

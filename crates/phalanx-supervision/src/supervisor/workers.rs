@@ -1,5 +1,6 @@
 //! What a supervisor hears of workers: how they are, whether they are lost, and what they say that they run.
 
+use std::collections::BTreeSet;
 use std::time::Instant;
 
 use phalanx_base::{NodeId, NodeStatus};
@@ -67,6 +68,30 @@ impl Supervisor {
         let mut moment = Moment { now, seed: self.seed, events: &mut self.events };
         self.jobs.values_mut().for_each(|job| job.handle_node_removed(node, &mut moment));
         self.look_at_all();
+    }
+
+    /// Sets the workers that the cluster no longer admits. Once such a worker is lost, its tasks are replaced without waiting for its return.
+    /// [`LostPolicy::StopAfter`](crate::LostPolicy::StopAfter) still waits until the worker has ended them.
+    pub fn handle_revoked(&mut self, now: Instant, workers: BTreeSet<NodeId>) {
+        self.now = now;
+        if self.nodes.revoked != workers {
+            self.nodes.revoked = workers;
+            self.look_at_all();
+        }
+    }
+
+    /// The attempts whose start on `node` was not answered, each with the time when this supervisor sent it. The answer to an
+    /// [`Action::List`](crate::Action::List) must include those of them that have already ended: an attempt that it lacks is taken as never
+    /// started, and is repeated.
+    #[must_use]
+    pub fn unanswered_starts(&self, node: &NodeId) -> Vec<(Tag, Option<Instant>)> {
+        let instances = self.jobs.values().flat_map(|job| job.instances.values());
+        // A start that was refused as superseded did not happen, whichever task of that name the worker remembers.
+        let unanswered = instances.filter(|one| one.state().is_live() && !one.has_task() && !one.is_behind);
+        unanswered
+            .filter(|one| one.node() == Some(node))
+            .map(|one| (one.record.tag(), one.start_sent_at))
+            .collect()
     }
 
     /// A worker was asked by [`Action::List`](crate::Action::List), and this is all that it runs; `None`: it could not be asked, and is

@@ -7,6 +7,8 @@ mod common;
 mod health;
 mod losses;
 mod moves;
+mod outcomes;
 mod properties;
 mod room;
 mod stories;
+mod updates;

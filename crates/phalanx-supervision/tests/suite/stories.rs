@@ -226,7 +226,7 @@ fn a_start_that_did_not_happen_is_followed_by_another_attempt() {
     assert_eq!(world.at(0), None);
     world.advance(seconds(2));
     assert_eq!((world.record(0).state, world.record(0).attempt), (InstanceState::Running, Attempt(2)));
-    assert_eq!(world.record(0).ended[0].state, InstanceState::Lost);
+    assert_eq!(world.record(0).ended[0].state, InstanceState::Killed);
 }
 
 #[test]

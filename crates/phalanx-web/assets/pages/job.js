@@ -32,6 +32,7 @@ function Actions({ job, deed }) {
   const remove = () => deed.run(() => change("job", { name }, { method: "DELETE" }), () => `${name} is removed; its tasks stop.`);
   return html`<div class="buttons">
     ${typeof job.count === "number" && !job.stopped && html`<${Scale} job=${job} deed=${deed} />`}
+    ${["failed", "paused"].includes(job.status) && html`<button disabled=${deed.isBusy} onClick=${turn("start", "is retried")}>Retry</button>`}
     ${job.stopped
       ? html`<button class="main" disabled=${deed.isBusy} onClick=${turn("start", "starts")}>Start</button>`
       : html`<${Asking} label="Stop…" title="Stop ${name}?" verb="Stop it" disabled=${deed.isBusy} act=${turn("stop", "stops")}>

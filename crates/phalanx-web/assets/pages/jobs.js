@@ -11,7 +11,7 @@ import { State } from "../parts/state.js";
 import { visible } from "../parts/visible.js";
 import { number } from "../parts/words.js";
 
-const FIELDS = [{ name: "status", label: "State", options: ["placing", "placed", "degraded", "complete", "stopped"] }];
+const FIELDS = [{ name: "status", label: "State", options: ["placing", "placed", "updating", "paused", "degraded", "failed", "complete", "stopped"] }];
 
 const COLUMNS = [
   { name: "Job", cell: ({ name }) => html`<a href=${to("job", { name })}>${name}</a>` },

@@ -4,8 +4,8 @@ import { html } from "../vendor/preact.js";
 
 const WORDS = {
   good: "ready running alive placed active formed connected fits",
-  busy: "launching connecting standby stopping starting pending placing joining draining forming suspect unknown",
-  bad: "not-connected failed down degraded lost gave-up missing silent refused",
+  busy: "launching connecting standby stopping starting pending placing updating joining draining forming suspect unknown",
+  bad: "not-connected failed down degraded paused lost gave-up missing silent refused",
   // All else, such as `stopped` and `succeeded`, is at rest.
 };
 

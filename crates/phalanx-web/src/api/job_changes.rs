@@ -31,15 +31,23 @@ pub(super) const ROUTES: &[Route] = &[
         "Stop the tasks of a job, and keep the job",
         &[NAME],
         APPLIED,
-        |asked| Box::pin(turn(asked, true)),
+        |asked| Box::pin(stop(asked)),
     ),
     Route::post(
         "job/start",
         Right::Run,
-        "Start the tasks of a job that was stopped",
+        "Start a stopped job, or retry its failed instances and resume a paused update",
         &[NAME],
         APPLIED,
-        |asked| Box::pin(turn(asked, false)),
+        |asked| Box::pin(start(asked)),
+    ),
+    Route::post(
+        "job/restart",
+        Right::Run,
+        "Run every instance of a job again, as a rolling update",
+        &[NAME],
+        APPLIED,
+        |asked| Box::pin(restart(asked)),
     ),
     Route::post(
         "job",
@@ -98,12 +106,22 @@ async fn scale(asked: Asked) -> Result<Response, Trouble> {
     change(&asked, scale).await
 }
 
-async fn turn(asked: Asked, is_stopped: bool) -> Result<Response, Trouble> {
-    let turn = |spec: &mut JobSpec| {
-        spec.stopped = is_stopped;
+async fn stop(asked: Asked) -> Result<Response, Trouble> {
+    let stop = |spec: &mut JobSpec| {
+        spec.stopped = true;
         Ok(())
     };
-    change(&asked, turn).await
+    change(&asked, stop).await
+}
+
+async fn start(asked: Asked) -> Result<Response, Trouble> {
+    let name = asked.query.must::<JobName>("name")?;
+    Ok(applied(&asked.client().await?.start_job(name).await?))
+}
+
+async fn restart(asked: Asked) -> Result<Response, Trouble> {
+    let name = asked.query.must::<JobName>("name")?;
+    Ok(applied(&asked.client().await?.restart_job(name).await?))
 }
 
 async fn remove(asked: Asked) -> Result<Response, Trouble> {

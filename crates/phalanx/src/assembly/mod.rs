@@ -136,7 +136,7 @@ impl Parts {
         upkeep.follow_data(&data, &around);
         let (known, locations, closes) = (copies.missing, copies.locations, leaving.dials_no_more.clone());
         let missing = upkeep.follow_missing(&around, hosted, known, locations.clone(), closes);
-        let jobs = upkeep.follow_jobs(around, forgotten, missing.clone());
+        let jobs = upkeep.follow_jobs(around, forgotten, missing.clone(), copies.passports.clone());
         let passports = upkeep.issue_passports(&cluster.0, copies.passports);
         let Upkeep { node, environment, membership, service, metadata } = upkeep;
         let handles = Handles {

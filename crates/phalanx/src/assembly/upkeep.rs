@@ -196,8 +196,9 @@ impl Upkeep {
         around: Surroundings,
         forgotten: mpsc::Receiver<NodeId>,
         missing: Missing,
+        passports: Arc<KnownPassports>,
     ) -> Jobs {
-        let (jobs, supervising) = Jobs::new(self.metadata.clone(), around);
+        let (jobs, supervising) = Jobs::new(self.metadata.clone(), around, passports);
         self.start(Box::pin(supervising.run()));
         self.start(Box::pin(forget_workers(forgotten, self.service.clone(), jobs.clone(), missing)));
         jobs

@@ -1,16 +1,16 @@
 //! What a supervisor wants done, done: tasks are started, stopped, followed to their end, and listed.
 
-use phalanx_base::{Generation, NodeId, NodeStatus};
+use phalanx_base::{Generation, NodeStatus, planted};
 use phalanx_jobs::wire::{ClassId, Instance, OnDisconnect, TaskId};
 use phalanx_jobs::{
-    CallError, Cap, ControlService, EndSummary, JobClass, NodeInfo, OperationError, Reason, TaskDetails,
-    TaskEnding, TaskError, TaskQuestions, TaskState, WorkerHandle,
+    CallError, Cap, ENDED_TASKS_MAX, EndSummary, EndedTask, JobClass, NodeInfo, OperationError, Reason,
+    TaskDetails, TaskEnding, TaskError, TaskQuestions, TaskState, WorkerHandle,
 };
 use phalanx_placement::Class;
 use phalanx_supervision::{
     Attempt, End, EndKind, Found, JobName, Listing, StartFailure, StartFailureKind, Tag, TaskName,
 };
-use tokio::time::{Duration, sleep, timeout};
+use tokio::time::{Duration, Instant, sleep, timeout};
 
 use super::records::{instance_name, instance_text};
 use crate::data::Near;
@@ -18,7 +18,7 @@ use crate::data::Near;
 /// How long a worker that does not answer is left alone before the end of a task is asked for again.
 const FOLLOW_PAUSE: Duration = Duration::from_secs(2);
 
-/// How long a worker whose task has ended may take to say more of that: it may have to find another control node first.
+/// How long to wait for the details of a task that did not succeed. Its worker may have to find another control node first.
 const EXPLAINED_MAX: Duration = Duration::from_secs(10);
 
 const WORKER_STOPPED: &str = "its worker was told to stop";
@@ -114,7 +114,19 @@ pub(crate) async fn follow(worker: WorkerHandle, task: TaskId, generation: Gener
             }
         }
     };
-    timeout(EXPLAINED_MAX, explained).await.ok().flatten().unwrap_or_else(|| unexplained(&outcome))
+    let explained = match outcome {
+        // Only the details distinguish a success from a task that returned because it was stopped.
+        EndSummary::Done if !planted!("success-guessed") => explained.await,
+        _ => timeout(EXPLAINED_MAX, explained).await.ok().flatten(),
+    };
+    explained.unwrap_or_else(|| unexplained(&outcome))
+}
+
+/// Sends a task's stop grace to its worker, which needs it when it shuts down. Retries until the worker confirms it.
+pub(crate) async fn send_stop_grace(worker: WorkerHandle, task: TaskId, grace: Duration) {
+    while worker.set_stop_grace(&task, grace).await.is_err() {
+        sleep(FOLLOW_PAUSE).await;
+    }
 }
 
 /// What the last check of a task has said; `None` also where its worker does not answer.
@@ -139,11 +151,12 @@ async fn ending(worker: &WorkerHandle, task: &TaskId) -> Result<Option<TaskEndin
     Ok(worker.task_note(task).await?.and_then(|note| note.ending))
 }
 
-/// The end of a task whose worker went before it could be asked for more: where the task has left an output, the worker was shut
-/// down, as one of version 0.1.0 is without a word of its tasks.
+/// The end of a task whose details are not available.
 fn unexplained(outcome: &EndSummary) -> End {
     match outcome {
-        EndSummary::Done => ended(EndKind::Killed, "its worker's agent ended"),
+        EndSummary::Done => {
+            ended(EndKind::Lost, "it returned, but its worker no longer knows whether it had been stopped")
+        }
         outcome => ended(kind_of(outcome.state()), &outcome.to_string()),
     }
 }
@@ -186,19 +199,31 @@ fn kind_of(state: TaskState) -> EndKind {
     }
 }
 
-/// What a worker runs, and how those of `known` have ended that do not run. `None` when it could not be asked.
+/// Lists a worker's running tasks, and the ends of those in `known` and `unanswered` that have ended. Returns `None` if the worker
+/// could not be asked.
 pub(crate) async fn list(
-    service: ControlService,
-    node: NodeId,
-    known: Vec<(Tag, TaskName)>,
+    worker: WorkerHandle,
+    mut known: Vec<(Tag, TaskName)>,
+    mut unanswered: Vec<(Tag, Option<std::time::Instant>)>,
 ) -> Option<Listing> {
-    let worker = service.worker(node);
     let listing = async {
         let generation = worker.info().await?.boot.generation;
         let mut tasks = Vec::new();
         for info in worker.tasks().await? {
             if let Some(tag) = info.instance.as_ref().and_then(tag_of) {
                 tasks.push(Found { tag, task: name_of(&info.task), end: None });
+            }
+        }
+        unanswered.retain(|(tag, _)| tasks.iter().all(|found| found.tag != *tag));
+        if !unanswered.is_empty() && !planted!("unanswered-is-undelivered") {
+            let history = worker.ended_tasks().await?;
+            for (tag, sent_at) in unanswered {
+                let since_start = sent_at.map(|at| Instant::from_std(at).elapsed());
+                match find_attempt(&history, &tag, since_start) {
+                    Trace::Ended(task) => known.push((tag, name_of(task))),
+                    Trace::Forgotten => tasks.push(forgotten(tag)),
+                    Trace::NeverStarted => {}
+                }
             }
         }
         // Asked in between it may have started anew.
@@ -225,12 +250,68 @@ pub(crate) async fn list(
     timeout(LISTING_MAX, listing).await.ok()?.ok().flatten()
 }
 
+/// What a worker's ended tasks show of an attempt that is not running there.
+#[derive(Debug, PartialEq, Eq)]
+enum Trace<'t> {
+    Ended(&'t TaskId),
+    /// The worker has dropped ends since the start was sent, so the attempt may have run.
+    Forgotten,
+    NeverStarted,
+}
+
+/// Looks for an attempt whose start was sent `since_start` ago, if that is known.
+fn find_attempt<'t>(history: &'t [EndedTask], tag: &Tag, since_start: Option<Duration>) -> Trace<'t> {
+    // The margin allows for clocks that run at different rates.
+    let is_recent =
+        |ago_ms| since_start.is_none_or(|since| Duration::from_millis(ago_ms) <= since + since / 100);
+    // An older task with the same tag belongs to a removed job of the same name.
+    let is_attempt = |ended: &&EndedTask| {
+        ended.instance.as_ref().and_then(tag_of).as_ref() == Some(tag) && is_recent(ended.ended_ms_ago)
+    };
+    match history.iter().find(is_attempt) {
+        Some(ended) => Trace::Ended(&ended.task),
+        None if history.len() >= ENDED_TASKS_MAX
+            && history.iter().all(|ended| is_recent(ended.ended_ms_ago)) =>
+        {
+            Trace::Forgotten
+        }
+        None => Trace::NeverStarted,
+    }
+}
+
+fn forgotten(tag: Tag) -> Found {
+    let end =
+        ended(EndKind::Lost, "its start was not answered, and its worker no longer knows whether it ran");
+    Found { tag, task: TaskName(bytes::Bytes::new()), end: Some(end) }
+}
+
 #[cfg(test)]
 mod tests {
-    use phalanx_base::{Boot, Labels};
+    use phalanx_base::{Boot, Labels, NodeId};
     use phalanx_jobs::wire::CallId;
 
     use super::*;
+
+    #[test]
+    fn an_unanswered_start_is_found_among_the_tasks_that_ended_after_it() {
+        let caller = Boot { node: NodeId::new("c").unwrap(), generation: Generation::from_u64(1) };
+        let ended = |attempt| EndedTask {
+            task: TaskId(CallId { caller: caller.clone(), sequence: attempt }),
+            class: ClassId { name: "c".into(), version: 1 },
+            instance: Instance::new("web", "#0", attempt).ok(),
+            ran_ms: 1,
+            ended_ms_ago: 5_000,
+            end: EndSummary::Done,
+        };
+        let tag = ended(1).instance.as_ref().and_then(tag_of).unwrap();
+        let ago = |seconds| Some(Duration::from_secs(seconds));
+        let (history, full) = ([ended(2), ended(1)], vec![ended(2); ENDED_TASKS_MAX]);
+        assert_eq!(find_attempt(&history, &tag, ago(6)), Trace::Ended(&history[1].task));
+        assert_eq!(find_attempt(&history, &tag, None), Trace::Ended(&history[1].task));
+        assert_eq!(find_attempt(&history, &tag, ago(4)), Trace::NeverStarted);
+        assert_eq!(find_attempt(&full, &tag, ago(4)), Trace::NeverStarted);
+        assert_eq!(find_attempt(&full, &tag, ago(6)), Trace::Forgotten);
+    }
 
     #[test]
     fn what_was_told_to_stop_was_killed_also_where_an_earlier_worker_does_not_say_so() {
@@ -288,6 +369,6 @@ mod tests {
         }
         let unasked =
             [&EndSummary::Done, &EndSummary::Failed, &EndSummary::Stopped].map(|end| unexplained(end).kind);
-        assert_eq!(unasked, [EndKind::Killed, EndKind::Failed, EndKind::Killed]);
+        assert_eq!(unasked, [EndKind::Lost, EndKind::Failed, EndKind::Killed]);
     }
 }

@@ -16,13 +16,16 @@ use phalanx_jobs::wire::TaskId;
 use phalanx_jobs::{ControlService, EncodedTask, JobClass, PayloadError};
 use phalanx_membership::ClusterView;
 use phalanx_placement::Class;
-use phalanx_supervision::{Count, InstanceRecord, JobName, JobSpec, JobStatus, SpecError};
+use phalanx_supervision::{
+    Count, InstanceRecord, JobName, JobSpec, JobState, JobStatus, SpecError, UpdateState,
+};
 use tokio::sync::{mpsc, watch};
 
 use crate::data::DataSets;
 use crate::event::event_log::EventLog;
 use crate::shared::cluster::Ownership;
 use crate::shared::metadata::{MetadataHandle, SetError};
+use crate::shared::passports::KnownPassports;
 pub(crate) use placed::placed_on;
 use records::Stored;
 pub(crate) use records::TABLES;
@@ -60,28 +63,10 @@ impl Job {
         }
     }
 
-    /// How it is as a whole, by what is written down.
+    /// The job's status by its records. [`Jobs::state`] is more precise.
     #[must_use]
     pub fn status(&self) -> JobStatus {
-        use phalanx_supervision::InstanceState::{Running, Succeeded};
-        let is = |state| self.instances.iter().filter(|record| record.state == state).count();
-        let live = self.instances.iter().filter(|record| record.state.is_live()).count();
-        let wanted = self.desired().map_or(self.instances.len(), |count| count as usize);
-        match () {
-            () if self.spec.stopped && live == 0 => JobStatus::Stopped,
-            () if wanted > 0 && is(Succeeded) >= wanted => JobStatus::Complete,
-            () if is(Running) + is(Succeeded) >= wanted && wanted > 0 => JobStatus::Placed,
-            // Who was only refused waits for its first worker.
-            () if self
-                .instances
-                .iter()
-                .flat_map(|record| &record.ended)
-                .any(|ended| !ended.was_refused()) =>
-            {
-                JobStatus::Degraded
-            }
-            () => JobStatus::Placing,
-        }
+        JobState::of(&self.spec, &self.instances, None).into()
     }
 }
 
@@ -141,9 +126,13 @@ pub(crate) struct Surroundings {
 
 impl Jobs {
     /// The jobs of a cluster, and the work of supervising this node's share of them.
-    pub(crate) fn new(metadata: MetadataHandle, around: Surroundings) -> (Self, Supervising) {
+    pub(crate) fn new(
+        metadata: MetadataHandle,
+        around: Surroundings,
+        passports: Arc<KnownPassports>,
+    ) -> (Self, Supervising) {
         let (forgotten, forgets) = mpsc::channel(FORGOTTEN_MAX);
-        let supervising = Supervising::new(metadata.clone(), around, forgets);
+        let supervising = Supervising::new(metadata.clone(), around, passports, forgets);
         (Self(Arc::new(Inner { metadata, forgotten })), supervising)
     }
 
@@ -186,6 +175,10 @@ impl Jobs {
             Some(Stored::Job(previous)) => spec.after(&previous),
             None => JobSpec { version: 1, task_version: 1, ..spec },
         };
+        self.write(spec).await
+    }
+
+    async fn write(&self, spec: JobSpec) -> Result<JobSpec, JobChangeError> {
         spec.check()?;
         self.0.metadata.set(records::job_key(&spec.name), Stored::Job(spec.clone()).encode()).await?;
         Ok(spec)
@@ -200,15 +193,36 @@ impl Jobs {
         name: &JobName,
         change: impl FnOnce(&mut JobSpec) + Send,
     ) -> Result<JobSpec, JobChangeError> {
-        match self.stored(name).await {
-            None => Err(JobChangeError::NotFound(name.clone())),
-            Some(Stored::Removing(_)) => Err(JobChangeError::BeingRemoved(name.clone())),
-            Some(Stored::Job(mut spec)) => {
-                change(&mut spec);
-                spec.name = name.clone();
-                self.apply(spec).await
-            }
+        let mut spec = self.current(name).await?;
+        change(&mut spec);
+        spec.name = name.clone();
+        self.apply(spec).await
+    }
+
+    /// Runs every instance again, as a rolling update to an unchanged task. It also starts a stopped job.
+    ///
+    /// # Errors
+    /// [`JobChangeError`]; nothing has changed.
+    pub async fn restart(&self, name: &JobName) -> Result<JobSpec, JobChangeError> {
+        let spec = self.current(name).await?;
+        let version = spec.version.saturating_add(1);
+        self.write(JobSpec { version, task_version: version, stopped: false, ..spec }).await
+    }
+
+    /// Gives each instance that has failed for good a new attempt, and resumes a paused update. Other instances are not affected.
+    ///
+    /// # Errors
+    /// [`JobChangeError`]. After `NotWritten`, some instances may have been retried.
+    pub async fn retry(&self, name: &JobName) -> Result<JobSpec, JobChangeError> {
+        let spec = self.current(name).await?;
+        let instances = self.job(name).await.map(|job| job.instances).unwrap_or_default();
+        for record in instances.iter().filter_map(|record| record.retried(&spec)) {
+            self.0
+                .metadata
+                .set(records::instance_key(name, &record.instance), records::encode(&record))
+                .await?;
         }
+        self.change(name, |_| {}).await
     }
 
     /// Removes a job: its tasks are stopped, and then it is forgotten.
@@ -245,6 +259,20 @@ impl Jobs {
         self.list().await.into_iter().find(|job| job.spec.name == *name)
     }
 
+    /// The state of a job, including that of its rolling update.
+    pub async fn state(&self, job: &Job) -> JobState {
+        match job.is_being_removed {
+            true => JobState::Removing,
+            false => JobState::of(&job.spec, &job.instances, self.update_state(job).await.as_ref()),
+        }
+    }
+
+    /// The state of a job's rolling update; `None` if there is none, or it has completed.
+    pub async fn update_state(&self, job: &Job) -> Option<UpdateState> {
+        let value = self.0.metadata.value(records::job_record_key(&job.spec.name)).await?;
+        records::decode_job_record(&value)?.update(&job.spec)
+    }
+
     /// Changes whenever this control node has learnt anything of jobs.
     #[must_use]
     pub fn changes(&self) -> watch::Receiver<u64> {
@@ -255,6 +283,15 @@ impl Jobs {
     pub(crate) fn forget(&self, worker: phalanx_base::NodeId) {
         // A wish that finds no room is repeated by the person whose it is.
         let _ = self.0.forgotten.try_send(worker);
+    }
+
+    /// The spec of a job that may be changed.
+    async fn current(&self, name: &JobName) -> Result<JobSpec, JobChangeError> {
+        match self.stored(name).await {
+            None => Err(JobChangeError::NotFound(name.clone())),
+            Some(Stored::Removing(_)) => Err(JobChangeError::BeingRemoved(name.clone())),
+            Some(Stored::Job(spec)) => Ok(spec),
+        }
     }
 
     async fn stored(&self, name: &JobName) -> Option<Stored> {

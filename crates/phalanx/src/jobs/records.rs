@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use phalanx_base::NodeId;
 use phalanx_metadata::{Key, Rule};
-use phalanx_supervision::{InstanceName, InstanceRecord, JobName, JobSpec};
+use phalanx_supervision::{InstanceName, InstanceRecord, JobName, JobRecord, JobSpec};
 use serde::{Deserialize, Serialize};
 
 use crate::shared::metadata::MetadataHandle;
@@ -13,9 +13,15 @@ use crate::shared::tables::{Declared, table};
 
 const JOBS: &str = "jobs";
 const INSTANCES: &str = "instances";
+/// Control nodes older than 0.1.13 store and replicate this table without reading it.
+const JOB_RECORDS: &str = "job-records";
+
+/// The format number that begins each value in [`JOB_RECORDS`].
+const JOB_RECORD_FORMAT: u8 = 1;
 
 /// The tables of this module: the last writer wins.
-pub(crate) const TABLES: [Declared; 2] = [(JOBS, Rule::LastWriter), (INSTANCES, Rule::LastWriter)];
+pub(crate) const TABLES: [Declared; 3] =
+    [(JOBS, Rule::LastWriter), (INSTANCES, Rule::LastWriter), (JOB_RECORDS, Rule::LastWriter)];
 
 /// What stands under the name of a job.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -47,6 +53,20 @@ pub(crate) fn encode<T: Serialize>(value: &T) -> Bytes {
 /// The key of a job.
 pub(crate) fn job_key(name: &JobName) -> Key {
     key(JOBS, name.as_str())
+}
+
+/// The key of a supervisor's record of a job.
+pub(crate) fn job_record_key(name: &JobName) -> Key {
+    key(JOB_RECORDS, name.as_str())
+}
+
+pub(crate) fn encode_job_record(record: &JobRecord) -> Bytes {
+    encode(&(JOB_RECORD_FORMAT, record))
+}
+
+/// Returns `None` for a format that this version does not know.
+pub(crate) fn decode_job_record(value: &[u8]) -> Option<JobRecord> {
+    postcard::from_bytes(value.strip_prefix(&[JOB_RECORD_FORMAT])?).ok()
 }
 
 /// The key of an instance of a job: no job has a space in its name.
@@ -93,6 +113,23 @@ pub(crate) async fn read(
     (jobs, instances)
 }
 
+/// Everything that a supervisor reads.
+pub(crate) struct Snapshot {
+    pub(crate) jobs: BTreeMap<JobName, Stored>,
+    pub(crate) instances: BTreeMap<JobName, Vec<InstanceRecord>>,
+    /// Still encoded, because a supervisor needs only those of the jobs that it takes over.
+    pub(crate) job_records: BTreeMap<Key, Bytes>,
+}
+
+impl Snapshot {
+    pub(crate) async fn read(metadata: &MetadataHandle) -> Self {
+        // A job record follows from a spec, so reading it first keeps it from being newer than the spec.
+        let job_records = metadata.table(table(JOB_RECORDS)).await.into_iter().collect();
+        let (jobs, instances) = read(metadata).await;
+        Self { jobs, instances, job_records }
+    }
+}
+
 /// One job.
 pub(crate) async fn find(metadata: &MetadataHandle, name: &JobName) -> Option<Stored> {
     postcard::from_bytes(&metadata.value(job_key(name)).await?).ok()
@@ -102,6 +139,15 @@ pub(crate) async fn find(metadata: &MetadataHandle, name: &JobName) -> Option<St
 mod tests {
     use super::*;
     use proptest::prelude::*;
+
+    /// These bytes are format 1. A change of the layout needs a new format number.
+    #[test]
+    fn a_stored_job_record_is_read() {
+        let bytes = [&[1, 3][..], b"web", &[4, 2], &[7; 32], &[1, 1, 2], b"no", &[0]].concat();
+        let record = decode_job_record(&bytes).unwrap();
+        assert_eq!((record.job().as_str(), &encode_job_record(&record)[..]), ("web", &bytes[..]));
+        assert_eq!(decode_job_record(&[&[2], &bytes[1..]].concat()), None);
+    }
 
     proptest! {
         #[test]

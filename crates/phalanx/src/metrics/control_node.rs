@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use phalanx_base::{NodeId, NodeStatus, Role};
 use phalanx_jobs::ControlCounts;
 use phalanx_membership::Liveness;
-use phalanx_supervision::{InstanceState, JobStatus};
+use phalanx_supervision::{InstanceState, JobState};
 
 use super::families::Families;
 use super::names;
@@ -86,15 +86,12 @@ pub(super) async fn tell_jobs(told: &mut Families, handles: &Handles, me: &NodeI
     let ownership = handles.ownership.borrow().clone();
     let mut jobs = handles.jobs.list().await;
     jobs.retain(|job| is_supervised_by(&job.spec.name, &ownership, me));
-    for (word, status) in [
-        ("placing", JobStatus::Placing),
-        ("placed", JobStatus::Placed),
-        ("degraded", JobStatus::Degraded),
-        ("complete", JobStatus::Complete),
-        ("stopped", JobStatus::Stopped),
-    ] {
-        let count = jobs.iter().filter(|job| job.status() == status).count();
-        told.count(names::JOBS, &[word], count as u64);
+    let mut states = Vec::new();
+    for job in &jobs {
+        states.push(handles.jobs.state(job).await);
+    }
+    for state in JOB_STATES {
+        told.count(names::JOBS, &[state.as_str()], states.iter().filter(|own| **own == state).count() as u64);
     }
     for (name, sums) in summed(&jobs) {
         told.count(names::JOB_TASKS_WANTED, &[name], sums.wanted);
@@ -103,6 +100,19 @@ pub(super) async fn tell_jobs(told: &mut Families, handles: &Handles, me: &NodeI
         }
     }
 }
+
+const JOB_STATES: [JobState; 10] = [
+    JobState::Placing,
+    JobState::Placed,
+    JobState::Updating,
+    JobState::Paused,
+    JobState::Degraded,
+    JobState::Failed,
+    JobState::Complete,
+    JobState::Stopping,
+    JobState::Stopped,
+    JobState::Removing,
+];
 
 /// The instances of a job, or of all that are not told apart.
 struct Instances {
@@ -129,7 +139,8 @@ fn summed(jobs: &[Job]) -> BTreeMap<&str, Instances> {
         let name = if number < JOBS_MAX { job.spec.name.as_str() } else { "other" };
         let none = || Instances { wanted: 0, states: STATES.map(|state| (state, 0)).to_vec() };
         let sum = sums.entry(name).or_insert_with(none);
-        sum.wanted += job.desired().map_or(job.instances.len() as u64, u64::from);
+        let per_node = || job.instances.iter().filter(|record| record.is_wanted(&job.spec)).count() as u64;
+        sum.wanted += job.desired().map_or_else(per_node, u64::from);
         for (state, count) in &mut sum.states {
             *count += job.instances.iter().filter(|instance| instance.state == *state).count() as u64;
         }

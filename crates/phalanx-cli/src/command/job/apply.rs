@@ -19,7 +19,7 @@ use crate::target::Target;
 /// What is waited for, and how long
 #[derive(Debug, Args)]
 pub(super) struct Wait {
-    /// Wait until all tasks run and pass their health check, and report progress; give up after this time
+    /// Wait until all tasks run, pass their health check, and any update is complete; give up after this time
     #[arg(long, value_name = "DURATION", num_args = 0..=1, default_missing_value = "5m", require_equals = true)]
     pub(super) wait: Option<TimeSpan>,
 }
@@ -53,18 +53,18 @@ impl Apply {
         if self.dry_run {
             return compare(&mut client, spec, self.format.output).await;
         }
-        apply(&mut client, spec, &self.wait, self.format.output).await
+        let spec = client.apply_job(spec).await?;
+        report(&mut client, &spec, &self.wait, self.format.output).await
     }
 }
 
-/// Hands a job over, and waits for it where that is wanted.
-pub(super) async fn apply(
+/// Prints the version of a job that was changed, and waits for the job if requested.
+pub(super) async fn report(
     client: &mut Client,
-    spec: JobSpec,
+    spec: &JobSpec,
     wait: &Wait,
     format: Format,
 ) -> Result<(), Failure> {
-    let spec = client.apply_job(spec).await?;
     match format {
         Format::Json => {
             let form = json!({"name": spec.name.as_str(), "version": spec.version, "task_version": spec.task_version});

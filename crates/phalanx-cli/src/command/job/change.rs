@@ -7,7 +7,7 @@ use phalanx::{Count, JobName, JobSpec};
 use phalanx_operator::forms::TimeSpan;
 use serde_json::json;
 
-use super::apply::{Wait, apply};
+use super::apply::{Wait, report};
 use super::waiting::until_gone;
 use crate::exit::Failure;
 use crate::output::{Format, FormatArguments, print_json_line};
@@ -34,6 +34,17 @@ pub(crate) struct Stop {
 
 #[derive(Debug, Args)]
 pub(crate) struct Start {
+    /// The job
+    job: JobName,
+    #[command(flatten)]
+    change: Change,
+}
+
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Instances that have succeeded run again too. Example: phalanx job restart shop/web --wait"
+)]
+pub(crate) struct Restart {
     /// The job
     job: JobName,
     #[command(flatten)]
@@ -74,7 +85,8 @@ impl Change {
         let mut client = self.target.connect().await?;
         let mut spec = client.job(job).await?.spec;
         change(&mut spec)?;
-        apply(&mut client, spec, &self.wait, self.format.output).await
+        let spec = client.apply_job(spec).await?;
+        report(&mut client, &spec, &self.wait, self.format.output).await
     }
 }
 
@@ -107,11 +119,19 @@ impl Stop {
 
 impl Start {
     pub(crate) async fn run(self) -> Result<(), Failure> {
-        let start = |spec: &mut JobSpec| {
-            spec.stopped = false;
-            Ok(())
-        };
-        self.change.make(self.job, start).await
+        let Change { wait, target, format } = self.change;
+        let mut client = target.connect().await?;
+        let spec = client.start_job(self.job).await?;
+        report(&mut client, &spec, &wait, format.output).await
+    }
+}
+
+impl Restart {
+    pub(crate) async fn run(self) -> Result<(), Failure> {
+        let Change { wait, target, format } = self.change;
+        let mut client = target.connect().await?;
+        let spec = client.restart_job(self.job).await?;
+        report(&mut client, &spec, &wait, format.output).await
     }
 }
 

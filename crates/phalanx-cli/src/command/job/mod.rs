@@ -9,6 +9,7 @@ mod list;
 mod logs;
 mod read;
 mod show;
+mod wait;
 mod waiting;
 
 use clap::Subcommand;
@@ -32,8 +33,12 @@ pub(crate) enum Command {
     Scale(change::Scale),
     /// Stop the tasks of a job, and keep the job
     Stop(change::Stop),
-    /// Start the tasks of a job that was stopped
+    /// Start a stopped job, or retry its failed instances and resume a paused update
     Start(change::Start),
+    /// Run every instance of a job again, as a rolling update
+    Restart(change::Restart),
+    /// Wait until every task of a job has ended; exit with 1 unless all have succeeded
+    Wait(wait::Wait),
     /// Stop the tasks of a job, and remove the job
     Rm(change::Remove),
 }
@@ -50,6 +55,8 @@ impl Command {
             Self::Scale(scale) => scale.run().await,
             Self::Stop(stop) => stop.run().await,
             Self::Start(start) => start.run().await,
+            Self::Restart(restart) => restart.run().await,
+            Self::Wait(wait) => wait.run().await,
             Self::Rm(remove) => remove.run().await,
         }
     }

@@ -1,17 +1,17 @@
-//! What a job waits for, and how far it is.
+//! Polls a job until it is running, has ended, or is gone, and reports its progress.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::ready;
 use futures_util::{StreamExt, stream};
-use phalanx::{CallOptions, Count, InstanceRecord, InstanceState, JobName, Jobs, Tag};
+use phalanx::{CallOptions, Count, InstanceRecord, InstanceState, JobName, JobState, Jobs, RestartWhen, Tag};
 use phalanx_operator::forms::{ASKED_AT_ONCE_MAX, reason};
 use phalanx_operator::{AskError, Client, FailureKind, JobDetails};
 use serde_json::json;
 use tokio::time::{sleep, timeout};
 
-use crate::exit::Failure;
+use crate::exit::{Exit, Failure};
 use crate::output::{Format, errors, print_json_line};
 
 /// How often a job is looked at.
@@ -28,28 +28,32 @@ fn counted(details: &JobDetails) -> String {
     if counts.is_empty() { "no instance".to_owned() } else { counts.join(", ") }
 }
 
-/// Whether the present version of each task that is to run runs, or has succeeded.
-pub(super) fn is_settled(details: &JobDetails) -> bool {
+/// Whether every instance runs the current task version or has succeeded in it, and no update is incomplete.
+fn is_settled(details: &JobDetails) -> bool {
     let spec = &details.spec;
     let is_done = |record: &&InstanceRecord| {
-        let does = matches!(record.state, InstanceState::Running | InstanceState::Succeeded);
-        does && record.task_version == spec.task_version
+        record.state == InstanceState::Running && record.task_version == spec.task_version
+            || record.has_succeeded(spec)
     };
-    let done = details.instances.iter().filter(is_done).count();
+    let wanted = || details.instances.iter().filter(|record| record.is_wanted(spec));
+    let done = wanted().filter(is_done).count();
     let live = details.instances.iter().filter(|record| record.state.is_live()).count();
     match spec.count {
         _ if spec.stopped => live == 0,
-        // A list that was cut cannot be counted, and the node itself has counted.
+        _ if matches!(details.status.as_str(), "updating" | "paused") => false,
+        // The list of instances is incomplete, but the node has counted all of them.
         _ if details.more > 0 => matches!(details.status.as_str(), "placed" | "complete"),
-        Count::Exactly(count) => done >= count as usize && live <= count as usize,
-        Count::PerNode => done > 0 && done == details.instances.len(),
+        Count::Exactly(count) => done == count as usize && live <= count as usize,
+        Count::PerNode => done > 0 && done == wanted().count(),
     }
 }
 
-/// The attempts that run.
+/// The running attempts of the instances that have not succeeded before.
 fn running(details: &JobDetails) -> Vec<Tag> {
-    let running = details.instances.iter().filter(|record| record.state == InstanceState::Running);
-    running.map(InstanceRecord::tag).collect()
+    let is_new = |record: &&InstanceRecord| {
+        record.state == InstanceState::Running && !record.has_succeeded(&details.spec)
+    };
+    details.instances.iter().filter(is_new).map(InstanceRecord::tag).collect()
 }
 
 /// How many of the tasks that run have not passed their health check, where the job has one.
@@ -68,10 +72,10 @@ async fn unwell(client: &Client, details: &JobDetails) -> Result<usize, Failure>
     Ok(answers.filter(|is_well| ready(!is_well)).count().await)
 }
 
-/// An instance that is not started any more, whatever one waits. One that has failed in an earlier version is about to be.
+/// An instance that has failed for good.
 fn given_up(details: &JobDetails) -> Option<&InstanceRecord> {
-    let is_present = |record: &&InstanceRecord| record.task_version == details.spec.task_version;
-    details.instances.iter().filter(is_present).find(|record| record.state == InstanceState::Failed)
+    let spec = &details.spec;
+    details.instances.iter().find(|record| !spec.stopped && record.is_wanted(spec) && record.has_failed(spec))
 }
 
 /// Looks at a job until it is as it is to be, and says meanwhile how far it is.
@@ -80,7 +84,7 @@ pub(super) async fn until_settled(
     name: &JobName,
     patience: Duration,
     format: Format,
-) -> Result<JobDetails, Failure> {
+) -> Result<(), Failure> {
     let (mut said, mut seen) = (String::new(), Vec::new());
     let watching = async {
         loop {
@@ -90,15 +94,16 @@ pub(super) async fn until_settled(
                 0 => reason(client, &details).await?,
                 unwell => Some(format!("the health check of {unwell} has not passed")),
             };
-            let words = match &why {
-                Some(why) => format!("{name}: {}: {why}", counted(&details)),
-                None => format!("{name}: {}", counted(&details)),
-            };
-            tell(format, &details, why.as_deref(), (&words, unwell == 0), &mut said)?;
+            if let Some(why) = why.as_ref().filter(|_| details.status == "paused") {
+                return Err(Failure::failed(format!(
+                    "{name}: {why}; apply a corrected or the previous job file"
+                )));
+            }
+            report(format, &details, why.as_deref(), unwell == 0 && is_settled(&details), &mut said)?;
             // A program that fails at once runs for a moment, too: what runs must do so at the next look.
             let runs = running(&details);
             if is_settled(&details) && unwell == 0 && (runs.is_empty() || runs == seen) {
-                return Ok(details);
+                return Ok(());
             }
             seen = runs;
             if let Some(record) = given_up(&details) {
@@ -111,11 +116,62 @@ pub(super) async fn until_settled(
     };
     match timeout(patience, watching).await {
         Ok(ended) => ended,
-        Err(_) => Err(Failure::failed(format!(
-            "{said}; not done after {}, and the cluster goes on: see `phalanx job describe {name}`",
-            humantime::format_duration(patience)
-        ))),
+        Err(_) => Err(timed_out(name, &said, patience)),
     }
+}
+
+/// Polls a job until all of its instances have ended. Fails unless all have succeeded.
+pub(super) async fn until_ended(
+    client: &mut Client,
+    name: &JobName,
+    limit: Option<Duration>,
+    format: Format,
+) -> Result<(), Failure> {
+    let mut said = String::new();
+    let watching = async {
+        let mut details = client.job(name.clone()).await?;
+        loop {
+            let spec = &details.spec;
+            if spec.restart.when == RestartWhen::Always {
+                let message =
+                    format!("job {name} always restarts, so it never ends: use `phalanx job apply --wait`");
+                return Err(Failure::new(Exit::Usage, message));
+            }
+            // A node older than 0.1.13 reports no failed state, and counts results of earlier task versions.
+            let is_listed = details.more == 0 && details.status != "removing";
+            let computed = is_listed.then(|| JobState::of(spec, &details.instances, None));
+            let state = computed.map_or(details.status.as_str(), |state| state.as_str());
+            let is_complete = state == "complete" || spec.count == Count::Exactly(0) && state == "placed";
+            let why = reason(client, &details).await?;
+            report(format, &details, why.as_deref(), is_complete, &mut said)?;
+            let problem = match state {
+                _ if is_complete => return Ok(()),
+                "failed" => Some(format!("has failed: see `phalanx job logs {name}`")),
+                "stopping" | "stopped" => Some("was stopped".to_owned()),
+                "removing" => Some("was removed".to_owned()),
+                _ => None,
+            };
+            if let Some(problem) = problem {
+                return Err(Failure::failed(format!("job {name} {problem}")));
+            }
+            sleep(PAUSE).await;
+            details = match client.job(name.clone()).await {
+                Err(AskError::Failed(failure)) if failure.kind == FailureKind::NotFound => {
+                    return Err(Failure::failed(format!("job {name} was removed")));
+                }
+                details => details?,
+            };
+        }
+    };
+    let Some(limit) = limit else { return watching.await };
+    timeout(limit, watching).await.unwrap_or_else(|_| Err(timed_out(name, &said, limit)))
+}
+
+fn timed_out(name: &JobName, progress: &str, limit: Duration) -> Failure {
+    let limit = humantime::format_duration(limit);
+    Failure::failed(format!(
+        "{progress}; not done after {limit}, and the cluster goes on: see `phalanx job describe {name}`"
+    ))
 }
 
 /// Looks until a job that was removed is gone.
@@ -151,18 +207,21 @@ fn what_is_left(details: &JobDetails) -> String {
     }
 }
 
-/// Says how far it is, unless that was said last.
-fn tell(
+/// Reports the job's progress, unless it equals `said`, the previous report.
+fn report(
     format: Format,
     details: &JobDetails,
     why: Option<&str>,
-    (words, is_well): (&str, bool),
+    is_done: bool,
     said: &mut String,
 ) -> Result<(), Failure> {
-    if said == words {
+    let updating = (details.status == "updating").then_some("the update is in progress");
+    let cause = why.or(updating).map_or_else(String::new, |cause| format!(": {cause}"));
+    let words = format!("{}: {}{cause}", details.spec.name, counted(details));
+    if *said == words {
         return Ok(());
     }
-    words.clone_into(said);
+    *said = words;
     match format {
         Format::Json => {
             let running = details.instances.iter().filter(|record| record.state == InstanceState::Running);
@@ -170,7 +229,7 @@ fn tell(
             print_json_line(&form)
         }
         Format::Table => {
-            errors::say_progress(words, is_well && is_settled(details));
+            errors::say_progress(said, is_done);
             Ok(())
         }
     }

@@ -14,7 +14,10 @@ impl World {
         match action {
             Action::Record(_) | Action::Forget(_) if self.holds_records => self.held.push_back(action),
             Action::Record(_) | Action::Forget(_) => self.keep(action),
-            Action::Start { tag, node, generation, .. } => self.start(&tag, &node, generation),
+            Action::Start { tag, node, generation, body, .. } => {
+                self.bodies.insert(tag.clone(), body);
+                self.start(&tag, &node, generation);
+            }
             Action::Stop { tag, node, task, .. } => self.stop(&tag, &node, &task),
             Action::List { node, listing, .. } => self.list(&node, listing),
         }
@@ -51,6 +54,10 @@ impl World {
             assert_eq!(*before, record.state, "{tag} is over");
         }
         let (job, instance, revision) = (record.job.clone(), record.instance.clone(), record.revision);
+        if record.end().is_some_and(|end| end.was_asked) {
+            // The attempt that was backing off has been withdrawn.
+            self.pauses.remove(&(job.clone(), instance.clone()));
+        }
         let before = self.records.insert((job.clone(), instance.clone()), record);
         if let Some(before) = before {
             assert!(before.revision < revision && before.attempt <= tag.attempt, "{tag}: {before:?}");

@@ -12,7 +12,8 @@ use phalanx_base::{Generation, Labels, NodeId, NodeStatus};
 use phalanx_placement::{Class, Metrics};
 use phalanx_supervision::{
     Action, Attempt, Count, End, EndKind, HealthQuestion, InstanceName, InstanceRecord, InstanceState,
-    JobEvent, JobName, JobSpec, JobView, LostPolicy, NodeReport, RestartWhen, Supervisor, Tag, TaskName,
+    JobEvent, JobName, JobRecord, JobSpec, JobState, JobView, LostPolicy, NodeReport, RestartWhen,
+    Supervisor, Tag, TaskName,
 };
 
 /// How long it takes until what was not answered is asked again: a stop after its grace and a pause.
@@ -48,7 +49,10 @@ pub(crate) struct World {
     pub(crate) supervisor: Supervisor,
     pub(crate) workers: BTreeMap<NodeId, Worker>,
     pub(crate) records: BTreeMap<Instance, InstanceRecord>,
+    pub(crate) job_record: Option<JobRecord>,
     pub(crate) spec: JobSpec,
+    /// The body of each attempt that was started.
+    pub(crate) bodies: BTreeMap<Tag, Bytes>,
     pub(crate) may_replace: bool,
     pub(crate) outcomes: VecDeque<Outcome>,
     /// How a task ends that is told to stop: workers of 0.1.0 say that it has succeeded.
@@ -117,7 +121,9 @@ impl World {
             supervisor: Supervisor::new(now, 1),
             workers: BTreeMap::new(),
             records: BTreeMap::new(),
+            job_record: None,
             spec,
+            bodies: BTreeMap::new(),
             may_replace: true,
             outcomes: VecDeque::new(),
             stopped_as: EndKind::Killed,
@@ -173,6 +179,9 @@ impl World {
         self.supervisor.handle_may_replace(self.now, self.may_replace);
         let records: Vec<_> = self.records.values().cloned().collect();
         self.supervisor.handle_job(self.now, self.spec.clone(), records).unwrap();
+        if let Some(record) = self.job_record.clone() {
+            self.supervisor.handle_job_record(self.now, record);
+        }
         let names: Vec<NodeId> = self.workers.keys().cloned().collect();
         names.iter().for_each(|name| self.tell(name));
         self.settle();
@@ -372,6 +381,18 @@ impl World {
         self.running(true).into_iter().find(|(tag, _)| is_it(tag)).map(|(_, node)| node)
     }
 
+    /// The bodies of the running tasks, in the order of their instances.
+    pub(crate) fn running_bodies(&self) -> String {
+        let body = |(tag, _): (Tag, NodeId)| String::from_utf8(self.bodies[&tag].to_vec()).unwrap();
+        self.running(false).into_iter().map(body).collect()
+    }
+
+    /// The job's state, as any control node computes it from the stored records.
+    pub(crate) fn state(&self) -> JobState {
+        let update = self.job_record.as_ref().and_then(|record| record.update(&self.spec));
+        JobState::of(&self.spec, self.records.values(), update.as_ref())
+    }
+
     pub(crate) fn count_at(&self, name: &str) -> usize {
         self.workers[&id(name)].tasks.len()
     }
@@ -437,6 +458,9 @@ impl World {
             self.perform(action);
             // Also between a stop and the start that follows.
             self.check_fewest();
+        }
+        if let Some(record) = self.supervisor.poll_job_record() {
+            self.job_record = Some(record);
         }
         if self.answer_health() {
             return self.settle();

@@ -2,26 +2,27 @@
 //! what the core decides: that is in `orders`.
 
 mod beside;
+mod followers;
 mod orders;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{AbortHandle, BoxFuture};
+use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use phalanx_base::{Boot, Generation, NodeId};
 use phalanx_jobs::wire::TaskId;
 use phalanx_jobs::{ControlService, Nodes};
 use phalanx_membership::ClusterView;
-use phalanx_supervision::{End, InstanceName, InstanceRecord, JobError, JobName, Listing, Supervisor, Tag};
+use phalanx_supervision::{End, InstanceName, JobError, JobName, Listing, Supervisor, Tag};
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
 use super::Surroundings;
 use super::acting::{self, NotStarted};
-use super::records::{self, Stored};
+use super::records::{self, Snapshot, Stored};
 use super::workers::Workers;
 use crate::data::{DataSets, Near};
 use crate::event::event_log::EventLog;
@@ -30,7 +31,9 @@ use crate::shared::cluster::Ownership;
 use crate::shared::knowledge::Knowledge;
 use crate::shared::labelling::as_written;
 use crate::shared::metadata::MetadataHandle;
+use crate::shared::passports::KnownPassports;
 use beside::Objects;
+use followers::{CancelOnDrop, Follower};
 
 /// How often the whole cluster is looked at while there are jobs to supervise: each second where it is small, each two where it has ten
 /// thousand workers. To list them is most of what supervising costs then.
@@ -46,13 +49,12 @@ const STILL_MIN: Duration = Duration::from_secs(4);
 /// What was done.
 enum Done {
     /// What the others have written while this node stood still.
-    CaughtUp(BTreeMap<JobName, Stored>, BTreeMap<JobName, Vec<InstanceRecord>>),
-    Read(Standing, BTreeMap<JobName, Stored>, BTreeMap<JobName, Vec<InstanceRecord>>),
+    CaughtUp(Snapshot),
+    Read(Standing, Snapshot),
     Looked(Nodes, Vec<Near>),
     Recorded(JobName, InstanceName, u64),
     Started(Tag, NodeId, Generation, Result<TaskId, NotStarted>),
-    /// `None`: no part waits for it any more.
-    Ended(Tag, NodeId, Option<End>),
+    Ended(Tag, NodeId, End),
     Listed(NodeId, u64, Option<Listing>),
     /// `None`: its worker has no check of it, or did not answer.
     Health(Tag, NodeId, Option<bool>),
@@ -69,13 +71,6 @@ enum Standing {
     Serving,
 }
 
-/// A task that is followed to its end.
-struct Followed {
-    task: TaskId,
-    generation: Generation,
-    abort: AbortHandle,
-}
-
 /// The task that supervises.
 pub(crate) struct Supervising {
     core: Supervisor,
@@ -84,6 +79,7 @@ pub(crate) struct Supervising {
     service: ControlService,
     data: DataSets,
     objects: Objects,
+    passports: Arc<KnownPassports>,
     ownership: watch::Receiver<Ownership>,
     view: watch::Receiver<Arc<ClusterView>>,
     changes: watch::Receiver<u64>,
@@ -92,7 +88,8 @@ pub(crate) struct Supervising {
     log: EventLog,
     workers: Workers,
     mine: BTreeSet<JobName>,
-    followed: BTreeMap<(Tag, NodeId), Followed>,
+    followed: BTreeMap<(Tag, NodeId), Follower>,
+    job_record_writes: BTreeMap<JobName, CancelOnDrop>,
     work: FuturesUnordered<BoxFuture<'static, Done>>,
     read_at: Option<Instant>,
     look_at: Option<Instant>,
@@ -106,6 +103,7 @@ impl Supervising {
     pub(super) fn new(
         metadata: MetadataHandle,
         around: Surroundings,
+        passports: Arc<KnownPassports>,
         forgotten: mpsc::Receiver<NodeId>,
     ) -> Self {
         let Surroundings { service, ownership, view, log, entropy, data } = around;
@@ -119,6 +117,7 @@ impl Supervising {
             service,
             data,
             objects: Objects::default(),
+            passports,
             ownership,
             view,
             forgotten,
@@ -126,6 +125,7 @@ impl Supervising {
             workers: Workers::default(),
             mine: BTreeSet::new(),
             followed: BTreeMap::new(),
+            job_record_writes: BTreeMap::new(),
             work: FuturesUnordered::new(),
             read_at: Some(Instant::now()),
             look_at: None,
@@ -195,8 +195,7 @@ impl Supervising {
         let metadata = self.metadata.clone();
         self.work.push(Box::pin(async move {
             metadata.has_caught_up().await;
-            let (jobs, instances) = records::read(&metadata).await;
-            Done::CaughtUp(jobs, instances)
+            Done::CaughtUp(Snapshot::read(&metadata).await)
         }));
     }
 
@@ -205,10 +204,7 @@ impl Supervising {
         if self.read_at.is_some_and(|at| at <= now) {
             self.read_at = None;
             let (metadata, standing) = (self.metadata.clone(), self.standing());
-            self.work.push(Box::pin(async move {
-                let (jobs, instances) = records::read(&metadata).await;
-                Done::Read(standing, jobs, instances)
-            }));
+            self.work.push(Box::pin(async move { Done::Read(standing, Snapshot::read(&metadata).await) }));
         }
         if self.look_at.is_some_and(|at| at <= now) {
             // Set anew when the answers are there.
@@ -226,10 +222,10 @@ impl Supervising {
     fn handle(&mut self, done: Done) {
         match done {
             // What was read before the others had their say does not count as theirs.
-            Done::Read(then, jobs, instances) => self.handle_read(then.min(self.standing()), jobs, instances),
-            Done::CaughtUp(jobs, instances) => {
+            Done::Read(then, snapshot) => self.handle_read(then.min(self.standing()), snapshot),
+            Done::CaughtUp(snapshot) => {
                 self.gaps -= 1;
-                self.handle_read(self.standing(), jobs, instances);
+                self.handle_read(self.standing(), snapshot);
             }
             Done::Looked(nodes, near) => {
                 let nodes = self.labelled(nodes, near);
@@ -249,14 +245,11 @@ impl Supervising {
                 self.core.handle_start_answered(now(), &tag, &node, answer);
             }
             Done::Ended(tag, node, end) => {
-                // One that was let go has a successor under the same tag, or none.
-                if let Some(end) = end {
-                    self.followed.remove(&(tag.clone(), node.clone()));
-                    if acting::tells_that_worker_stops(&end) {
-                        self.core.handle_node_stopping(now(), &node);
-                    }
-                    self.core.handle_ended(now(), &tag, &node, end);
+                self.followed.remove(&(tag.clone(), node.clone()));
+                if acting::tells_that_worker_stops(&end) {
+                    self.core.handle_node_stopping(now(), &node);
                 }
+                self.core.handle_ended(now(), &tag, &node, end);
             }
             Done::Listed(node, listing, answer) => {
                 for found in answer.iter().flat_map(|answer| &answer.tasks) {
@@ -282,12 +275,8 @@ impl Supervising {
     }
 
     /// Takes this node's share of the jobs, and lets go of the rest.
-    fn handle_read(
-        &mut self,
-        standing: Standing,
-        jobs: BTreeMap<JobName, Stored>,
-        mut instances: BTreeMap<JobName, Vec<InstanceRecord>>,
-    ) {
+    fn handle_read(&mut self, standing: Standing, snapshot: Snapshot) {
+        let Snapshot { jobs, mut instances, job_records } = snapshot;
         let now = now();
         let ownership = self.ownership.borrow_and_update().clone();
         let is_mine = |name: &JobName| {
@@ -301,9 +290,8 @@ impl Supervising {
         let mine: BTreeSet<JobName> = jobs.keys().filter(|name| is_mine(name)).cloned().collect();
         for released in self.mine.difference(&mine) {
             self.core.handle_release(released);
-            let of_it = |tag: &Tag| tag.job == *released;
-            let let_go = self.followed.extract_if(.., |(tag, _), _| of_it(tag));
-            let_go.for_each(|(_, followed)| followed.abort.abort());
+            self.job_record_writes.remove(released);
+            self.followed.retain(|(tag, _), _| tag.job != *released);
         }
         self.core.handle_may_replace(now, self.may_replace());
         for (name, stored) in jobs.into_iter().filter(|(name, _)| mine.contains(name)) {
@@ -313,7 +301,13 @@ impl Supervising {
             };
             let records = instances.remove(&name).unwrap_or_default();
             let rebased = self.core.job(&name).and_then(|job| spec.rebased(job.spec()));
-            match self.core.handle_job(now, spec, records) {
+            let is_new = self.core.job(&name).is_none();
+            let taken = self.core.handle_job(now, spec, records);
+            let job_record = is_new.then(|| job_records.get(&records::job_record_key(&name))).flatten();
+            if let Some(record) = job_record.and_then(|value| records::decode_job_record(value)) {
+                self.core.handle_job_record(now, record);
+            }
+            match taken {
                 // Whatever version it was that an operator removed.
                 Ok(()) | Err(JobError::Stale { .. }) if is_removed => {
                     self.core.handle_job_removed(now, &name)
@@ -328,6 +322,7 @@ impl Supervising {
             tracing::debug!(jobs = ?mine, "this node's share of the jobs");
         }
         self.mine = mine;
+        self.send_stop_graces();
         if !self.mine.is_empty() && self.look_at.is_none() {
             self.look_at = Some(Instant::now());
         }
@@ -345,6 +340,7 @@ impl Supervising {
         let changes = self.workers.look(Instant::now(), nodes, |control| view.is_alive(control));
         let now = now();
         self.core.handle_may_replace(now, self.may_replace());
+        self.core.handle_revoked(now, self.passports.revoked());
         for report in changes.there {
             self.core.handle_node(now, report);
         }

@@ -2,14 +2,12 @@
 
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, abortable};
-use phalanx_base::{Generation, NodeId};
-use phalanx_jobs::wire::TaskId;
+use futures_util::future::BoxFuture;
 use phalanx_metadata::Key;
-use phalanx_supervision::{Action, HealthQuestion, InstanceRecord, JobEvent, JobSpec, Tag};
+use phalanx_supervision::{Action, HealthQuestion, InstanceRecord, JobEvent, JobRecord, JobSpec};
 use tokio::time::sleep;
 
-use super::{Done, Followed, Supervising};
+use super::{Done, Supervising};
 use crate::data::Near;
 use crate::event::events::ClusterEvent;
 use crate::jobs::acting::{self, Start};
@@ -54,10 +52,14 @@ impl Supervising {
                     }));
                 }
                 Action::List { node, listing, known } => {
-                    let work = acting::list(self.service.clone(), node.clone(), known);
+                    let unanswered = self.core.unanswered_starts(&node);
+                    let work = acting::list(self.service.worker(node.clone()), known, unanswered);
                     self.work.push(Box::pin(async move { Done::Listed(node, listing, work.await) }));
                 }
             }
+        }
+        while let Some(record) = self.core.poll_job_record() {
+            self.store_job_record(&record);
         }
         while let Some(HealthQuestion { tag, node, task, .. }) = self.core.poll_health() {
             let worker = self.service.worker(node.clone());
@@ -72,12 +74,13 @@ impl Supervising {
         while let Some(event) = self.core.poll_event() {
             tracing::debug!(?event, "a job");
             match &event {
-                JobEvent::JobRemoved { job } => self.remove(records::job_key(job)),
+                JobEvent::JobRemoved { job } => {
+                    self.remove(records::job_record_key(job));
+                    self.remove(records::job_key(job));
+                }
                 // Should its worker come back with it, a listing finds it again.
                 JobEvent::InstanceChanged { tag, to, node: Some(node), .. } if to.is_terminal() => {
-                    if let Some(followed) = self.followed.remove(&(tag.clone(), node.clone())) {
-                        followed.abort.abort();
-                    }
+                    self.followed.remove(&(tag.clone(), node.clone()));
                 }
                 _ => {}
             }
@@ -111,6 +114,20 @@ impl Supervising {
         }));
     }
 
+    /// Stores a job record, and retries if that fails. A newer record of the job cancels the retries.
+    fn store_job_record(&mut self, record: &JobRecord) {
+        let (metadata, job) = (self.metadata.clone(), record.job().clone());
+        let (key, value) = (records::job_record_key(&job), records::encode_job_record(record));
+        let write = self.start_cancellable(async move {
+            while let Err(error) = metadata.set(key.clone(), value.clone()).await {
+                tracing::warn!(%job, %error, "cannot store the state of a job's update; retrying");
+                sleep(WRITE_RETRY).await;
+            }
+            Done::Nothing
+        });
+        self.job_record_writes.insert(record.job().clone(), write);
+    }
+
     fn remove(&mut self, key: Key) {
         let metadata = self.metadata.clone();
         self.work.push(Box::pin(async move {
@@ -119,22 +136,5 @@ impl Supervising {
             }
             Done::Nothing
         }));
-    }
-
-    /// Follows a task to its end. What has followed another one under this tag, perhaps in an earlier boot of its worker, is let go.
-    pub(super) fn follow(&mut self, tag: Tag, node: NodeId, generation: Generation, task: TaskId) {
-        if !self.mine.contains(&tag.job) {
-            return;
-        }
-        let key = (tag.clone(), node.clone());
-        if self.followed.get(&key).is_some_and(|own| (&own.task, own.generation) == (&task, generation)) {
-            return;
-        }
-        let following = acting::follow(self.service.worker(node.clone()), task.clone(), generation);
-        let (work, abort) = abortable(following);
-        if let Some(former) = self.followed.insert(key, Followed { task, generation, abort }) {
-            former.abort.abort();
-        }
-        self.work.push(Box::pin(async move { Done::Ended(tag, node, work.await.ok()) }));
     }
 }

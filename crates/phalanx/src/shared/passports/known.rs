@@ -1,7 +1,7 @@
 //! Which passports count, at hand for each link that comes, and the links of those who need one: a link whose passport is taken back
 //! ends at once.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use phalanx_base::{NodeId, Role};
@@ -162,6 +162,13 @@ impl KnownPassports {
 
     pub(super) fn record(&self, name: &str) -> Option<Record> {
         self.state().records.get(name).cloned()
+    }
+
+    /// The names that are revoked.
+    pub(crate) fn revoked(&self) -> BTreeSet<NodeId> {
+        let state = self.state();
+        let revoked = state.records.iter().filter(|(_, record)| record.is_revoked);
+        revoked.filter_map(|(name, _)| NodeId::new(name).ok()).collect()
     }
 
     pub(super) fn records(&self) -> BTreeMap<String, Record> {

@@ -1,5 +1,6 @@
 //! The command that shows what all tasks of a job have written, each line with its instance.
 
+mod history;
 mod lines;
 mod tail;
 
@@ -9,7 +10,7 @@ use std::time::Duration;
 use clap::Args;
 use phalanx::{InstanceRecord, JobName, Jobs, NodeId, TaskId, WorkerHandle};
 use phalanx_operator::forms::{add, chunk_form, gap_form, shown};
-use phalanx_operator::{AskError, Client, FailureKind, JobDetails};
+use phalanx_operator::{AskError, Calls, Client, FailureKind, JobDetails};
 use serde_json::json;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -19,6 +20,7 @@ use super::super::remote::Why;
 use crate::exit::{Exit, Failure};
 use crate::output::{Format, FormatArguments, RawArguments, print_json_while_read, print_line_while_read};
 use crate::target::Target;
+use history::History;
 use lines::Lines;
 use tail::{Kind, Said, Tail, Told};
 
@@ -30,14 +32,17 @@ const SAID_MAX: usize = 64;
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Each line stands behind the instance that has written it, whichever stream it was written to. The standard error names each gap.
+Each line is prefixed with its instance. An instance without a task shows its last attempt. Gaps are reported on standard error.
 Example: phalanx job logs -f shop/web")]
 pub(crate) struct Logs {
     /// The job
     job: JobName,
-    /// Follow the output, also of tasks that start later, until the job is removed or complete
+    /// Follow the output, also of tasks that start later, until the job is complete, has failed or is removed
     #[arg(short, long)]
     follow: bool,
+    /// Show the failed attempts instead, up to five of each instance
+    #[arg(long, conflicts_with = "follow")]
+    failed: bool,
     #[command(flatten)]
     target: Target,
     #[command(flatten)]
@@ -58,25 +63,37 @@ impl Logs {
         }
         let mut printer = Printer { format: self.format.output, raw: self.raw, lines: BTreeMap::new() };
         let mut tails = Tails::new(kind, self.follow);
+        let worker = |node: &NodeId| calls.worker(node);
         if self.follow {
-            follow(&mut client, &self.job, &mut tails, &mut printer, |node| calls.worker(node)).await
-        } else {
-            tails.look(&details, |node| calls.worker(node));
-            while let Some(said) = tails.next().await {
-                printer.print(said)?;
-            }
-            printer.end()
+            return follow(&mut client, &calls, &self.job, &mut tails, &mut printer).await;
         }
+        let mut history = History::default();
+        let attempts = if self.failed { history::failed(&details) } else { history.unread(&details) };
+        if self.failed && attempts.is_empty() {
+            say!("phalanx: job {} has no failed attempt on record", self.job);
+        }
+        for (record, attempt) in attempts {
+            // One at a time, so that the output of each attempt follows its heading.
+            if let Some(tail) = history.open(record, attempt, &calls).await {
+                tails.read(tail, worker);
+                printer.print_all(&mut tails).await?;
+            }
+        }
+        if !self.failed {
+            tails.look(&details, worker);
+        }
+        printer.print_all(&mut tails).await
     }
 }
 
 async fn follow(
     client: &mut Client,
+    calls: &Calls,
     job: &JobName,
     tails: &mut Tails,
     printer: &mut Printer,
-    worker: impl Fn(&NodeId) -> WorkerHandle,
 ) -> Result<(), Failure> {
+    let (mut history, worker) = (History::default(), |node: &NodeId| calls.worker(node));
     let mut looks = interval(LOOK_INTERVAL);
     looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut is_over = false;
@@ -101,8 +118,13 @@ async fn follow(
         }
         match client.job(job.clone()).await {
             Ok(details) => {
-                tails.look(&details, &worker);
-                is_over = details.status == "complete";
+                for (record, attempt) in history.unread(&details) {
+                    if let Some(tail) = history.open(record, attempt, calls).await {
+                        tails.read(tail, worker);
+                    }
+                }
+                tails.look(&details, worker);
+                is_over = matches!(details.status.as_str(), "complete" | "failed");
             }
             Err(AskError::Failed(failure)) if failure.kind == FailureKind::NotFound => is_over = true,
             Err(error) => return Err(error.into()),
@@ -136,9 +158,14 @@ impl Tails {
             let from = self.known.entry((node.clone(), task.clone())).or_insert(Some(0));
             if let Some(from) = from.take() {
                 let tail = Tail { instance: record.instance.to_string(), node: node.clone(), task, from };
-                self.reading.spawn(tail.read(self.kind, worker(&node), self.goes_on, self.tell.clone()));
+                self.read(tail, &worker);
             }
         }
+    }
+
+    fn read(&mut self, tail: Tail, worker: impl Fn(&NodeId) -> WorkerHandle) {
+        let worker = worker(&tail.node);
+        self.reading.spawn(tail.read(self.kind, worker, self.goes_on, self.tell.clone()));
     }
 
     /// What was read next; nothing once no log is being read.
@@ -205,6 +232,14 @@ impl Printer {
             }
         }
         Ok(())
+    }
+
+    /// Prints the open logs as far as they go.
+    async fn print_all(&mut self, tails: &mut Tails) -> Result<(), Failure> {
+        while let Some(said) = tails.next().await {
+            self.print(said)?;
+        }
+        self.end()
     }
 
     /// Writes the lines that have no end.

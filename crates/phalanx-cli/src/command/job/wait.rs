@@ -1,0 +1,36 @@
+//! The command that waits for the outcome of a job.
+
+use std::time::Duration;
+
+use clap::Args;
+use phalanx::JobName;
+use phalanx_operator::forms::TimeSpan;
+
+use super::waiting::until_ended;
+use crate::exit::Failure;
+use crate::output::FormatArguments;
+use crate::target::Target;
+
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Exits with 0 when every instance has succeeded, and with 1 if the job has failed, was stopped or removed, or the timeout has passed.
+The job continues if this command is interrupted.
+Example: phalanx job wait nightly/report --timeout 2h")]
+pub(crate) struct Wait {
+    /// The job
+    job: JobName,
+    /// Give up after this time
+    #[arg(long, value_name = "DURATION")]
+    timeout: Option<TimeSpan>,
+    #[command(flatten)]
+    target: Target,
+    #[command(flatten)]
+    format: FormatArguments,
+}
+
+impl Wait {
+    pub(crate) async fn run(self) -> Result<(), Failure> {
+        let mut client = self.target.connect().await?;
+        until_ended(&mut client, &self.job, self.timeout.map(Duration::from), self.format.output).await
+    }
+}

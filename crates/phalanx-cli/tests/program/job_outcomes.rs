@@ -1,0 +1,93 @@
+//! Jobs that fail, and updates that pause: what the commands report, and how an operator recovers.
+
+use std::fs;
+
+use serde_json::Value;
+
+use crate::agents::{Place, eventually};
+use crate::workers::Cluster;
+
+fn write(place: &Place, count: u32, script: &str, policies: &str) {
+    let job = format!(
+        "name = 'job'\ncount = {count}\n{policies}\n[process]\nprogram = 'sh'\narguments = ['-c', '{script}']\n"
+    );
+    fs::write(place.path("job.toml"), job).unwrap();
+}
+
+fn described(cluster: &Cluster<'_>) -> Value {
+    cluster.ask(&["job", "describe", "job", "-o", "json"]).json()
+}
+
+fn attempts(cluster: &Cluster<'_>) -> Vec<u64> {
+    let job = described(cluster);
+    job["instances"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|instance| instance["attempt"].as_u64().unwrap())
+        .collect()
+}
+
+#[test]
+fn a_failed_job_is_visible_and_only_its_failed_instances_are_retried() {
+    let place = Place::new();
+    let cluster = Cluster::start(&place);
+    let script = "echo try $PHALANX_ATTEMPT; [ $PHALANX_INSTANCE = 0 ] || [ $PHALANX_ATTEMPT -gt 2 ]";
+    write(&place, 2, script, "restart = { restarts-max = 1, pause-initial = '100ms' }");
+    cluster.ask(&["job", "apply", "job.toml"]).ends_with(0);
+    let waited = cluster.ask(&["job", "wait", "job"]).ends_with(1);
+    assert!(
+        waited.err.contains("instance [1] has failed and will not restart: exited with code 1"),
+        "{waited:?}"
+    );
+    assert_eq!(cluster.ask(&["job", "ls", "-o", "json"]).json()[0]["status"], "failed");
+    let doctor = cluster.ask(&["doctor"]);
+    assert!(doctor.out.contains("Job job has failed"), "{doctor:?}");
+    assert_eq!(
+        cluster.ask(&["job", "logs", "job", "--failed"]).ends_with(0).out,
+        "[1] | try 1\n[1] | try 2\n"
+    );
+
+    cluster.ask(&["job", "start", "job"]).ends_with(0);
+    cluster.ask(&["job", "wait", "job"]).ends_with(0);
+    assert_eq!(attempts(&cluster), [1, 3]);
+    cluster.ask(&["job", "restart", "job"]).ends_with(0);
+    cluster.ask(&["job", "wait", "job"]).ends_with(0);
+    assert_eq!(attempts(&cluster), [2, 4]);
+    cluster.ask(&["job", "wait", "other"]).ends_with(3);
+}
+
+#[test]
+fn a_paused_update_fails_the_wait_and_a_rollback_replaces_only_the_bad_instance() {
+    let place = Place::new();
+    let cluster = Cluster::start(&place);
+    let apply = |script, healthy_after| {
+        let policies =
+            format!("restart = {{ pause-initial = '1m' }}\nupdate = {{ healthy-after = '{healthy_after}' }}");
+        write(&place, 3, script, &policies);
+        cluster.ask(&["job", "apply", "job.toml", "--wait=1m"])
+    };
+    apply("exec sleep 600", "1m").ends_with(0);
+    let paused = apply("echo no database; exit 3", "1m").ends_with(1);
+    assert!(paused.err.contains("the update is paused") && paused.err.contains("code 3"), "{paused:?}");
+    let listed = cluster.ask(&["job", "ls", "-o", "json"]).json();
+    assert_eq!((&listed[0]["status"], &listed[0]["running"]), (&"paused".into(), &2.into()), "{listed:#}");
+    assert!(cluster.ask(&["doctor"]).out.contains("the update is paused"));
+    assert_eq!(cluster.ask(&["job", "logs", "job"]).ends_with(0).out, "[0] | no database\n");
+
+    apply("exec sleep 600", "100ms").ends_with(0);
+    assert_eq!((&described(&cluster)["status"], attempts(&cluster)), (&"placed".into(), vec![3, 1, 1]));
+}
+
+#[test]
+fn instances_without_a_worker_are_listed_and_a_wait_can_time_out() {
+    let place = Place::new();
+    let cluster = Cluster::start(&place);
+    write(&place, 2, "true", "where = 'moon'");
+    cluster.ask(&["job", "apply", "job.toml"]).ends_with(0);
+    assert_eq!(attempts(&cluster), [1, 1]);
+    let waited = cluster.ask(&["job", "wait", "job", "--timeout", "1s"]).ends_with(1);
+    assert!(waited.err.contains("not done after 1s"), "{waited:?}");
+    cluster.ask(&["job", "scale", "job", "0"]).ends_with(0);
+    eventually("it needs no task", || (described(&cluster)["status"] == "placed").then_some(()));
+}

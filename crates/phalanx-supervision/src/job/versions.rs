@@ -1,0 +1,159 @@
+//! Task versions: which one each instance runs, and which one it restarts in while an update is incomplete.
+
+use std::time::Instant;
+
+use crate::instance::{Change, Instance};
+use crate::job::Job;
+use crate::job_record::{JobRecord, TaskIdentity, UpdateState};
+use crate::placing::Placing;
+use crate::rollout::Rollout;
+use crate::spec::JobSpec;
+use crate::state::InstanceState;
+
+/// The last spec that was rolled out completely.
+#[derive(Debug)]
+pub(crate) struct Stable {
+    pub(crate) spec: JobSpec,
+    placing: Placing,
+}
+
+impl Stable {
+    fn new(spec: JobSpec) -> Self {
+        Self { placing: Placing::new(&spec), spec }
+    }
+}
+
+/// The parts of a [`JobRecord`] that change: the spec's version, the stable spec's version, and the update.
+pub(crate) type RecordKey = (u64, Option<u64>, Option<UpdateState>);
+
+impl Instance {
+    /// Relabels the instance. Version 0 means none or unknown: the next start uses the current version.
+    pub(crate) fn set_task_version(&mut self, version: u64) {
+        (self.record.task_version, self.is_proven) = (version, false);
+        self.reset_failures();
+        self.touch();
+    }
+}
+
+impl Job {
+    /// Takes a new spec. Any change resumes a paused update.
+    pub(crate) fn change(&mut self, spec: JobSpec, now: Instant) {
+        let previous = std::mem::replace(&mut self.spec, spec);
+        let ran = std::mem::replace(&mut self.task, TaskIdentity::of(&self.spec));
+        (self.placing, self.explained) = (Placing::new(&self.spec), None);
+        let was_updating = self.rollout.take().is_some();
+        if ran == self.task {
+            self.rollout = was_updating.then(|| Rollout::new(UpdateState::InProgress, now));
+            return;
+        }
+        for instance in self.instances.values_mut() {
+            let is_pending = instance.state() == InstanceState::Pending;
+            let is_crashing = is_pending && instance.record.failures > 0;
+            if is_crashing || was_updating && instance.holds_update_slot(&previous) {
+                instance.change = Some(Change::Update);
+            }
+            instance.reset_failures();
+            if is_pending && instance.record.task_version > 0 && instance.record.set_aside().is_none() {
+                instance.set_task_version(0);
+            }
+        }
+        if previous.stopped {
+            self.stable = None;
+        }
+        self.correct_versions(ran);
+    }
+
+    /// Continues from the previous supervisor's record.
+    pub(crate) fn restore(&mut self, record: JobRecord, now: Instant) {
+        self.recorded = Some(key_of(&record));
+        self.rollout = record.update(&self.spec).map(|state| Rollout::new(state, now));
+        self.stable = record.stable.map(Stable::new);
+        if record.task != self.task {
+            self.recorded = None;
+            self.correct_versions(record.task);
+        }
+    }
+
+    /// Makes version numbers agree with content after the task has changed from `ran`.
+    fn correct_versions(&mut self, ran: TaskIdentity) {
+        let current = self.task;
+        if ran.version >= current.version {
+            // The spec was written on the other side of a partition, so its number says nothing about what the instances run.
+            let is_same = |version| version == ran.version && ran.digest == current.digest;
+            for instance in self.instances.values_mut() {
+                let version = instance.record.task_version;
+                if version >= current.version {
+                    instance.set_task_version(if is_same(version) { current.version } else { 0 });
+                }
+            }
+            self.stable.take_if(|stable| stable.spec.task_version >= current.version);
+        }
+        let is_rollback = |stable: &mut Stable| {
+            ran.digest != current.digest && TaskIdentity::of(&stable.spec).digest == current.digest
+        };
+        if let Some(stable) = self.stable.take_if(is_rollback) {
+            // Instances that the abandoned update has not reached already run the right task.
+            let is_kept = |one: &&mut Instance| {
+                one.record.task_version == stable.spec.task_version && one.change != Some(Change::Update)
+            };
+            self.instances.values_mut().filter(is_kept).for_each(|one| one.set_task_version(current.version));
+        }
+    }
+
+    /// Notes that no update is in progress.
+    pub(crate) fn mark_stable(&mut self) {
+        if self.stable.as_ref().is_none_or(|stable| stable.spec.version != self.spec.version) {
+            self.stable = Some(Stable::new(self.spec.clone()));
+        }
+    }
+
+    /// The stable spec, if the instance is of that version and an update has yet to replace it.
+    pub(crate) fn stable_for(&self, instance: &Instance) -> Option<&Stable> {
+        let version = instance.record.task_version;
+        self.stable.as_ref().filter(|Stable { spec, .. }| {
+            // The driver locates only the object that the current spec names.
+            let is_startable = spec.requirements.object() == self.spec.requirements.object();
+            let is_waiting = self.rollout.is_some() && instance.change != Some(Change::Update);
+            is_waiting && is_startable && spec.task_version == version && version != self.spec.task_version
+        })
+    }
+
+    /// The spec by which the instance starts and is judged healthy.
+    pub(crate) fn spec_of(&self, instance: &Instance) -> &JobSpec {
+        self.stable_for(instance).map_or(&self.spec, |stable| &stable.spec)
+    }
+
+    /// The placement rules of [that spec](Self::spec_of).
+    pub(crate) fn placing_of(&self, instance: &Instance) -> &Placing {
+        self.stable_for(instance).map_or(&self.placing, |stable| &stable.placing)
+    }
+
+    /// Whether an instance that has ended restarts in the stable version. One that crashed tries the new version, unless that has
+    /// failed too.
+    pub(crate) fn restarts_in_stable(&self, instance: &Instance) -> bool {
+        self.stable_for(instance).is_some()
+            && instance.record.restarts(&self.spec)
+            && (self.is_paused() || instance.record.failures == 0)
+    }
+
+    pub(crate) fn is_paused(&self) -> bool {
+        self.rollout.as_ref().is_some_and(|rollout| rollout.state != UpdateState::InProgress)
+    }
+
+    /// The job's record, if it has changed since the last call.
+    pub(crate) fn changed_record(&mut self) -> Option<JobRecord> {
+        let stable = self.stable.as_ref().map(|stable| &stable.spec);
+        let update = self.rollout.as_ref().map(|rollout| rollout.state.clone());
+        let key = (self.spec.version, stable.map(|spec| spec.version), update.clone());
+        if self.is_removed || self.recorded.as_ref() == Some(&key) {
+            return None;
+        }
+        self.recorded = Some(key);
+        let (job, version) = (self.spec.name.clone(), self.spec.version);
+        Some(JobRecord { job, version, task: self.task, update, stable: stable.cloned() })
+    }
+}
+
+fn key_of(record: &JobRecord) -> RecordKey {
+    (record.version, record.stable.as_ref().map(|spec| spec.version), record.update.clone())
+}

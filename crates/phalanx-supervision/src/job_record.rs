@@ -1,0 +1,64 @@
+//! The part of a supervisor's state that belongs to a whole job and must survive a failover.
+
+use serde::{Deserialize, Serialize};
+
+use crate::name::JobName;
+use crate::spec::JobSpec;
+
+/// The state of a rolling update that has not completed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum UpdateState {
+    /// Instances are being replaced, or the last ones have not been healthy for long enough.
+    InProgress,
+    /// No further instance is replaced until the job is applied again.
+    Paused {
+        /// Why, for people.
+        reason: String,
+    },
+}
+
+/// A supervisor's persistent state for one job. The driver stores it beside the [instance records](crate::InstanceRecord), and gives it
+/// to the next supervisor. Encoded, it is below 64 KiB.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JobRecord {
+    pub(crate) job: JobName,
+    /// The version of the spec that was supervised.
+    pub(crate) version: u64,
+    pub(crate) task: TaskIdentity,
+    pub(crate) update: Option<UpdateState>,
+    /// The last spec that was rolled out completely.
+    pub(crate) stable: Option<JobSpec>,
+}
+
+impl JobRecord {
+    /// The name of the job.
+    #[must_use]
+    pub fn job(&self) -> &JobName {
+        &self.job
+    }
+
+    /// The state of the update to `spec`; `None` if it has completed, or the supervisor has not seen that task version yet.
+    #[must_use]
+    pub fn update(&self, spec: &JobSpec) -> Option<UpdateState> {
+        let update = self.update.clone().filter(|_| self.task == TaskIdentity::of(spec) && !spec.stopped)?;
+        // Any change of the job ends a pause.
+        Some(if self.version == spec.version { update } else { UpdateState::InProgress })
+    }
+}
+
+/// A task version with a hash of its content. Both sides of a network partition can give the same number to different tasks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct TaskIdentity {
+    pub(crate) version: u64,
+    pub(crate) digest: [u8; 32],
+}
+
+impl TaskIdentity {
+    pub(crate) fn of(spec: &JobSpec) -> Self {
+        let mut hasher = blake3::Hasher::new();
+        hasher.update(blake3::hash(spec.class.name.as_bytes()).as_bytes());
+        hasher.update(&spec.class.version.to_le_bytes()).update(&spec.body);
+        Self { version: spec.task_version, digest: hasher.finalize().into() }
+    }
+}

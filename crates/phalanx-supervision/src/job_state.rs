@@ -1,0 +1,146 @@
+//! The state of a job as a whole. It is computed here only, from the spec and the instance records, so every view agrees.
+
+use std::fmt;
+
+use crate::event::JobStatus;
+use crate::job_record::UpdateState;
+use crate::name::InstanceName;
+use crate::record::InstanceRecord;
+use crate::spec::{Count, JobSpec};
+use crate::state::InstanceState;
+
+/// The state of a job. It is more precise than [`JobStatus`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum JobState {
+    /// Some instances are starting or wait for a worker, and none of them has failed.
+    Placing,
+    /// Every instance is running or has succeeded.
+    Placed,
+    /// A rolling update is in progress.
+    Updating,
+    /// A rolling update has stopped because the new version failed or made no progress.
+    Paused,
+    /// Some instances are down or unreachable.
+    Degraded,
+    /// Every instance has ended, and at least one has failed and will not be restarted.
+    Failed,
+    /// Every instance has succeeded.
+    Complete,
+    /// The job was stopped, and some tasks may still be running.
+    Stopping,
+    /// The job was stopped, and no task is running.
+    Stopped,
+    /// The job was removed, and some tasks may still be running.
+    Removing,
+}
+
+impl JobState {
+    /// Computes the state of a job that has not been removed.
+    #[must_use]
+    pub fn of<'r>(
+        spec: &JobSpec,
+        records: impl IntoIterator<Item = &'r InstanceRecord>,
+        update: Option<&UpdateState>,
+    ) -> Self {
+        let mut records = records.into_iter();
+        if spec.stopped {
+            return if records.any(|record| record.state.is_live()) { Self::Stopping } else { Self::Stopped };
+        }
+        let mut counts = [0_usize; 5];
+        for record in records.filter(|record| record.is_wanted(spec)) {
+            counts[condition(record, spec) as usize] += 1;
+        }
+        let [succeeded, failed, up, starting, down] = counts;
+        // An instance has no record until it has a worker. A per-node job waits for its first one.
+        let expected = match spec.count {
+            Count::Exactly(count) => count as usize,
+            Count::PerNode => 1,
+        };
+        let starting = starting + expected.saturating_sub(counts.iter().sum());
+        let has_ended = up + starting + down == 0;
+        match update {
+            _ if has_ended && failed > 0 => Self::Failed,
+            _ if has_ended && succeeded > 0 => Self::Complete,
+            Some(UpdateState::Paused { .. }) => Self::Paused,
+            _ if failed + down > 0 => Self::Degraded,
+            Some(UpdateState::InProgress) => Self::Updating,
+            None if starting > 0 => Self::Placing,
+            None => Self::Placed,
+        }
+    }
+
+    /// The state as the CLI, the HTTP API and the metrics name it.
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Placing => "placing",
+            Self::Placed => "placed",
+            Self::Updating => "updating",
+            Self::Paused => "paused",
+            Self::Degraded => "degraded",
+            Self::Failed => "failed",
+            Self::Complete => "complete",
+            Self::Stopping => "stopping",
+            Self::Stopped => "stopped",
+            Self::Removing => "removing",
+        }
+    }
+}
+
+impl fmt::Display for JobState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(self.as_str())
+    }
+}
+
+impl From<JobState> for JobStatus {
+    fn from(state: JobState) -> Self {
+        match state {
+            JobState::Placing => Self::Placing,
+            JobState::Placed | JobState::Updating | JobState::Stopping => Self::Placed,
+            JobState::Paused | JobState::Degraded | JobState::Failed => Self::Degraded,
+            JobState::Complete => Self::Complete,
+            JobState::Stopped | JobState::Removing => Self::Stopped,
+        }
+    }
+}
+
+impl InstanceRecord {
+    /// Whether the job needs this instance. It does not need one above its count, nor a per-node instance whose task was stopped on
+    /// a worker that takes no tasks.
+    #[must_use]
+    pub fn is_wanted(&self, spec: &JobSpec) -> bool {
+        match (&self.instance, spec.count) {
+            (InstanceName::Index(index), Count::Exactly(count)) => *index < count,
+            (InstanceName::Node(_), Count::PerNode) => self.state != InstanceState::Killed,
+            _ => false,
+        }
+    }
+}
+
+/// What one instance contributes to the state of its job.
+#[derive(Clone, Copy)]
+enum Condition {
+    Succeeded,
+    Failed,
+    Up,
+    Starting,
+    Down,
+}
+
+fn condition(record: &InstanceRecord, spec: &JobSpec) -> Condition {
+    match record.state {
+        InstanceState::Running => Condition::Up,
+        InstanceState::Unknown => Condition::Down,
+        InstanceState::Stopping => Condition::Starting,
+        _ if record.has_failed(spec) => Condition::Failed,
+        InstanceState::Succeeded if !record.has_successor(spec) => Condition::Succeeded,
+        // Between two runs of a job that always restarts.
+        _ if record.has_succeeded(spec) => Condition::Up,
+        _ => match record.last_run() {
+            Some(run) if !run.was_asked && run.state != InstanceState::Succeeded => Condition::Down,
+            _ => Condition::Starting,
+        },
+    }
+}

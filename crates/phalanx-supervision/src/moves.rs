@@ -1,0 +1,120 @@
+//! Moves instances off workers that drain or no longer match the job, `max_parallel` at a time.
+//!
+//! The next attempt starts first, and the current one is [set aside](crate::job) until the next one is healthy. If two attempts must not
+//! overlap (`LostPolicy::StopAfter`, `RestartWhen::Never`), the current one stops first. Moves have their own slots, so that a drain does not
+//! wait for a paused update.
+
+use phalanx_base::{Labels, planted};
+
+use crate::health::HEALTH_PAUSE;
+use crate::instance::{Change, Instance, Moment};
+use crate::job::Job;
+use crate::name::InstanceName;
+use crate::nodes::Node;
+use crate::placing::Crowd;
+use crate::policy::RestartWhen;
+use crate::reconcile::Turn;
+use crate::spec::Count;
+use crate::state::InstanceState;
+
+const REASON: &str = "its worker drains or does not match any more";
+
+/// Completes the moves whose next attempt is healthy, and begins others. Returns whether an instance now needs a worker.
+pub(crate) fn advance(job: &mut Job, turn: &mut Turn<'_>) -> bool {
+    let mut moving = complete(job, turn);
+    if job.spec.count == Count::PerNode {
+        return false;
+    }
+    let leaving = job.wanted(turn.nodes).filter(|instance| must_leave(job, instance, turn));
+    let names: Vec<InstanceName> = leaving.map(|instance| instance.record.instance.clone()).collect();
+    if names.is_empty() {
+        return false;
+    }
+    let may_overlap = job.may_overlap() && !planted!("drained-at-once");
+    if !may_overlap {
+        // A new supervisor does not know which instances are moving, but it sees which are down.
+        moving = moving.max(down(job, turn));
+    }
+    let mut needs_worker = false;
+    for name in names {
+        let Some(instance) = job.instances.get(&name) else { continue };
+        let is_unproven = job.rollout.is_some() && instance.holds_update_slot(&job.spec);
+        let is_unhealthy = is_unproven && job.is_paused() && has_had_time(job, instance, turn);
+        let has_slot = moving < job.max_parallel() || planted!("drained-at-once");
+        if !(is_unhealthy || has_slot && !is_unproven) || !has_other_worker(job, instance, turn) {
+            continue;
+        }
+        let Some(instance) = job.instances.get_mut(&name) else { continue };
+        // The next attempt at a version that has paused the update may never be healthy, so nothing waits for it.
+        if !is_unhealthy {
+            instance.change = Some(Change::Move);
+            moving += 1;
+        }
+        if may_overlap && !is_unhealthy {
+            let mut moment = Moment { now: turn.now, seed: turn.seed, events: turn.events };
+            job.set_aside(&name, REASON, turn.nodes, &mut moment);
+            needs_worker = true;
+        } else {
+            instance.go(InstanceState::Stopping, REASON, &mut turn.moment());
+        }
+    }
+    needs_worker
+}
+
+/// Frees the slots of the moves that are over. Returns how many remain.
+fn complete(job: &mut Job, turn: &mut Turn<'_>) -> usize {
+    let is_moving = |(_, instance): &(&InstanceName, &Instance)| instance.change == Some(Change::Move);
+    let (mut over, mut moving) = (Vec::new(), 0);
+    for (name, instance) in job.instances.iter().filter(is_moving) {
+        let healthy_at = instance.healthy_at(job.spec_of(instance));
+        let has_ended = instance.state().is_terminal() && !instance.record.has_successor(&job.spec);
+        let is_between_runs = instance.record.has_succeeded(job.spec_of(instance));
+        if has_ended || is_between_runs || healthy_at.is_some_and(|at| at <= turn.now) {
+            over.push(name.clone());
+        } else {
+            moving += 1;
+            healthy_at.into_iter().for_each(|at| turn.wake(at));
+        }
+    }
+    for name in over {
+        job.instances.entry(name).and_modify(|instance| instance.change = None);
+    }
+    moving
+}
+
+/// How many instances should run and do not. Those that a paused update has taken down do not count.
+fn down(job: &Job, turn: &Turn<'_>) -> usize {
+    let is_down = |instance: &&Instance| {
+        let has_ended = instance.state().is_terminal() && !instance.record.has_successor(&job.spec);
+        let is_paused = job.is_paused() && instance.holds_update_slot(&job.spec);
+        instance.state() != InstanceState::Running && !has_ended && !is_paused
+    };
+    job.wanted(turn.nodes).filter(is_down).count()
+}
+
+fn must_leave(job: &Job, instance: &Instance, turn: &Turn<'_>) -> bool {
+    let node = instance.node().and_then(|node| turn.nodes.node(node)).filter(|node| node.is_connected());
+    let is_free = instance.state() == InstanceState::Running && instance.change != Some(Change::Move);
+    let Some(node) = node.filter(|_| is_free) else { return false };
+    let is_drained = is_draining(node) && job.spec.restart.when != RestartWhen::Never;
+    if instance.is_outdated(&job.spec) {
+        // The update moves an instance that no longer matches. A drain may move it earlier, but only in its own version.
+        return is_drained && job.stable_for(instance).is_some();
+    }
+    is_drained || !job.placing.keeps(node)
+}
+
+/// Whether the attempt has run for so long that it would count as healthy by now if it passed its checks.
+fn has_had_time(job: &Job, instance: &Instance, turn: &Turn<'_>) -> bool {
+    let needed = job.spec.update.healthy_after + HEALTH_PAUSE * 2;
+    instance.running_since.is_some_and(|since| turn.now >= since + needed)
+}
+
+fn has_other_worker(job: &Job, instance: &Instance, turn: &Turn<'_>) -> bool {
+    job.placing_of(instance).place(turn.nodes, &Crowd::new(), instance.node(), turn.seed).is_ok()
+}
+
+/// Whether a worker is being emptied. A worker on standby takes no new tasks, but keeps those that it has.
+fn is_draining(node: &Node) -> bool {
+    !node.status().takes_tasks() && node.report.labels.item(Labels::DRAINING).is_some()
+}

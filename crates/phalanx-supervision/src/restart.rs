@@ -1,0 +1,143 @@
+//! The restart policy: whether another attempt follows one that has ended, and after which backoff.
+
+use std::time::{Duration, Instant};
+
+use crate::end::{End, EndKind};
+use crate::instance::{Instance, Moment};
+use crate::policy::{LostPolicy, RestartWhen};
+use crate::record::{EndedAttempt, InstanceRecord};
+use crate::spec::JobSpec;
+use crate::state::InstanceState;
+
+/// The shortest backoff of an instance that was stopped from outside twice in a row before it was healthy.
+const INTERRUPTED_PAUSE_MIN: Duration = Duration::from_secs(1);
+
+/// The recent failures of an instance, as far as its record does not hold them.
+#[derive(Debug, Default)]
+pub(crate) struct Failures {
+    /// When the current window of `restarts_max` began.
+    window_start: Option<Instant>,
+    /// Consecutive failures, across windows. They set the backoff.
+    streak: u32,
+    /// How often in a row the instance was stopped from outside before it was healthy.
+    interruptions: u32,
+}
+
+impl Failures {
+    /// Continues from the count in another supervisor's record.
+    pub(crate) fn inherited(count: u32, now: Instant) -> Self {
+        Self { window_start: (count > 0).then_some(now), streak: count, interruptions: 0 }
+    }
+}
+
+impl InstanceRecord {
+    /// The last attempt that has ended, not counting starts that a worker refused.
+    #[must_use]
+    pub fn last_run(&self) -> Option<&EndedAttempt> {
+        self.ended.iter().rfind(|ended| !ended.was_refused())
+    }
+
+    /// Whether the last run was of the job's current task version, and succeeded.
+    #[must_use]
+    pub fn has_succeeded(&self, spec: &JobSpec) -> bool {
+        let is_success = |run: &EndedAttempt| run.state == InstanceState::Succeeded && run.counts;
+        self.task_version == spec.task_version
+            && self.last_run().is_some_and(|run| is_success(run) && run.task_version == spec.task_version)
+    }
+
+    /// Whether the instance has ended without success and the job's policies will not restart it.
+    #[must_use]
+    pub fn has_failed(&self, spec: &JobSpec) -> bool {
+        self.state.is_terminal() && self.state != InstanceState::Succeeded && !self.has_successor(spec)
+    }
+
+    /// The record that gives a [failed](Self::has_failed) instance a new attempt and resets its failure count; `None` for any other
+    /// instance. A supervisor adopts it like every newer record.
+    #[must_use]
+    pub fn retried(&self, spec: &JobSpec) -> Option<Self> {
+        self.has_failed(spec).then(|| Self {
+            attempt: self.attempt.next(),
+            revision: self.revision.saturating_add(1),
+            state: InstanceState::Pending,
+            place: None,
+            failures: 0,
+            ..self.clone()
+        })
+    }
+
+    /// Whether the attempt has ended and another one follows, be it a restart or a new task version.
+    pub(crate) fn has_successor(&self, spec: &JobSpec) -> bool {
+        self.end().is_some() && self.task_version < spec.task_version || self.restarts(spec)
+    }
+
+    /// Whether the attempt has ended and the job's policies restart it.
+    pub(crate) fn restarts(&self, spec: &JobSpec) -> bool {
+        let Some(ended) = self.end() else { return false };
+        let when = spec.restart.when;
+        if !ended.counts {
+            let may_stay_lost = when == RestartWhen::Never && spec.on_lost == LostPolicy::Keep;
+            return ended.was_asked || ended.state != InstanceState::Lost || !may_stay_lost;
+        }
+        if ended.state == InstanceState::Succeeded {
+            return when == RestartWhen::Always;
+        }
+        when != RestartWhen::Never && spec.restart.restarts_max.is_none_or(|max| self.failures <= max)
+    }
+}
+
+impl Instance {
+    /// Records that the task ended by itself. The restart policy counts such an end.
+    pub(crate) fn end(&mut self, end: End, spec: &JobSpec, moment: &mut Moment<'_>) {
+        let is_over = |since: Instant| moment.now.saturating_duration_since(since) > spec.restart.window;
+        if end.kind == EndKind::Succeeded || self.running_since.is_some_and(is_over) {
+            self.reset_failures();
+        }
+        if end.kind != EndKind::Succeeded {
+            if self.failures.window_start.is_none_or(is_over) {
+                self.failures.window_start = Some(moment.now);
+                if spec.restart.restarts_max.is_some() {
+                    self.record.failures = 0;
+                }
+            }
+            self.record.failures = self.record.failures.saturating_add(1);
+            self.failures.streak = self.failures.streak.saturating_add(1);
+        }
+        self.close(end.state(), end, false, moment);
+        if let Some(ended) = self.record.ended.last_mut() {
+            ended.counts = true;
+        }
+        self.wait_for(spec.restart.pause(self.failures.streak), moment);
+    }
+
+    /// Records that the task was stopped from outside, or died with its worker. This is no failure of the task: another attempt follows
+    /// at once, on another worker if possible. Repeated interruptions back off, so that they do not keep the cluster busy.
+    pub(crate) fn interrupt(&mut self, end: End, spec: &JobSpec, moment: &mut Moment<'_>) {
+        let has_run = |since: Instant| moment.now >= since + spec.update.healthy_after;
+        let was_healthy = self.state() == InstanceState::Running && self.running_since.is_some_and(has_run);
+        let count = if was_healthy { 0 } else { self.failures.interruptions.saturating_add(1) };
+        self.failures.interruptions = count;
+        self.avoided = self.node().cloned();
+        self.close(end.state(), end, false, moment);
+        if count > 1 {
+            self.wait_for(spec.restart.pause(count - 1).max(INTERRUPTED_PAUSE_MIN), moment);
+        }
+    }
+
+    /// Replaces the attempt that has ended with a pending one.
+    pub(crate) fn begin_next(&mut self) {
+        let (is_lost, was_asked) = self.record.end().map_or((false, false), |ended| {
+            (ended.state == InstanceState::Lost && !ended.counts, ended.was_asked)
+        });
+        self.record.replaces_lost |= is_lost;
+        if was_asked {
+            self.wait_until = None;
+        }
+        self.advance();
+    }
+
+    /// Forgets the failures and ends the backoff.
+    pub(crate) fn reset_failures(&mut self) {
+        (self.failures.window_start, self.failures.streak) = (None, 0);
+        (self.record.failures, self.wait_until) = (0, None);
+    }
+}
