@@ -28,6 +28,31 @@ pub enum JobEntry {
         /// Which attempt of which instance it was.
         instance: Instance,
     },
+    /// A task of a job has finished its work without being stopped. It comes before the task's [`Ended`](Self::Ended).
+    Succeeded {
+        /// On which worker.
+        worker: Boot,
+        /// Which attempt of which instance it was.
+        instance: Instance,
+    },
+    /// An operator is about to apply a new version of a job whose previous update has completed or stalled.
+    Updating {
+        /// The job.
+        job: String,
+        /// The version, as the job's tasks name it in [`Health`](Self::Health).
+        version: u64,
+        /// How many instances the update may replace at a time.
+        max_parallel: u32,
+    },
+    /// A task of a job has begun and is not healthy yet, or has become healthy.
+    Health {
+        /// Which attempt of which instance it is.
+        instance: Instance,
+        /// The version that it runs.
+        version: u64,
+        /// Whether it passes its check.
+        is_healthy: bool,
+    },
     /// A control node has told how an attempt ended.
     ToldEnd {
         /// Which control node.

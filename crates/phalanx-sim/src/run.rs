@@ -11,7 +11,10 @@ use tokio::time::sleep;
 
 use crate::cluster::Cluster;
 use crate::faults::{Episode, inject};
-use crate::prober::{drain_workers, keep_asking, keep_jobs, look_on, move_data, use_data, use_topics};
+use crate::prober::{
+    drain_workers, keep_asking, keep_jobs, look_on, move_data, run_finite_jobs, run_updates, use_data,
+    use_topics,
+};
 use crate::report::{ONLY, Report, SEED, explain};
 use crate::sampler::watch_owners;
 use crate::sim::Sim;
@@ -148,6 +151,10 @@ impl Sim {
         if self.supervised {
             tokio::spawn(look_on(cluster.clone()));
             tokio::spawn(keep_jobs(cluster.clone()));
+        }
+        if self.has_lifecycles {
+            tokio::spawn(run_finite_jobs(cluster.clone()));
+            tokio::spawn(run_updates(cluster.clone()));
         }
         if self.drained {
             tokio::spawn(drain_workers(cluster.clone()));

@@ -6,7 +6,7 @@ use std::time::Duration;
 use phalanx::{Config, ControlBuilder, Copies, WorkerBuilder};
 
 use crate::faults::Faults;
-use crate::prober::{Probe, ProbeEvents, ProbeJobs, Steady, SteadyJobs};
+use crate::prober::{Probe, ProbeEvents, ProbeJobs, Scripted, ScriptedJobs, Steady, SteadyJobs};
 use crate::world::{IndexDisks, MakeControl, MakeWorker, NodeSeams, Plan};
 
 /// A cluster to be simulated, and how.
@@ -22,6 +22,7 @@ pub struct Sim {
     pub(crate) probed: bool,
     pub(crate) supervised: bool,
     pub(crate) drained: bool,
+    pub(crate) has_lifecycles: bool,
     pub(crate) has_topics: bool,
     pub(crate) has_data: bool,
     pub(crate) until_broken: bool,
@@ -46,6 +47,7 @@ pub fn cluster() -> Sim {
         probed: false,
         supervised: false,
         drained: false,
+        has_lifecycles: false,
         has_topics: false,
         has_data: false,
         until_broken: false,
@@ -138,6 +140,13 @@ impl Sim {
         self
     }
 
+    /// Like [`supervised`](Self::supervised), and an operator also runs finite jobs and rolling updates to an unhealthy version, while
+    /// workers are cut off. This checks that a success is final and that an update stays within `max_parallel`.
+    pub fn job_lifecycles(mut self) -> Self {
+        self.has_lifecycles = true;
+        self.supervised()
+    }
+
     /// Lets programs at the control nodes publish and subscribe: by them the promises about topics are checked.
     pub fn topics(mut self) -> Self {
         self.has_topics = true;
@@ -173,15 +182,15 @@ impl Sim {
     /// Every option in force, for a reader who wants to know what a failing run was made of.
     pub(crate) fn options(&self) -> String {
         let Self { controls, workers, config, faults, fault_time, .. } = self;
-        let Self { probed, supervised, drained, has_topics, has_data, .. } = self;
+        let Self { probed, supervised, drained, has_lifecycles, has_topics, has_data, .. } = self;
         format!(
-            "{controls} control nodes, {workers} workers, probed: {probed}, supervised: {supervised}, drained: {drained}, topics: {has_topics}, data: {has_data}, fault time: {fault_time:?}\n{faults:?}\n{config:?}"
+            "{controls} control nodes, {workers} workers, probed: {probed}, supervised: {supervised}, drained: {drained}, job lifecycles: {has_lifecycles}, topics: {has_topics}, data: {has_data}, fault time: {fault_time:?}\n{faults:?}\n{config:?}"
         )
     }
 
     pub(crate) fn plan(&self) -> Plan {
         let (make_control, make_worker) = (self.make_control.clone(), self.make_worker.clone());
-        let (probed, supervised) = (self.probed, self.supervised);
+        let (probed, supervised, has_lifecycles) = (self.probed, self.supervised, self.has_lifecycles);
         let data: Option<Arc<IndexDisks>> = self.has_data.then(Arc::default);
         let disks = data.clone();
         Plan {
@@ -198,6 +207,11 @@ impl Sim {
                 let builder = if probed { builder.job::<Probe>(ProbeJobs::new(seams)) } else { builder };
                 let builder =
                     if supervised { builder.job::<Steady>(SteadyJobs::new(seams)) } else { builder };
+                let builder = if has_lifecycles {
+                    builder.job::<Scripted>(ScriptedJobs(seams.clone()))
+                } else {
+                    builder
+                };
                 match &disks {
                     Some(disks) => builder.job::<Copies>(disks.server(&seams.name)),
                     None => builder,

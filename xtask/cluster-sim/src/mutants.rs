@@ -131,6 +131,21 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         scenario: "drains",
     },
     Mutant {
+        name: "success-guessed",
+        what: "a task that has returned counts as lost if its details do not arrive in time",
+        scenario: "jobs",
+    },
+    Mutant {
+        name: "unanswered-is-undelivered",
+        what: "a start without an answer counts as undelivered if the task is not running",
+        scenario: "jobs",
+    },
+    Mutant {
+        name: "unknown-is-healthy",
+        what: "an update continues when the worker of an unhealthy new instance is lost",
+        scenario: "jobs",
+    },
+    Mutant {
         name: "drained-at-once",
         what: "a drain stops all tasks of a worker at one time",
         scenario: "drains",

@@ -25,6 +25,8 @@ enum Beside {
     Nothing,
     /// Workers are drained, one after the other, and taken back.
     Drains,
+    /// An operator runs finite jobs and rolling updates, and workers are cut off meanwhile.
+    JobLifecycles,
     /// All nodes stop at one moment, now in order, now by a crash, and start again.
     Blackouts,
     /// Programs at the control nodes publish and subscribe, and there are no workers.
@@ -117,6 +119,13 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         beside: Beside::Drains,
     },
     Scenario {
+        name: "jobs",
+        what: "finite jobs and rolling updates, while workers are cut off and nodes leave and come back",
+        classes: &[Class::Leave, Class::Duplication, Class::Reordering],
+        episodes_per_minute: 3.0,
+        beside: Beside::JobLifecycles,
+    },
+    Scenario {
         name: "blackouts",
         what: "all nodes stop and start again, beside disks that do not write and clocks that jump",
         classes: &[Class::DiskFull, Class::DiskFailure, Class::ClockJump],
@@ -165,6 +174,9 @@ impl Scenario {
         }
         if matches!(self.beside, Beside::Data | Beside::DataBlackouts) {
             return sim.controls(CONTROLS).workers(6).data();
+        }
+        if self.beside == Beside::JobLifecycles {
+            return sim.controls(CONTROLS).workers(6).job_lifecycles();
         }
         let sim = sim.controls(CONTROLS).workers(6).probed().supervised();
         let sim = if seed.is_multiple_of(SEEDS_FOR_TOPICS) { sim.topics() } else { sim };

@@ -74,7 +74,7 @@ pub(crate) async fn keep_jobs(cluster: Cluster) {
 }
 
 /// Applies a job at some control node until most of them run and all that run know it.
-async fn apply(cluster: &Cluster, spec: &JobSpec) {
+pub(super) async fn apply(cluster: &Cluster, spec: &JobSpec) {
     let most =
         cluster.world.machines.values().filter(|machine| machine.role == Role::Control).count() / 2 + 1;
     loop {
@@ -82,7 +82,7 @@ async fn apply(cluster: &Cluster, spec: &JobSpec) {
         let mut knowing = 0;
         for control in &running {
             let known = timeout(ANSWER_TIME, control.jobs().job(&spec.name)).await;
-            knowing += usize::from(matches!(known, Ok(Some(_))));
+            knowing += usize::from(matches!(known, Ok(Some(job)) if job.spec.body == spec.body));
         }
         if knowing == running.len() && knowing >= most {
             return;

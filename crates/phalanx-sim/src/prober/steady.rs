@@ -38,13 +38,13 @@ impl SteadyJobs {
 }
 
 /// Tells the history that a task runs, and when it does so no more: also where its future is dropped.
-struct Running<'a> {
+pub(super) struct Running<'a> {
     seams: &'a NodeSeams,
     instance: Instance,
 }
 
 impl<'a> Running<'a> {
-    fn begin(seams: &'a NodeSeams, instance: Instance) -> Self {
+    pub(super) fn begin(seams: &'a NodeSeams, instance: Instance) -> Self {
         if let Some(worker) = seams.boot.get().cloned() {
             seams.history.record_job(&JobEntry::Began { worker, instance: instance.clone() });
         }

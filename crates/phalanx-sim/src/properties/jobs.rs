@@ -5,12 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use phalanx::{Count, Instance, InstanceState, LostPolicy, NodeId};
 use phalanx_base::Boot;
 
+use super::job_lifecycle::Lifecycle;
 use super::{Broken, name};
 use crate::history::Entry;
 use crate::job_entry::{JobEntry, WantedJob};
 
 /// A job and the name of one of its instances.
-type Place = (String, String);
+pub(super) type Place = (String, String);
 
 /// A task that runs.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -27,6 +28,7 @@ pub(crate) struct Jobs {
     latest: BTreeMap<(Boot, Place), u64>,
     /// Whether anything has gone wrong so far. Workers that drain are nothing wrong.
     has_gone_wrong: bool,
+    lifecycle: Lifecycle,
 }
 
 #[derive(Debug)]
@@ -36,7 +38,7 @@ struct Wanted {
     was_placed: bool,
 }
 
-fn place(instance: &Instance) -> Place {
+pub(super) fn place(instance: &Instance) -> Place {
     (instance.job().to_owned(), instance.name().to_owned())
 }
 
@@ -49,6 +51,7 @@ impl Jobs {
                 for runs in self.running.values_mut() {
                     runs.retain(|run| run.worker != *boot);
                 }
+                self.lifecycle.worker_stopped(boot);
                 self.latest.retain(|(worker, _), _| worker != boot);
                 self.check_shortage(broken);
             }
@@ -58,7 +61,9 @@ impl Jobs {
 
     /// What happens to jobs.
     pub(super) fn check_job(&mut self, entry: &JobEntry, broken: &mut Vec<Broken>) {
+        self.lifecycle.check(entry, broken);
         match entry {
+            JobEntry::Succeeded { .. } | JobEntry::Updating { .. } | JobEntry::Health { .. } => {}
             JobEntry::Wanted(job) => {
                 let wanted = Wanted { job: job.clone(), was_placed: false };
                 self.wanted.insert(job.job.clone(), wanted);
@@ -79,7 +84,7 @@ impl Jobs {
                     runs.iter().any(|run| run.worker.node == *worker && run.attempt == attempt)
                 });
                 match state {
-                    InstanceState::Succeeded => {
+                    InstanceState::Succeeded if !self.lifecycle.has_succeeded(&place) => {
                         broken.push((name::TRUE_END, format!("{said}; it was stopped, or lost")));
                     }
                     InstanceState::Failed | InstanceState::Killed if runs => {

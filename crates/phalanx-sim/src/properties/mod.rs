@@ -6,6 +6,7 @@
 
 mod calls;
 mod events;
+mod job_lifecycle;
 mod jobs;
 mod ownership;
 #[cfg(test)]
@@ -82,6 +83,14 @@ pub mod name {
     pub const TRUE_END: &str = "always: the end that is told of a job's task is its end";
     /// Every instance of every job runs once, and each control node says so.
     pub const JOB_KEPT: &str = "in the end: every instance of a job runs exactly once within 60 s";
+    /// An instance whose task has succeeded does not start again, unless its worker stopped before any control node knew the outcome.
+    pub const SUCCESS_IS_FINAL: &str = "always: a task that reported success never runs again";
+    /// An unhealthy version does not spread.
+    pub const UPDATE_IS_BOUNDED: &str =
+        "always: an update replaces at most max-parallel instances while the new ones are unhealthy";
+    /// Jobs that run once come to an end, and a healthy version is rolled out.
+    pub const JOB_PROGRESSES: &str =
+        "in the end: a finite job ends, and a healthy update completes, within 180 s";
     /// A change at any control node is accepted, and reaches all.
     pub const CHANGES_REACH_ALL: &str =
         "in the end: every control node accepts changes, and all know of one within 10 s";
@@ -121,8 +130,18 @@ pub mod name {
         &[CONFIRMED_IS_THERE, MESSAGE_ONCE, MESSAGES_IN_ORDER, MISSED_COMES, TOPICS_AGREE];
 
     /// Those about jobs, which [`ALL`] does not have.
-    pub const OF_JOBS: &[&str] =
-        &[ONE_ATTEMPT, NEVER_TWICE, FEW_MISSING, TRUE_END, JOB_KEPT, CHANGES_REACH_ALL, READY_KNOWS];
+    pub const OF_JOBS: &[&str] = &[
+        ONE_ATTEMPT,
+        NEVER_TWICE,
+        FEW_MISSING,
+        TRUE_END,
+        JOB_KEPT,
+        CHANGES_REACH_ALL,
+        READY_KNOWS,
+        SUCCESS_IS_FINAL,
+        UPDATE_IS_BOUNDED,
+        JOB_PROGRESSES,
+    ];
 
     /// Those about ownership, calls, tasks and events.
     pub const ALL: [&str; 21] = [

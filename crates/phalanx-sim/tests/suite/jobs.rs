@@ -16,6 +16,13 @@ fn jobs_keep_their_tasks_while_workers_are_drained() {
 }
 
 #[test]
+fn a_success_is_final_and_a_bad_version_does_not_spread_while_workers_are_cut_off() {
+    let sim = sim::cluster().controls(1).workers(3).job_lifecycles();
+    let report = sim.run_seed(1, async |cluster| cluster.sleep(110 * SECOND).await);
+    assert!(report.is_good(), "{}", sim::explain(&report));
+}
+
+#[test]
 fn a_rolling_restart_costs_no_job_a_task() {
     let leave = |node: &str| Fault::Leave { node: node.to_owned() };
     let crash = Fault::Crash { node: "control-1".to_owned(), silent: false, wipe: false };
