@@ -206,7 +206,6 @@ impl Setup {
         let begin = |login| OwnPassport::begin(login, &self.credential, &storing, &environment);
         let passport = self.login.map(begin).transpose()?;
         let (boot, previous) = boot(self.id, &environment, &storing).await?;
-        let drain = StoredDrain::load(environment.store.as_ref(), storing.clone(), &boot.node)?;
         let wall_clock = environment.wall_clock.clone();
         let links = SharedLinks::new(LinkTable::new(boot.clone(), wall_clock.clone()));
         let namesakes = Namesakes::new(boot.node.clone(), notices.clone(), wall_clock, spawn.clone());
@@ -223,20 +222,12 @@ impl Setup {
         let endpoint = bind.run(for_socket, links.clone()).await?;
         let resolver = Naming::new(environment.resolver.clone(), endpoint.host_names());
         let environment = Environment { resolver, ..environment };
-        let mut jobs = self.jobs;
-        let (mut classes, metrics) = (jobs.names(), MetricsAnswers::default());
+        let (mut classes, mut jobs, metrics) = (self.jobs.names(), self.jobs, MetricsAnswers::default());
         let is_present = self.wire == WireRange::SUPPORTED;
         classes.extend(is_present.then(|| jobs.answer_metrics(metrics.clone())));
         classes.extend(passport.map(|passport| jobs.answer_passports(passport)));
         let mut identity = WorkerIdentity { boot: boot.clone(), role, labels: self.labels, classes };
-        if environment.store.is_durable() {
-            if drain.is_drained() {
-                tracing::info!("this node is drained, and takes no task until `phalanx node ready`");
-                // If the label does not fit, the node still starts in standby.
-                DrainKind::Persistent.mark(&mut identity.labels);
-            }
-            jobs.persist_drains(Arc::new(drain));
-        }
+        restore_drain(&environment, &storing, &mut identity, &mut jobs)?;
         Ok(Base {
             boot,
             endpoint,
@@ -257,6 +248,26 @@ impl Setup {
             seal,
         })
     }
+}
+
+/// Lets a node with a durable store persist drains, and labels it if it has stored one.
+fn restore_drain(
+    environment: &Environment,
+    storing: &Storing,
+    identity: &mut WorkerIdentity,
+    jobs: &mut JobHandlers,
+) -> Result<(), StartError> {
+    if !environment.store.is_durable() {
+        return Ok(());
+    }
+    let drain = StoredDrain::load(environment.store.as_ref(), storing.clone(), &identity.boot.node)?;
+    if drain.is_drained() {
+        tracing::info!("this node is drained, and takes no task until `phalanx node ready`");
+        // If the label does not fit, the node still starts in standby.
+        DrainKind::Persistent.mark(&mut identity.labels);
+    }
+    jobs.persist_drains(Arc::new(drain));
+    Ok(())
 }
 
 /// What an endpoint is made with.

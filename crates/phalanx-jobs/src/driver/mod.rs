@@ -45,7 +45,6 @@ mod transfers;
 mod untyped_tasks;
 mod worker;
 mod worker_change;
-mod worker_drain;
 mod worker_handle;
 mod worker_info;
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use phalanx_base::{Item, Labels, NodeStatus};
+use phalanx_base::{Labels, NodeStatus};
 use serde::Serialize;
 use tokio::sync::{mpsc, oneshot};
 
@@ -23,6 +23,7 @@ use crate::outcome::{CallError, REASON_TEXT_BYTES_MAX, Reason};
 use crate::task_questions::PROGRAM_BYTES_MAX;
 use crate::wire::{CallId, TaskId};
 use crate::worker::WorkerCore;
+use crate::worker_drain::DrainKind;
 
 /// What the driver is asked for.
 pub(super) struct Asked {
@@ -279,15 +280,33 @@ impl WorkerHandle {
     /// # Errors
     /// [`CallError`] says whether it may have happened; [`Reason::TooLarge`] that there is no room for the label.
     pub async fn drain(&self) -> Result<NodeStatus, OperationError> {
-        let mut labels = self.labels().await?;
-        if labels.item(Labels::DRAINING).is_none() {
-            let bytes_max = Labels::LENGTH_MAX as u64;
-            let too_large = || CallError::NotExecuted(Reason::TooLarge { bytes: bytes_max + 1, bytes_max });
-            let item = Item::new(Labels::DRAINING).map_err(|_| too_large())?;
-            labels.update(item).map_err(|_| too_large())?;
+        self.drain_as(DrainKind::UntilRestart).await?.ok_or(UNEXPECTED)
+    }
+
+    /// Like [`drain`](Self::drain), with a kind. Returns `None`, and leaves the worker as it was, if the drain was to be persisted and
+    /// the worker did not store it.
+    ///
+    /// # Errors
+    /// As [`drain`](Self::drain).
+    #[doc(hidden)]
+    pub async fn drain_as(&self, kind: DrainKind) -> Result<Option<NodeStatus>, OperationError> {
+        let before = self.labels().await?;
+        // The provisioner cancels its own drains, so it must not relabel an operator's.
+        if kind != DrainKind::ScaleDown || DrainKind::of(&before).is_none() {
+            let mut labels = before.clone();
+            if !kind.mark(&mut labels) {
+                let bytes_max = Labels::LENGTH_MAX as u64;
+                return Err(CallError::NotExecuted(Reason::TooLarge { bytes: bytes_max + 1, bytes_max }));
+            }
             self.set_labels(labels).await?;
         }
-        self.standby().await
+        if kind == DrainKind::PersistRequested
+            && DrainKind::of(&self.labels().await?) != Some(DrainKind::Persistent)
+        {
+            self.set_labels(before).await?;
+            return Ok(None);
+        }
+        self.standby().await.map(Some)
     }
 
     /// Lets the worker take no new task and tells each that runs to stop; what has not ended after `grace` is ended. It is

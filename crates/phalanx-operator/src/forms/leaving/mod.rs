@@ -164,7 +164,7 @@ impl<L: Listener> Leaving<L> {
     }
 
     async fn begin_drain(&mut self) -> Result<(), Trouble> {
-        if self.worker.drain_as(self.kind).await? {
+        if self.worker.drain_as(self.kind).await?.is_some() {
             return Ok(());
         }
         Err(Trouble::failed(format!(

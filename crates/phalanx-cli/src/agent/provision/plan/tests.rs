@@ -1,3 +1,5 @@
+//! The plan against a simulated cloud whose machines start, die and refuse to stop.
+
 #![allow(clippy::disallowed_methods, reason = "any instant will do")]
 
 use std::collections::BTreeSet;

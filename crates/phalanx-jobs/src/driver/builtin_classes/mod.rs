@@ -1,10 +1,12 @@
 //! The job classes that each worker has, beside those of its program.
 
+mod drain;
+
 use tokio::sync::mpsc;
 
+use self::drain::DrainHandler;
 use super::task_questions::{HealthHandler, QuestionsHandler};
 use super::worker::Input;
-use super::worker_drain::DrainHandler;
 use crate::class::JobClass;
 use crate::client_questions::ClientQuestions;
 use crate::data_questions::DataQuestions;

@@ -1,19 +1,16 @@
-//! Both ends of a worker's drain: the request, and the handler that keeps the drain across label changes and restarts.
+//! The handler that keeps a worker's drain across label changes and restarts.
 
 use std::sync::Arc;
 
 use phalanx_base::{Labels, NodeStatus};
 use tokio::sync::{Mutex, mpsc, oneshot};
 
-use super::operation_error::OperationError;
-use super::operations::{Asked, OperationsHandler};
-use super::worker::Input;
-use super::worker_handle::WorkerHandle;
 use crate::class::Nothing;
 use crate::context::RequestContext;
+use crate::driver::operations::{Asked, OperationsHandler};
+use crate::driver::worker::Input;
 use crate::handler::JobHandler;
 use crate::operations::{NodeInfo, Operation, OperationReply, Operations};
-use crate::outcome::{CallError, Reason};
 use crate::worker_drain::{DrainKind, DrainStore};
 
 /// Wraps the handler of [`Operations`], so that only `Ready` ends a drain.
@@ -94,34 +91,5 @@ impl JobHandler<Operations> for DrainHandler {
             Some(reply) => Ok(reply),
             None => cx.refuse().await,
         }
-    }
-}
-
-impl WorkerHandle {
-    /// Like [`drain`](Self::drain), with a kind. Returns `false`, and leaves the worker as it was, if the drain was to be persisted and
-    /// the worker did not store it.
-    ///
-    /// # Errors
-    /// As [`drain`](Self::drain).
-    #[doc(hidden)]
-    pub async fn drain_as(&self, kind: DrainKind) -> Result<bool, OperationError> {
-        let before = self.labels().await?;
-        // The provisioner cancels its own drains, so it must not relabel an operator's.
-        if kind != DrainKind::ScaleDown || DrainKind::of(&before).is_none() {
-            let mut labels = before.clone();
-            if !kind.mark(&mut labels) {
-                let bytes_max = Labels::LENGTH_MAX as u64;
-                return Err(CallError::NotExecuted(Reason::TooLarge { bytes: bytes_max + 1, bytes_max }));
-            }
-            self.set_labels(labels).await?;
-        }
-        if kind == DrainKind::PersistRequested
-            && DrainKind::of(&self.labels().await?) != Some(DrainKind::Persistent)
-        {
-            self.set_labels(before).await?;
-            return Ok(false);
-        }
-        self.standby().await?;
-        Ok(true)
     }
 }
