@@ -64,6 +64,15 @@ groups:
           summary: "{{ $value }} instances of the job {{ $labels.name }} run, fewer than it is to have."
           remedy: "`phalanx job describe {{ $labels.name }}` says what it waits for."
 
+      - alert: PhalanxJobNeedsOperator
+        expr: sum by (job, status) (phalanx_jobs{status=~"failed|paused"}) > 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $value }} jobs of {{ $labels.job }} are {{ $labels.status }}."
+          remedy: "`phalanx job ls` gives the reason. Apply a corrected job file, or retry with `phalanx job start`."
+
       - alert: PhalanxDataShort
         expr: sum by (job, set) (phalanx_data_parts_short) > 0
         for: 10m

@@ -26,7 +26,7 @@ pub(super) struct Wait {
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
-The file is TOML: name, count = 3 or \"per-node\", where, near, prefer, spread, rank, by, tasks-max, used-max, stop-grace, stopped; the tables
+The file is TOML: name, count = 3 or \"per-node\", where, near, prefer, spread, rank, by, tasks-max, used-max, stop-grace, timeout, stopped; the tables
 [restart] when, pause-initial, pause-max, restarts-max, window; [on-lost] stop-after or replace-after; [update] max-parallel,
 healthy-after, progress-deadline; [health] command, port or http, and every, timeout, failures-max, start-period; and either [process] program, arguments, environment, folder, keep, memory, processes,
 cpu-percent, cpu-seconds, open-files; or [docker] image, pull, entrypoint, command, environment, folder, user, network, ports, mounts,
