@@ -19,9 +19,9 @@ Example: phalanx node stop camera-7 --deadline 2m"
 pub(crate) struct Stop {
     /// The worker
     node: NodeId,
-    /// The time that its tasks have to stop
-    #[arg(long, value_name = "DURATION", default_value = "30s")]
-    deadline: TimeSpan,
+    /// The time that its tasks have to stop [default: the stop-grace of a task's job, or 30s]
+    #[arg(long, value_name = "DURATION")]
+    deadline: Option<TimeSpan>,
     #[command(flatten)]
     target: Target,
     #[command(flatten)]
@@ -61,7 +61,10 @@ impl Stop {
     pub(crate) async fn run(self) -> Result<(), Failure> {
         let user = User { format: self.format.output, said: String::new() };
         let mut worker = Leaving::new(self.target.connect().await?, &self.node, user).await?;
-        Ok(worker.stop(*self.deadline).await?)
+        match self.deadline {
+            Some(deadline) => Ok(worker.stop(*deadline).await?),
+            None => Ok(worker.stop_gracefully(phalanx::JobSpec::STOP_GRACE).await?),
+        }
     }
 }
 

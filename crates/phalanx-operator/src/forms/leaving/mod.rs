@@ -137,6 +137,21 @@ impl<L: Listener> Leaving<L> {
     /// [`Trouble`], for example if tasks are left.
     pub async fn stop(&mut self, grace: Duration) -> Result<(), Trouble> {
         self.stop_and_wait(grace).await?;
+        self.report_stop().await
+    }
+
+    /// Like [`stop`](Self::stop), but a task of a job gets the job's `stop-grace`, and only other tasks get `default_grace`.
+    ///
+    /// # Errors
+    /// [`Trouble`], for example if tasks are left.
+    pub async fn stop_gracefully(&mut self, default_grace: Duration) -> Result<(), Trouble> {
+        self.look().await?;
+        let longest = self.worker.stop_tasks_gracefully(default_grace).await?;
+        self.wait_until_stopped(longest).await?;
+        self.report_stop().await
+    }
+
+    async fn report_stop(&mut self) -> Result<(), Trouble> {
         let (info, node) = (self.worker.info().await?, self.worker.id());
         if let Some(obstacle) = Obstacle::of_data(&self.client, &self.calls, &self.worker, &info).await {
             let warning = format!("{node}: {obstacle}: drain it before you remove its machine");
@@ -261,6 +276,10 @@ impl<L: Listener> Leaving<L> {
         // Those that have started since then.
         self.look().await?;
         self.worker.stop_tasks(grace).await?;
+        self.wait_until_stopped(grace).await
+    }
+
+    async fn wait_until_stopped(&mut self, grace: Duration) -> Result<(), Trouble> {
         let deadline = Instant::now() + grace + MARGIN;
         loop {
             let progress = self.worker.stop_progress().await?;
