@@ -2,10 +2,11 @@
 //! it: an update, or a former attempt that is to end.
 
 use std::collections::VecDeque;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use phalanx_base::NodeId;
 
+use crate::check_history::HEALTH_PAUSE;
 use crate::instance::Instance;
 use crate::job::Job;
 use crate::name::{InstanceName, JobName, Tag};
@@ -13,9 +14,6 @@ use crate::reconcile::Turn;
 use crate::record::TaskName;
 use crate::spec::JobSpec;
 use crate::state::InstanceState;
-
-/// How long a task is left alone after it was asked about.
-pub const HEALTH_PAUSE: Duration = Duration::from_secs(1);
 
 /// How many tasks are asked about at one time.
 pub const HEALTH_IN_FLIGHT_MAX: usize = 64;
@@ -30,24 +28,6 @@ pub struct HealthQuestion {
     pub node: NodeId,
     /// How the worker calls it.
     pub task: TaskName,
-}
-
-/// What is known of an attempt while it runs.
-#[derive(Debug, Default)]
-pub(crate) struct Health {
-    /// Since when each answer was good.
-    since: Option<Instant>,
-    /// It is not asked for before.
-    ask_at: Option<Instant>,
-    is_asked: bool,
-}
-
-impl Health {
-    /// A worker has answered, or could not be asked.
-    pub(crate) fn note(&mut self, now: Instant, is_healthy: bool) {
-        self.since = if is_healthy { self.since.or(Some(now)) } else { None };
-        (self.ask_at, self.is_asked) = (Some(now + HEALTH_PAUSE), false);
-    }
 }
 
 impl Instance {

@@ -8,9 +8,9 @@ use std::time::{Duration, Instant};
 use phalanx_base::NodeId;
 
 use crate::backoff::jittered;
+use crate::check_history::CheckHistory;
 use crate::end::{End, EndKind};
 use crate::event::{Events, JobEvent};
-use crate::health::Health;
 use crate::name::{Attempt, InstanceName, JobName};
 use crate::record::{EndedAttempt, InstanceRecord, Place};
 use crate::restart::Failures;
@@ -45,7 +45,7 @@ pub(crate) struct Instance {
     /// When this supervisor sent that start; `None` if another one did.
     pub(crate) start_sent_at: Option<Instant>,
     pub(crate) running_since: Option<Instant>,
-    pub(crate) health: Health,
+    pub(crate) health: CheckHistory,
     /// Whether the instance has been healthy in its task version for long enough, and has not been down since.
     pub(crate) is_proven: bool,
     /// A pending attempt does not start before this time, and an unknown one is not looked for again.
@@ -90,7 +90,7 @@ impl Instance {
             is_start_sent: false,
             start_sent_at: None,
             running_since: None,
-            health: Health::default(),
+            health: CheckHistory::default(),
             is_proven: false,
             wait_until: None,
             refusals: 0,
@@ -163,7 +163,7 @@ impl Instance {
         self.record.state = to;
         self.touch();
         (self.running_since, self.health) =
-            ((to == InstanceState::Running).then_some(moment.now), Health::default());
+            ((to == InstanceState::Running).then_some(moment.now), CheckHistory::default());
         (self.stop_at, self.stops) = ((to == InstanceState::Stopping).then_some(moment.now), 0);
         if matches!(to, InstanceState::Running) {
             (self.refusals, self.avoided, self.doubt, self.is_behind) = (0, None, None, false);

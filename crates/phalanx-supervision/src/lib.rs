@@ -2,6 +2,7 @@
 
 mod action;
 mod backoff;
+mod check_history;
 mod end;
 mod event;
 mod health;
@@ -30,12 +31,13 @@ mod text;
 mod waits;
 
 pub use action::Action;
+pub use check_history::HEALTH_PAUSE;
 pub use end::{End, EndKind, StartFailure, StartFailureKind};
 /// The former name.
 #[deprecated(since = "0.1.3", note = "it is called `JobEvent`")]
 pub use event::JobEvent as Event;
 pub use event::{EVENTS_MAX, JobEvent, JobStatus};
-pub use health::{HEALTH_IN_FLIGHT_MAX, HEALTH_PAUSE, HealthQuestion};
+pub use health::{HEALTH_IN_FLIGHT_MAX, HealthQuestion};
 pub use job_record::{JobRecord, UpdateState};
 pub use job_state::JobState;
 pub use job_view::JobView;

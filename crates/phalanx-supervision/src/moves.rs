@@ -6,7 +6,7 @@
 
 use phalanx_base::{Labels, planted};
 
-use crate::health::HEALTH_PAUSE;
+use crate::check_history::HEALTH_PAUSE;
 use crate::instance::{Change, Instance, Moment};
 use crate::job::Job;
 use crate::name::InstanceName;

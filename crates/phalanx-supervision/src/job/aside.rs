@@ -61,7 +61,7 @@ impl Job {
                 && healthy_at.is_none_or(|at| now < at)
                 && self.fate(name, nodes) == Fate::Run;
             let stray = (name.clone(), aside.attempt, aside.node.clone()?);
-            is_needed.then(|| (stray, healthy_at))
+            is_needed.then_some((stray, healthy_at))
         };
         self.instances.iter().filter_map(goes_on).collect()
     }

@@ -6,7 +6,7 @@ use crate::action::Action;
 use crate::backoff::hashed;
 use crate::event::JobEvent;
 use crate::instance::{Change, Instance};
-use crate::job::{Fate, Job};
+use crate::job::Job;
 use crate::name::InstanceName;
 use crate::placing::{Crowd, Obstacle};
 use crate::policy::LostPolicy;
@@ -53,14 +53,8 @@ impl Waiting {
 
 /// Chooses workers for those that may start.
 pub(crate) fn place(job: &mut Job, turn: &mut Turn<'_>) {
-    let pending: Vec<InstanceName> = job
-        .instances
-        .iter()
-        .filter(|(name, instance)| {
-            instance.state() == InstanceState::Pending && job.fate(name, turn.nodes) == Fate::Run
-        })
-        .map(|(name, _)| name.clone())
-        .collect();
+    let pending = job.wanted(turn.nodes).filter(|instance| instance.state() == InstanceState::Pending);
+    let pending: Vec<InstanceName> = pending.map(|instance| instance.record.instance.clone()).collect();
     if let Some(until) = turn.nodes.listens(turn.now).filter(|_| !pending.is_empty()) {
         return turn.wake(until);
     }

@@ -18,7 +18,6 @@ use phalanx_base::{Lane, NodeId, TraceParent};
 use tokio::sync::{mpsc, oneshot};
 
 use self::asked::Asked;
-use self::input::Review;
 pub(super) use self::input::{Input, TracedForward};
 use self::routes::Routes;
 use super::alarm::Alarm;
@@ -158,27 +157,9 @@ impl Peers {
             }
             Input::LinkLost(link) => self.forget_link(link),
             Input::Stream(link, stream) => self.answering.insert(link, Lane::Request, stream),
-            Input::RelayOpened(carrier, stream) => {
-                let link = carrier.id();
-                self.routes.outgoing.insert(carrier.peer().node.clone(), link);
-                self.asking.add_link(carrier);
-                self.asking.insert(link, Lane::Request, relay::lost_at_end(stream));
-            }
-            Input::RelayAccepted(carrier, stream) => {
-                let link = carrier.id();
-                if let Some(former) = self.routes.incoming.insert(carrier.peer().node.clone(), link) {
-                    self.forget_link(former);
-                }
-                self.asking.add_link(carrier.clone());
-                self.answering.add_link(carrier);
-                self.answering.insert(link, Lane::Request, relay::lost_at_end(stream));
-            }
-            Input::ReviewRoutes { mut live, reply } => {
-                self.close_superseded_relays();
-                live.retain(|control| self.routes.for_request(control).is_none());
-                let direct = self.routes.direct.values().filter_map(|link| self.carrier(*link));
-                drop(reply.send(Review { unreached: live, direct: direct.collect() }));
-            }
+            Input::RelayOpened(carrier, stream) => self.add_outgoing_relay(carrier, stream),
+            Input::RelayAccepted(carrier, stream) => self.add_incoming_relay(carrier, stream),
+            Input::ReviewRoutes { live, reply } => drop(reply.send(self.review_routes(live))),
             Input::Forward { control, forward, deadline, reply } => {
                 if let Some(link) = self.begin_forward(control, &forward, deadline, reply) {
                     self.ask(link, forward);
@@ -195,9 +176,7 @@ impl Peers {
             }
             Input::Cancel(control, cancel) => {
                 self.asked.cancel(&cancel.id);
-                if let Some(link) = self.routes.for_request(&control) {
-                    self.ask(link, cancel);
-                }
+                self.ask_control(&control, cancel);
             }
             Input::Locate { control, worker, reply } => {
                 let Some(link) = self.routes.for_request(&control) else { return };
@@ -222,10 +201,14 @@ impl Peers {
                 let Some(link) = self.routes.for_answer(&control) else { return };
                 self.answer(link, offer.to_frame());
             }
-            Input::Tell(control, question) => {
-                let Some(link) = self.routes.for_request(&control) else { return };
-                self.ask(link, question);
-            }
+            Input::Tell(control, question) => self.ask_control(&control, question),
+        }
+    }
+
+    /// Sends a message to a control node, or drops it if there is no route.
+    fn ask_control(&mut self, control: &NodeId, message: impl Into<Message>) {
+        if let Some(link) = self.routes.for_request(control) {
+            self.ask(link, message);
         }
     }
 
@@ -234,13 +217,6 @@ impl Peers {
     }
 
     /// Closes each relayed link that a direct one has replaced, once its last request is answered.
-    fn close_superseded_relays(&mut self) {
-        let idle: Vec<_> = self.routes.superseded().filter(|link| !self.asked.waits_on(*link)).collect();
-        for link in idle {
-            self.close_link(link, "the direct link is back");
-        }
-    }
-
     /// Notes who waits for the answer; says where the call is to go, if it may.
     fn begin_forward(
         &mut self,

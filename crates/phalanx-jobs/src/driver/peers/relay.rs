@@ -14,7 +14,8 @@ use phalanx_base::{Boot, Lane, NodeId, Role};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{sleep, timeout};
 
-use super::{Input, Review};
+use super::Input;
+use super::input::Review;
 use crate::carrier::{Carrier, CarrierLost, FrameSink, FrameSource, Stream};
 use crate::driver::BURST_MAX;
 use crate::ownership::Owners;

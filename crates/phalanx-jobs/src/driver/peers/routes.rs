@@ -1,9 +1,13 @@
 //! The table of links to other control nodes. A direct link always takes precedence over a relayed one.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
-use phalanx_base::NodeId;
+use phalanx_base::{Lane, NodeId};
 
+use super::input::Review;
+use super::{Peers, relay};
+use crate::carrier::{Carrier, Stream};
 use crate::session::LinkNumber;
 
 #[derive(Default)]
@@ -35,5 +39,35 @@ impl Routes {
         for links in [&mut self.direct, &mut self.outgoing, &mut self.incoming] {
             links.retain(|_, of| *of != link);
         }
+    }
+}
+
+impl Peers {
+    pub(super) fn add_outgoing_relay(&mut self, carrier: Arc<dyn Carrier>, stream: Stream) {
+        let link = carrier.id();
+        self.routes.outgoing.insert(carrier.peer().node.clone(), link);
+        self.asking.add_link(carrier);
+        self.asking.insert(link, Lane::Request, relay::lost_at_end(stream));
+    }
+
+    pub(super) fn add_incoming_relay(&mut self, carrier: Arc<dyn Carrier>, stream: Stream) {
+        let link = carrier.id();
+        if let Some(former) = self.routes.incoming.insert(carrier.peer().node.clone(), link) {
+            self.forget_link(former);
+        }
+        self.asking.add_link(carrier.clone());
+        self.answering.add_link(carrier);
+        self.answering.insert(link, Lane::Request, relay::lost_at_end(stream));
+    }
+
+    /// Closes the idle relayed links that a direct link has superseded, and finds the `live` peers without a route.
+    pub(super) fn review_routes(&mut self, mut live: Vec<NodeId>) -> Review {
+        let idle: Vec<_> = self.routes.superseded().filter(|link| !self.asked.waits_on(*link)).collect();
+        for link in idle {
+            self.close_link(link, "the direct link is back");
+        }
+        live.retain(|control| self.routes.for_request(control).is_none());
+        let direct = self.routes.direct.values().filter_map(|link| self.carrier(*link));
+        Review { unreached: live, direct: direct.collect() }
     }
 }

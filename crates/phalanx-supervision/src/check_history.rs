@@ -1,0 +1,24 @@
+//! The results of one attempt's health checks, as its worker has reported them.
+
+use std::time::{Duration, Instant};
+
+/// The interval between two queries for the health of one task.
+pub const HEALTH_PAUSE: Duration = Duration::from_secs(1);
+
+#[derive(Debug, Default)]
+pub(crate) struct CheckHistory {
+    /// Since when every report was healthy.
+    pub(crate) since: Option<Instant>,
+    /// When the next query is due.
+    pub(crate) ask_at: Option<Instant>,
+    /// Whether a query is in flight.
+    pub(crate) is_asked: bool,
+}
+
+impl CheckHistory {
+    /// Records the answer to a query. No answer counts as unhealthy.
+    pub(crate) fn note(&mut self, now: Instant, is_healthy: bool) {
+        self.since = if is_healthy { self.since.or(Some(now)) } else { None };
+        (self.ask_at, self.is_asked) = (Some(now + HEALTH_PAUSE), false);
+    }
+}
