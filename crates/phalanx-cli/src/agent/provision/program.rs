@@ -1,5 +1,6 @@
 //! Runs the operator's `start` and `stop` programs, and captures the end of their output.
 
+use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -56,7 +57,8 @@ pub(super) async fn run(program: &Path, worker: &NodeId, cluster: &str) -> Resul
         .env("PHALANX_NODE", worker.as_str())
         .env("PHALANX_CLUSTER", cluster)
         .env("PHALANX_ROLE", "worker");
-    command.env_remove("NOTIFY_SOCKET").stdin(Stdio::null());
+    // In its own process group the program survives a hangup of the agent's terminal.
+    command.env_remove("NOTIFY_SOCKET").stdin(Stdio::null()).process_group(0);
     // `command` holds the pipe's write end, so it must be dropped before the end of the output can be seen.
     let spawn = move || {
         let (reader, writer) = io::pipe()?;
