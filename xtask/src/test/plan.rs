@@ -98,7 +98,7 @@ pub(super) fn quick(packages: &[String], tools: &Tools) -> Vec<Step> {
 /// The releases that the present version must work with, as `cargo xtask compat` takes them.
 const RELEASED: &[&str] = &[
     "1a76be2", "abcbe2c", "db1f318", "6dc67fa", "46584e1", "271dd52", "46ca9e8", "4308666", "93cde7f",
-    "881f2c1", "216aa15", "4a3dcf3",
+    "881f2c1", "216aa15", "4a3dcf3", "a87fc83",
 ];
 
 /// Everything that must hold, and what takes too long for each change: tests that are ignored otherwise, simulated clusters by the
