@@ -275,7 +275,20 @@ pub enum CopyError {
     Interrupted,
 }
 
+/// The text of the [`CopyError::Disk`] for a damaged object. Other nodes compare it, so it must not change.
+const DAMAGED: &str = "the replica of this object is damaged";
+
 impl CopyError {
+    pub(crate) fn damaged() -> Self {
+        Self::Disk(DAMAGED.to_owned())
+    }
+
+    /// Whether the worker has the object, but its bytes are missing or do not match its hash.
+    #[must_use]
+    pub fn is_damaged(&self) -> bool {
+        matches!(self, Self::Disk(text) if text == DAMAGED)
+    }
+
     /// Whether another try at the same worker may go otherwise.
     #[must_use]
     pub fn may_pass(&self) -> bool {

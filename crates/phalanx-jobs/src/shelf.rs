@@ -34,6 +34,12 @@ pub trait Shelf: Send + Sync + 'static {
 
     /// The worker has started, and of the tasks of earlier boots these go on.
     fn keep_only(&self, tasks: &BTreeSet<TaskId>);
+
+    /// Adds the condition of the store to the worker's metrics. Runs on the worker's driver, so it must not block.
+    #[doc(hidden)]
+    fn report(&self, counts: &mut crate::WorkerCounts) {
+        let _ = counts;
+    }
 }
 
 /// A body, and behind it the number of what is held for its task.

@@ -165,7 +165,7 @@ impl Depot {
     /// Holds the last word on an object for a task, unless that is older than a stamp. It costs no room if the object has a file.
     ///
     /// # Errors
-    /// [`DepotError`]: the disk refuses.
+    /// [`DepotError`] if the object is damaged or the disk fails.
     pub fn hold(
         &self,
         now_ms: u64,
@@ -185,6 +185,9 @@ impl Depot {
         };
         let bytes = found.entry.bytes();
         let is_file = found.content.is_none();
+        if is_file {
+            self.verify_for_task(now_ms, of, name, &found.entry)?;
+        }
         let waiting = self.shelf.files().iter().filter(|file| file.folder.starts_with("held-")).count();
         if waiting >= HELD_COUNT_MAX || (!is_file && !self.free(bytes)?) {
             return Ok(Held::Full);
@@ -283,6 +286,14 @@ fn only_file(folder: &Path) -> io::Result<PathBuf> {
 pub(crate) struct Tasks(pub(crate) Arc<Depot>);
 
 impl phalanx_jobs::Shelf for Tasks {
+    fn report(&self, counts: &mut phalanx_jobs::WorkerCounts) {
+        let health = self.0.health();
+        counts.data_store_unavailable = !health.is_available;
+        counts.data_index_lost = health.is_index_lost;
+        counts.data_quarantined = health.quarantined;
+        counts.data_damage_found = health.damage_found;
+    }
+
     fn take(&self, held: u128, task: &phalanx_jobs::wire::TaskId) -> io::Result<PathBuf> {
         self.0.take(held, &task.to_string())
     }

@@ -3,6 +3,9 @@
 use std::io;
 use std::path::PathBuf;
 
+/// The error number of a failed access to the medium.
+pub(super) const EIO: i32 = 5;
+
 /// Why a folder cannot keep copies, or did not this time.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -38,7 +41,7 @@ pub enum DepotError {
     },
     /// What was written is not there, or not as it was.
     #[error(
-        "{}: the index of this folder of data is damaged ({reason}): move the folder away, and the other copies fill a new one",
+        "{}: the index of this data directory is damaged ({reason}): check the disk; the worker rebuilds the index from the other replicas",
         path.display()
     )]
     Damaged {
@@ -56,9 +59,27 @@ pub enum DepotError {
         #[source]
         error: io::Error,
     },
+    /// The bytes of an object are missing or do not match its hash.
+    #[error("this replica of {name} is damaged: read another replica")]
+    ObjectDamaged {
+        /// The object.
+        name: crate::name::ObjectName,
+    },
+    /// The index is being checked, rebuilt or compacted.
+    #[error("{}: the index is being checked, rebuilt or compacted: try again later", path.display())]
+    Busy {
+        /// The directory.
+        path: PathBuf,
+    },
 }
 
 impl DepotError {
+    /// Whether the disk is at fault, and not the configuration.
+    pub(crate) fn is_disk_failure(&self) -> bool {
+        let is_eio = matches!(self, Self::Refused { error, .. } if error.raw_os_error() == Some(EIO));
+        is_eio || self.is_full() || matches!(self, Self::Damaged { .. })
+    }
+
     /// Whether there is no room on the disk.
     #[must_use]
     pub fn is_full(&self) -> bool {

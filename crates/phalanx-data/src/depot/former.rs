@@ -80,11 +80,15 @@ impl Changing<'_, '_> {
     pub(super) fn drop_content(&mut self, of: &PartOf, name: &str, entry: &Entry) -> Outcome<()> {
         let id = content_id(of, name, entry.stamp);
         if entry.bytes() > SMALL_BYTES_MAX as u64 {
-            self.tables.files.remove(id)?;
+            let bytes = self.tables.files.remove(id)?.map_or(0, |bytes| bytes.value());
+            self.file_bytes = self.file_bytes.saturating_sub(bytes);
+            self.drop_hashes(id, bytes)?;
             self.gone.push(id);
         } else {
             self.tables.contents.remove(id)?;
+            self.freed += entry.bytes();
         }
+        self.freed += ENTRY_BYTES;
         Ok(())
     }
 }

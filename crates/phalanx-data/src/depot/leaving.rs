@@ -1,11 +1,12 @@
 //! What leaves a depot: entries that are too old, sets that were removed, copies that others have.
 
-use std::sync::PoisonError;
+use std::sync::atomic::Ordering::SeqCst;
 
 use phalanx_base::NodeId;
 use redb::ReadableTable;
 
 use super::former::{FORMER_MS, GONE_MAX};
+use super::tables::COPIES;
 use super::writing::{Changing, decoded};
 use super::{Depot, DepotError, Outcome, refused};
 use crate::entry::{Entry, What};
@@ -35,7 +36,14 @@ impl Depot {
     /// # Errors
     /// [`DepotError`]; it has learnt nothing.
     pub fn learn(&self, of: &PartOf, orders: &Orders) -> Result<Orders, DepotError> {
-        self.make(0, |changing| changing.learn(of, orders))
+        let known = self.read(|transaction| {
+            let known = transaction.open_table(COPIES)?.get((of.set.as_str(), of.part.number()))?;
+            known.map(|known| decoded::<Orders>(known.value())).transpose()
+        })?;
+        match known {
+            Some(known) if !known.clone().learn(orders) => Ok(known),
+            _ => self.make(0, |changing| changing.learn(of, orders)),
+        }
     }
 
     /// Deletes a copy that has nothing left to give to any other, under the places for which that was found. One that knows greater
@@ -50,6 +58,8 @@ impl Depot {
             if is_elsewhere && !phalanx_base::planted!("data-released-at-once") {
                 return Ok(Released::Elsewhere(orders));
             }
+            self.states().forget(of);
+            changing.mark(of, false)?;
             let is_whole = changing.delete_upto(of, Stamp { ms: u64::MAX, lot: u64::MAX }, GONE_MAX)?;
             let is_whole = changing.forget_numbers(of, GONE_MAX)? && is_whole;
             if !is_whole {
@@ -68,18 +78,31 @@ impl Depot {
     /// # Errors
     /// [`DepotError`]; nothing was deleted.
     pub fn tidy(&self, now_ms: u64) -> Result<bool, DepotError> {
+        self.tidy_at(now_ms, now_ms)
+    }
+
+    /// As [`tidy`](Self::tidy). Objects expire by `agreed_ms`.
+    pub(crate) fn tidy_at(&self, now_ms: u64, agreed_ms: u64) -> Result<bool, DepotError> {
         self.objects.forget_arrivals(now_ms).map_err(|error| refused(&self.folder, error))?;
         let copies = self.copies()?;
         self.make(now_ms, |changing| {
             let mut left = GONE_MAX;
-            while left > 0 && changing.forget_oldest(now_ms.saturating_sub(FORMER_MS))? {
+            while left > 0 {
+                let is_full = changing.used > changing.bytes_max;
+                if !changing.forget_oldest(if is_full {
+                    u64::MAX
+                } else {
+                    now_ms.saturating_sub(FORMER_MS)
+                })? {
+                    break;
+                }
                 left -= 1;
             }
             let mut is_more = left == 0;
             for (of, orders) in &copies {
                 is_more |= !changing.delete_upto(of, orders.floor, GONE_MAX)?;
                 if let Some(keep_ms) = orders.keep_ms {
-                    is_more |= !changing.expire(of, now_ms.saturating_sub(keep_ms))?;
+                    is_more |= !changing.expire(of, agreed_ms.saturating_sub(keep_ms))?;
                 }
                 is_more |= !changing.forget_numbers(of, GONE_MAX)?;
             }
@@ -87,22 +110,24 @@ impl Depot {
         })
     }
 
-    /// Whether so many more bytes fit. Former versions go for them.
+    /// Whether so many more bytes fit. Former versions are deleted for them first.
     pub(super) fn free(&self, bytes: u64) -> Result<bool, DepotError> {
-        self.make(0, |changing| changing.make_room(bytes))
+        self.wait_for_index()?;
+        while self.usage.used.load(SeqCst).saturating_add(bytes) > self.limit(0) {
+            // Space inside the index is of no use to a file, so the limit is measured again after each round.
+            let before = self.usage.used.load(SeqCst);
+            let after = self.make(0, |changing| changing.make_room(bytes).map(|_| changing.used))?;
+            let has_compacted = self.compact(true);
+            if after >= before && !has_compacted && !self.objects.drop_interrupted() {
+                return Ok(self.usage.used.load(SeqCst).saturating_add(bytes) <= self.limit(0));
+            }
+        }
+        Ok(true)
     }
 
-    /// Makes a change that needs no room.
-    fn make<T>(
-        &self,
-        now_ms: u64,
-        change: impl Fn(&mut Changing<'_, '_>) -> Outcome<T>,
-    ) -> Result<T, DepotError> {
-        let mut used = self.used.lock().unwrap_or_else(PoisonError::into_inner);
-        let (made, now_used, gone) = self.changing(now_ms, *used, change)?;
-        *used = now_used;
-        self.remove_files(&gone);
-        Ok(made)
+    /// Recovers space when no former version is left. Returns whether a refused write may fit now.
+    pub(super) fn reclaim(&self) -> bool {
+        self.compact(true) || self.objects.drop_interrupted()
     }
 }
 

@@ -6,8 +6,10 @@
 use bytes::Bytes;
 use redb::ReadableTable;
 
-use super::tables::{CONTENTS, COPIES, ENTRIES, NUMBERS, RECORDS, SIZES};
-use super::writing::{Changing, content_id, decoded};
+use super::quarantine::verified_content;
+use super::reading::corrupted;
+use super::tables::{COPIES, ENTRIES, NUMBERS, RECORDS, SIZES};
+use super::writing::{Changing, decoded};
 use super::{Depot, DepotError, Outcome};
 use crate::entry::Entry;
 use crate::name::ObjectName;
@@ -59,11 +61,11 @@ impl Depot {
     /// The next records after a number, up to so many bytes, and at least one if there is one. What has left the copy is left out.
     ///
     /// # Errors
-    /// As [`numbering`](Self::numbering).
+    /// [`DepotError::ObjectDamaged`] if one of them is damaged: skipping it would give wrong query results.
     pub fn records(&self, of: &PartOf, after: u64, bytes_max: usize) -> Result<Vec<Numbered>, DepotError> {
-        self.read(|transaction| {
+        let found = self.read(|transaction| {
             let (set, part) = (of.set.as_str(), of.part.number());
-            let (entries, contents) = (transaction.open_table(ENTRIES)?, transaction.open_table(CONTENTS)?);
+            let entries = transaction.open_table(ENTRIES)?;
             let (mut found, mut bytes) = (Vec::new(), 0);
             for record in
                 transaction.open_table(RECORDS)?.range((set, part, after + 1)..=(set, part, u64::MAX))?
@@ -71,18 +73,21 @@ impl Depot {
                 let (key, name) = record?;
                 let Some(entry) = entries.get((set, part, name.value()))? else { continue };
                 let entry: Entry = decoded(entry.value())?;
-                let Some(content) = contents.get(content_id(of, name.value(), entry.stamp))? else {
+                if entry.digest().is_none() || !entry.is_small() {
                     continue;
+                }
+                let Some(content) = verified_content(transaction, of, name.value(), &entry)? else {
+                    return Ok(Err((ObjectName::new(name.value()).map_err(corrupted)?, entry)));
                 };
-                let content = Bytes::copy_from_slice(content.value());
                 bytes += content.len();
                 if bytes > bytes_max && !found.is_empty() {
                     break;
                 }
                 found.push(Numbered { number: key.value().2, stamp: entry.stamp, content });
             }
-            Ok(found)
-        })
+            Ok(Ok(found))
+        })?;
+        found.map_err(|(name, entry)| self.quarantine(of, &name, &entry, "its records have the wrong hash"))
     }
 }
 

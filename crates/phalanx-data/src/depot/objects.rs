@@ -1,23 +1,22 @@
 //! The files of large objects, and what arrives before it becomes one.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::io::{self, ErrorKind, Read, Seek, Write};
+use std::io::{self, ErrorKind, Seek, Write};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, UNIX_EPOCH};
 
+use blake3::hazmat::ChainingValue;
 use bytes::Bytes;
 
+use super::chunks::ChunkHasher;
 use super::{Depot, DepotError, private, refused};
 use crate::digest::ObjectDigest;
 use crate::entry::{Entry, What};
 
 /// How long bytes that broke off wait for the rest.
 const ARRIVING_MAX: Duration = Duration::from_secs(24 * 60 * 60);
-
-/// How much is read at one time to be hashed.
-const READ_BYTES: usize = 256 << 10;
 
 /// The bytes of a write.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -30,14 +29,11 @@ pub enum Content {
     Arrived(u128),
 }
 
-/// How a file came to its place.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Placed {
-    /// It has not arrived.
-    Not,
-    /// From an earlier try.
-    Before,
-    Now,
+/// A verified upload that has become the file of an object.
+pub(super) struct Placed {
+    pub(super) hashes: Vec<ChainingValue>,
+    /// Whether it replaced a file: that of an earlier try, a damaged one, or an orphan.
+    pub(super) has_replaced: bool,
 }
 
 /// The folders below a depot.
@@ -50,20 +46,19 @@ pub(super) struct Objects {
 }
 
 /// What is known of bytes that arrive.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum State {
     /// So many are to come, and a transfer has the file open.
     Open(u64),
     /// They have broken off.
     Waiting(u64),
     /// All of them are on the disk.
-    Whole(u64, ObjectDigest),
+    Whole(u64, ObjectDigest, Vec<ChainingValue>),
 }
 
 impl State {
-    fn bytes(self) -> u64 {
+    fn bytes(&self) -> u64 {
         match self {
-            Self::Open(bytes) | Self::Waiting(bytes) | Self::Whole(bytes, _) => bytes,
+            Self::Open(bytes) | Self::Waiting(bytes) | Self::Whole(bytes, ..) => *bytes,
         }
     }
 }
@@ -82,13 +77,16 @@ pub(super) fn folder(path: PathBuf) -> io::Result<PathBuf> {
 }
 
 /// Lets the names in a folder outlive a loss of power.
-fn sync_folder(path: &Path) -> io::Result<()> {
+pub(super) fn sync_folder(path: &Path) -> io::Result<()> {
     if cfg!(unix) { File::open(path)?.sync_all() } else { Ok(()) }
 }
 
 impl Objects {
     pub(super) fn open(depot: &Path) -> io::Result<Self> {
+        let created = depot.ancestors().take_while(|path| !path.as_os_str().is_empty() && !path.exists());
+        let created: Vec<&Path> = created.collect();
         folder(depot.into())?;
+        created.iter().try_for_each(|path| sync_folder(&path.join("..")))?;
         let objects = Self {
             are_there: true,
             objects: folder(depot.join("objects"))?,
@@ -117,28 +115,36 @@ impl Objects {
         self.arrivals().values().map(|state| state.bytes()).sum()
     }
 
-    /// Gives what has arrived the place of an object.
-    pub(super) fn place(&self, arrival: u128, id: u128, entry: &Entry) -> io::Result<Placed> {
-        let path = self.path(id);
-        if path.try_exists()? {
-            return Ok(Placed::Before);
-        }
-        let mut arrivals = self.arrivals();
-        let is_it = match (arrivals.get(&arrival), entry.what) {
-            (Some(State::Whole(bytes, digest)), What::Object { .. }) => {
-                What::Object { bytes: *bytes, digest: *digest } == entry.what
-            }
-            _ => false,
+    /// The part of that space that uploads in progress have yet to write.
+    pub(super) fn unwritten_bytes(&self) -> u64 {
+        let written = |id: u128| self.arriving.join(name(id)).metadata().map_or(0, |file| file.len());
+        let unwritten = |(id, state): (&u128, &State)| match state {
+            State::Open(bytes) => bytes.saturating_sub(written(*id)),
+            _ => 0,
         };
-        if !is_it {
-            return Ok(Placed::Not);
-        }
+        self.arrivals().iter().map(unwritten).sum()
+    }
+
+    /// Makes an upload the file of an object; `None` unless the upload is complete and matches the entry.
+    pub(super) fn place(&self, arrival: u128, id: u128, entry: &Entry) -> io::Result<Option<Placed>> {
+        let mut arrivals = self.arrivals();
+        let hashes = match arrivals.get(&arrival) {
+            Some(State::Whole(bytes, digest, hashes))
+                if entry.what == (What::Object { bytes: *bytes, digest: *digest }) =>
+            {
+                hashes.clone()
+            }
+            _ => return Ok(None),
+        };
+        let path = self.path(id);
+        let has_replaced = path.try_exists()?;
         let parent = folder(self.objects.join(&name(id)[..2]))?;
         fs::rename(self.arriving.join(name(arrival)), &path)?;
         arrivals.remove(&arrival);
+        drop(arrivals);
         sync_folder(&parent)?;
         sync_folder(&self.objects)?;
-        Ok(Placed::Now)
+        Ok(Some(Placed { hashes, has_replaced }))
     }
 
     /// Deletes files. One that stays belongs to no entry, and goes at the next start.
@@ -153,21 +159,29 @@ impl Objects {
         }
     }
 
-    /// Deletes every file that is not one of these.
-    pub(super) fn remove_others(&self, ids: &BTreeSet<u128>) -> io::Result<()> {
-        if !self.are_there {
-            return Ok(());
-        }
-        for parent in fs::read_dir(&self.objects)? {
-            for file in fs::read_dir(parent?.path())? {
-                let file = file?;
-                let id = file.file_name().to_str().and_then(|name| u128::from_str_radix(name, 16).ok());
-                if id.is_none_or(|id| !ids.contains(&id)) {
-                    fs::remove_file(file.path())?;
-                }
-            }
-        }
-        Ok(())
+    /// Whether a large object was ever stored here.
+    pub(super) fn exist(&self) -> io::Result<bool> {
+        Ok(fs::read_dir(&self.objects)?.next().is_some())
+    }
+
+    /// The ids of all object files.
+    pub(super) fn ids(&self) -> io::Result<impl Iterator<Item = u128>> {
+        let files = fs::read_dir(&self.objects)?.flatten().flat_map(|parent| fs::read_dir(parent.path()));
+        Ok(files
+            .flatten()
+            .flatten()
+            .filter_map(|file| u128::from_str_radix(file.file_name().to_str()?, 16).ok()))
+    }
+
+    /// Deletes the uploads that broke off, when their space is needed. Returns whether there were any.
+    pub(super) fn drop_interrupted(&self) -> bool {
+        let mut freed = false;
+        self.arrivals().retain(|id, state| {
+            let is_interrupted = matches!(state, State::Waiting(_));
+            freed |= is_interrupted && fs::remove_file(self.arriving.join(name(*id))).is_ok();
+            !is_interrupted
+        });
+        freed
     }
 
     /// Deletes what has broken off long ago.
@@ -210,7 +224,7 @@ pub struct Arrival {
     depot: Arc<Depot>,
     id: u128,
     file: File,
-    hasher: blake3::Hasher,
+    hasher: ChunkHasher,
     at: u64,
     bytes: u64,
 }
@@ -253,26 +267,17 @@ impl Depot {
         };
         let has_room = self.free(bytes.saturating_sub(known));
         if !matches!(has_room, Ok(true)) {
-            self.objects.arrivals().insert(id, State::Waiting(known));
+            match known {
+                0 => self.objects.arrivals().remove(&id),
+                _ => self.objects.arrivals().insert(id, State::Waiting(known)),
+            };
             return Err(has_room.map_or_else(ArrivalError::from, |_| ArrivalError::Full { bytes }));
         }
         self.objects.arrivals().insert(id, State::Open(bytes));
         let path = self.objects.arriving.join(name(id));
-        let opened = private(&path).and_then(|mut file| {
-            let (mut hasher, mut at) = (blake3::Hasher::new(), 0_u64);
-            let mut buffer = vec![0; READ_BYTES];
-            loop {
-                match file.read(&mut buffer)? {
-                    0 => return Ok((file, hasher, at)),
-                    read => {
-                        hasher.update(&buffer[..read]);
-                        at += read as u64;
-                    }
-                }
-            }
-        });
-        match opened {
-            Ok((file, hasher, at)) => {
+        match private(&path).and_then(|mut file| Ok((ChunkHasher::of(&mut file)?, file))) {
+            Ok((hasher, file)) => {
+                let at = hasher.bytes();
                 let mut arrival = Arrival { depot: self.clone(), id, file, hasher, at, bytes };
                 if at > bytes {
                     arrival.restart()?;
@@ -291,7 +296,7 @@ impl Arrival {
     /// How many bytes are here, and their hash.
     #[must_use]
     pub fn so_far(&self) -> (u64, ObjectDigest) {
-        (self.at, self.hasher.finalize().into())
+        (self.at, self.hasher.digest())
     }
 
     /// Forgets what is here: the source has other bytes now.
@@ -303,7 +308,7 @@ impl Arrival {
             arrival.file.set_len(0)?;
             arrival.file.rewind()
         })?;
-        self.hasher.reset();
+        self.hasher = ChunkHasher::default();
         self.at = 0;
         Ok(())
     }
@@ -334,7 +339,7 @@ impl Arrival {
             return Ok(None);
         }
         let digest = self.so_far().1;
-        self.depot.objects.arrivals().insert(self.id, State::Whole(self.bytes, digest));
+        self.depot.objects.arrivals().insert(self.id, State::Whole(self.bytes, digest, self.hasher.hashes()));
         Ok(Some(digest))
     }
 

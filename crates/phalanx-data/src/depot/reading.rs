@@ -7,8 +7,9 @@ use bytes::Bytes;
 use redb::{ReadTransaction, ReadableTable};
 use serde::{Deserialize, Serialize};
 
+use super::quarantine::{is_quarantined, verified_content};
 use super::size::Size;
-use super::tables::{CONTENTS, COPIES, ENTRIES, FORMER, SIZES};
+use super::tables::{COPIES, ENTRIES, FORMER, SIZES};
 use super::writing::{content_id, decoded};
 use super::{Depot, DepotError, Outcome, refused};
 use crate::digest::ObjectDigest;
@@ -35,35 +36,69 @@ pub struct Version {
     pub former_since_ms: Option<u64>,
 }
 
-fn corrupted(error: impl std::fmt::Display) -> redb::Error {
+pub(super) fn corrupted(error: impl std::fmt::Display) -> redb::Error {
     redb::Error::Corrupted(error.to_string())
 }
 
-fn content(transaction: &ReadTransaction, of: &PartOf, name: &str, entry: &Entry) -> Outcome<Option<Bytes>> {
-    if entry.what == What::Removed || !entry.is_small() {
-        return Ok(None);
+/// The shard of a table key.
+pub(super) fn shard((set, part): (&str, u8)) -> Outcome<PartOf> {
+    Ok(PartOf { set: SetName::new(set).map_err(corrupted)?, part: Part::try_from(part).map_err(corrupted)? })
+}
+
+fn versions(transaction: &ReadTransaction, of: &PartOf, name: &ObjectName) -> Outcome<Vec<Version>> {
+    let (set, part, name) = (of.set.as_str(), of.part.number(), name.as_str());
+    let mut versions = Vec::new();
+    if let Some(entry) = transaction.open_table(ENTRIES)?.get((set, part, name))? {
+        versions.push(Version { entry: decoded(entry.value())?, former_since_ms: None });
     }
-    let contents = transaction.open_table(CONTENTS)?;
-    let content = contents.get(content_id(of, name, entry.stamp))?;
-    content
-        .map(|content| Some(Bytes::copy_from_slice(content.value())))
-        .ok_or_else(|| corrupted("an object has no bytes"))
+    let all = (set, part, name, 0, 0)..=(set, part, name, u64::MAX, u64::MAX);
+    for version in transaction.open_table(FORMER)?.range(all)?.rev() {
+        let (since_ms, entry) = decoded(version?.1.value())?;
+        versions.push(Version { entry, former_since_ms: Some(since_ms) });
+    }
+    Ok(versions)
 }
 
 impl Depot {
     /// The last word on a name; `None` where the copy has never heard of it.
     ///
     /// # Errors
-    /// [`DepotError`]: the disk does not say.
+    /// [`DepotError::ObjectDamaged`] if the object is quarantined or found to be damaged; another [`DepotError`] if the index fails.
     pub fn get(&self, of: &PartOf, name: &ObjectName) -> Result<Option<Found>, DepotError> {
-        self.read(|transaction| {
-            let entries = transaction.open_table(ENTRIES)?;
-            let Some(entry) = entries.get((of.set.as_str(), of.part.number(), name.as_str()))? else {
-                return Ok(None);
-            };
-            let entry: Entry = decoded(entry.value())?;
-            Ok(Some(Found { entry, content: content(transaction, of, name.as_str(), &entry)? }))
+        self.find(of, name, |transaction| {
+            let entry =
+                transaction.open_table(ENTRIES)?.get((of.set.as_str(), of.part.number(), name.as_str()))?;
+            entry.map(|entry| decoded(entry.value())).transpose()
         })
+    }
+
+    /// Looks up a version. The bytes of a small object are verified; of a large one, the length of its file.
+    fn find(
+        &self,
+        of: &PartOf,
+        name: &ObjectName,
+        select: impl Fn(&ReadTransaction) -> Outcome<Option<Entry>>,
+    ) -> Result<Option<Found>, DepotError> {
+        let found = self.read(|transaction| {
+            let Some(entry) = select(transaction)? else { return Ok(None) };
+            let (content, is_sound) = match entry.what {
+                What::Removed => (None, true),
+                _ if entry.is_small() => {
+                    let content = verified_content(transaction, of, name.as_str(), &entry)?;
+                    (content.clone(), content.is_some())
+                }
+                _ => (None, !is_quarantined(transaction, of, name, &entry)?),
+            };
+            Ok(Some((Found { entry, content }, is_sound)))
+        })?;
+        let Some((found, is_sound)) = found else { return Ok(None) };
+        if !is_sound {
+            return Err(self.quarantine(of, name, &found.entry, "its bytes have the wrong hash"));
+        }
+        if !found.entry.is_small() {
+            self.open_object(of, name, &found.entry)?;
+        }
+        Ok(Some(found))
     }
 
     /// All versions of a name that are here, the last one first.
@@ -71,20 +106,7 @@ impl Depot {
     /// # Errors
     /// As [`get`](Self::get).
     pub fn history(&self, of: &PartOf, name: &ObjectName) -> Result<Vec<Version>, DepotError> {
-        self.read(|transaction| {
-            let key = (of.set.as_str(), of.part.number(), name.as_str());
-            let mut versions = Vec::new();
-            if let Some(entry) = transaction.open_table(ENTRIES)?.get(key)? {
-                versions.push(Version { entry: decoded(entry.value())?, former_since_ms: None });
-            }
-            let (set, part, name) = key;
-            let all = (set, part, name, 0, 0)..=(set, part, name, u64::MAX, u64::MAX);
-            for version in transaction.open_table(FORMER)?.range(all)?.rev() {
-                let (since_ms, entry) = decoded(version?.1.value())?;
-                versions.push(Version { entry, former_since_ms: Some(since_ms) });
-            }
-            Ok(versions)
-        })
+        self.read(|transaction| versions(transaction, of, name))
     }
 
     /// The version of a name that has these bytes.
@@ -97,17 +119,13 @@ impl Depot {
         name: &ObjectName,
         digest: ObjectDigest,
     ) -> Result<Option<Found>, DepotError> {
-        let versions = self.history(of, name)?;
-        let Some(Version { entry, .. }) = versions.into_iter().find(|it| it.entry.digest() == Some(digest))
-        else {
-            return Ok(None);
-        };
-        self.read(|transaction| {
-            Ok(Some(Found { entry, content: content(transaction, of, name.as_str(), &entry)? }))
+        self.find(of, name, |transaction| {
+            let mut entries = versions(transaction, of, name)?.into_iter().map(|version| version.entry);
+            Ok(entries.find(|entry| entry.digest() == Some(digest)))
         })
     }
 
-    /// The file of a large object, or of a former version of it. It can be read to its end even if the object goes meanwhile.
+    /// The raw file of a large object, or of a former version of it. Its bytes are not verified: compare their hash with the entry's.
     ///
     /// # Errors
     /// [`DepotError`]: the file is not there, or cannot be read.
@@ -154,6 +172,16 @@ impl Depot {
         })
     }
 
+    /// The orders and the size of one replica; defaults if it is unknown.
+    pub(crate) fn shard(&self, of: &PartOf) -> Result<(Orders, Size), DepotError> {
+        self.read(|transaction| {
+            let key = (of.set.as_str(), of.part.number());
+            let orders = transaction.open_table(COPIES)?.get(key)?.map(|orders| decoded(orders.value()));
+            let size = transaction.open_table(SIZES)?.get(key)?.map(|size| Size::from(size.value()));
+            Ok((orders.transpose()?.unwrap_or_default(), size.unwrap_or_default()))
+        })
+    }
+
     /// Every copy that is here, with its orders.
     ///
     /// # Errors
@@ -177,10 +205,7 @@ impl Depot {
                 let Some(size) = sizes.get((set, part))?.map(|size| Size::from(size.value())) else {
                     continue;
                 };
-                let of = PartOf {
-                    set: SetName::new(set).map_err(corrupted)?,
-                    part: Part::try_from(part).map_err(corrupted)?,
-                };
+                let of = shard((set, part))?;
                 copies.push((of, decoded(orders.value())?, size));
             }
             Ok(copies)

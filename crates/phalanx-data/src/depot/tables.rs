@@ -1,6 +1,8 @@
 //! The tables of a worker's index. Their names, keys and values are the stored format, which [`FORMAT`] numbers.
 
-use redb::{Table, TableDefinition, TableError, WriteTransaction};
+use redb::{
+    Key, ReadOnlyTable, ReadTransaction, Table, TableDefinition, TableError, Value, WriteTransaction,
+};
 
 /// The number of the format that this version writes.
 pub(super) const FORMAT: u8 = 1;
@@ -44,6 +46,29 @@ pub(super) const RECORDS: TableDefinition<'_, (&str, u8, u64), &str> = TableDefi
 /// For each copy with records how often it was let go, and the last number.
 pub(super) const NUMBERS: TableDefinition<'_, CopyKey, (u64, u64)> = TableDefinition::new("numbers");
 
+/// The quarantined objects, with their entries.
+pub(super) const DAMAGED: TableDefinition<'_, NameKey, &[u8]> = TableDefinition::new("damaged");
+/// The chunk hashes of each file, in numbered rows.
+pub(super) const CHUNK_HASHES: TableDefinition<'_, (u128, u64), &[u8]> = TableDefinition::new("chunk-hashes");
+/// Whether each replica is filled.
+pub(super) const FILLED: TableDefinition<'_, CopyKey, bool> = TableDefinition::new("filled");
+
+/// The fact that holds the sum of [`FILES`].
+pub(super) const FILE_BYTES: &str = "file-bytes";
+/// The fact that says that this index has had [`FILLED`] since its creation.
+pub(super) const FILL_MARKS: &str = "fill-marks";
+
+/// Opens a table that an index written by version 0.1.12 lacks until its next commit.
+pub(super) fn optional<K: Key + 'static, V: Value + 'static>(
+    transaction: &ReadTransaction,
+    table: TableDefinition<'_, K, V>,
+) -> Result<Option<ReadOnlyTable<K, V>>, TableError> {
+    match transaction.open_table(table) {
+        Err(TableError::TableDoesNotExist(_)) => Ok(None),
+        opened => opened.map(Some),
+    }
+}
+
 /// All of them, open for one change.
 pub(super) struct Tables<'t> {
     pub(super) copies: Table<'t, CopyKey, &'static [u8]>,
@@ -57,6 +82,10 @@ pub(super) struct Tables<'t> {
     pub(super) former_times: Table<'t, FormerTimeKey, ()>,
     pub(super) records: Table<'t, (&'static str, u8, u64), &'static str>,
     pub(super) numbers: Table<'t, CopyKey, (u64, u64)>,
+    pub(super) facts: Table<'t, &'static str, &'static [u8]>,
+    pub(super) damaged: Table<'t, NameKey, &'static [u8]>,
+    pub(super) chunk_hashes: Table<'t, (u128, u64), &'static [u8]>,
+    pub(super) filled: Table<'t, CopyKey, bool>,
 }
 
 impl<'t> Tables<'t> {
@@ -73,6 +102,10 @@ impl<'t> Tables<'t> {
             former_times: transaction.open_table(FORMER_TIMES)?,
             records: transaction.open_table(RECORDS)?,
             numbers: transaction.open_table(NUMBERS)?,
+            facts: transaction.open_table(FACTS)?,
+            damaged: transaction.open_table(DAMAGED)?,
+            chunk_hashes: transaction.open_table(CHUNK_HASHES)?,
+            filled: transaction.open_table(FILLED)?,
         })
     }
 }

@@ -1,7 +1,8 @@
 //! Writes, and which of two wins.
 
-use std::sync::PoisonError;
+use std::sync::atomic::Ordering::SeqCst;
 
+use blake3::hazmat::ChainingValue;
 use phalanx_base::NodeId;
 use redb::ReadableTable;
 
@@ -95,6 +96,9 @@ pub(super) struct Changing<'c, 't> {
     pub(super) tables: &'c mut Tables<'t>,
     pub(super) now_ms: u64,
     pub(super) used: u64,
+    pub(super) file_bytes: u64,
+    /// The bytes that this change deletes from the index.
+    pub(super) freed: u64,
     pub(super) bytes_max: u64,
     /// Files that belong to no version any more, once the change is synced.
     pub(super) gone: Vec<u128>,
@@ -106,46 +110,55 @@ impl Depot {
     /// # Errors
     /// [`DepotError`]; none of it is written.
     pub fn write(&self, now_ms: u64, me: &NodeId, writes: &[Write]) -> Result<Vec<Written>, DepotError> {
-        let mut used = self.used.lock().unwrap_or_else(PoisonError::into_inner);
-        let placed = writes.iter().map(|write| self.place(write)).collect::<Result<Vec<_>, _>>()?;
-        let (written, now_used, mut gone) = self.changing(now_ms, *used, |changing| {
-            let with_files = writes.iter().zip(&placed);
-            with_files
-                .map(|(write, (_, placed))| changing.write(me, write, *placed))
-                .collect::<Outcome<Vec<_>>>()
-        })?;
-        *used = now_used;
-        // A file whose write was refused belongs to no entry. After an error the next start looks for such.
-        let refused = written.iter().zip(&placed).filter(|(written, _)| **written != Written::Kept);
-        gone.extend(refused.filter(|(_, (_, placed))| *placed == Placed::Now).map(|(_, (id, _))| *id));
-        self.remove_files(&gone);
+        self.write_at((now_ms, now_ms), me, writes)
+    }
+
+    /// As [`write`](Self::write). An entry is refused as too old only if it has expired by `agreed_ms`.
+    pub(crate) fn write_at(
+        &self,
+        (now_ms, agreed_ms): (u64, u64),
+        me: &NodeId,
+        writes: &[Write],
+    ) -> Result<Vec<Written>, DepotError> {
+        let _writer = self.writer()?;
+        let mut written = vec![Written::Full; writes.len()];
+        let outcome = writes.iter().map(|write| self.place(write)).collect::<Result<Vec<_>, _>>();
+        let outcome = outcome.and_then(|placed| {
+            loop {
+                let pending: Vec<usize> =
+                    (0..writes.len()).filter(|at| written[*at] == Written::Full).collect();
+                let on_disk = pending.iter().filter(|at| placed[**at].is_some());
+                let on_disk = on_disk.map(|at| writes[*at].entry.bytes()).sum();
+                let results: Vec<Written> = self.change(now_ms, on_disk, &|changing| {
+                    pending
+                        .iter()
+                        .map(|at| changing.write(agreed_ms, me, &writes[*at], placed[*at].as_ref()))
+                        .collect()
+                })?;
+                pending.into_iter().zip(results).for_each(|(at, result)| written[at] = result);
+                if !written.contains(&Written::Full) || !self.reclaim() {
+                    return Ok(placed);
+                }
+            }
+        });
+        // After an error it is unknown which of the placed files the index refers to.
+        let placed = outcome.inspect_err(|_| self.needs_sweep.store(true, SeqCst))?;
+        for ((write, placed), written) in writes.iter().zip(placed).zip(&written) {
+            let id = content_id(&write.of, write.name.as_str(), write.entry.stamp);
+            match (placed.map(|placed| placed.has_replaced), written) {
+                (Some(true), Written::Kept) => self.adopt_orphan(write.entry.bytes()),
+                (Some(false), _) if matches!(self.has_file(id), Ok(false)) => self.remove_files(&[id]),
+                _ => {}
+            }
+        }
         Ok(written)
     }
 
-    /// Gives the file of a large object its place, before any entry names it.
-    fn place(&self, write: &Write) -> Result<(u128, Placed), DepotError> {
+    /// Moves the file of a large object into place, before any entry refers to it.
+    fn place(&self, write: &Write) -> Result<Option<Placed>, DepotError> {
+        let Content::Arrived(arrival) = write.content else { return Ok(None) };
         let id = content_id(&write.of, write.name.as_str(), write.entry.stamp);
-        let placed = match &write.content {
-            Content::Arrived(arrival) => self.objects.place(*arrival, id, &write.entry),
-            Content::None | Content::Small(_) => Ok(Placed::Before),
-        };
-        Ok((id, placed.map_err(|error| refused(&self.folder, error))?))
-    }
-
-    /// Makes a change, and says how many bytes are taken after it and which files are of no use any more.
-    pub(super) fn changing<T>(
-        &self,
-        now_ms: u64,
-        used: u64,
-        change: impl Fn(&mut Changing<'_, '_>) -> Outcome<T>,
-    ) -> Result<(T, u64, Vec<u128>), DepotError> {
-        let bytes_max = self.config.bytes_max.saturating_sub(self.other_bytes());
-        self.change(|transaction| {
-            let mut tables = Tables::open(transaction)?;
-            let mut changing = Changing { tables: &mut tables, now_ms, used, bytes_max, gone: Vec::new() };
-            let changed = change(&mut changing)?;
-            Ok((changed, changing.used, changing.gone))
-        })
+        self.objects.place(arrival, id, &write.entry).map_err(|error| refused(&self.folder, error))
     }
 }
 
@@ -162,40 +175,73 @@ impl Changing<'_, '_> {
         Ok(known)
     }
 
-    fn write(&mut self, me: &NodeId, write: &Write, placed: Placed) -> Outcome<Written> {
+    fn write(
+        &mut self,
+        agreed_ms: u64,
+        me: &NodeId,
+        write: &Write,
+        placed: Option<&Placed>,
+    ) -> Outcome<Written> {
         let Write { of, name, entry, .. } = write;
         let orders = self.learn(of, &write.orders)?;
-        if !orders.places.present.contains(me) {
-            return Ok(Written::Elsewhere(orders));
-        }
         let known = self.entry(of, name)?;
-        match weigh(known.as_ref(), entry, &orders, self.now_ms) {
-            Verdict::Newer => {}
-            Verdict::Same => return Ok(Written::Kept),
-            Verdict::Older(stamp) => return Ok(Written::Later(stamp)),
-            Verdict::Dead => return Ok(Written::Dead),
+        let is_repair = known == Some(*entry) && self.is_quarantined(of, name, entry)?;
+        if !is_repair {
+            if !orders.places.present.contains(me) {
+                return Ok(Written::Elsewhere(orders));
+            }
+            match weigh(known.as_ref(), entry, &orders, agreed_ms) {
+                Verdict::Newer => {}
+                Verdict::Same => return Ok(Written::Kept),
+                Verdict::Older(stamp) => return Ok(Written::Later(stamp)),
+                Verdict::Dead => return Ok(Written::Dead),
+            }
         }
-        if placed == Placed::Not {
-            return Ok(Written::NotArrived);
+        let (content, hashes) = match (&write.content, placed) {
+            (Content::Arrived(_), None) => return Ok(Written::NotArrived),
+            (Content::Small(content), _) => (Some(content.as_ref()), &[][..]),
+            (_, placed) => (None, placed.map_or(&[][..], |placed| &placed.hashes)),
+        };
+        if is_repair {
+            self.tables.damaged.remove((of.set.as_str(), of.part.number(), name.as_str()))?;
+        } else {
+            if entry.what != What::Removed && !self.make_room(ENTRY_BYTES + entry.bytes())? {
+                return Ok(Written::Full);
+            }
+            if let Some(known) = known {
+                self.take_out(of, name, &known)?;
+                self.retire(of, name, &known)?;
+            }
+            self.add(of, name, entry)?;
         }
-        if entry.what != What::Removed && !self.make_room(ENTRY_BYTES + entry.bytes())? {
-            return Ok(Written::Full);
-        }
-        if let Some(known) = known {
-            self.take_out(of, name, &known)?;
-            self.retire(of, name, &known)?;
-        }
-        self.put_in(of, name, entry)?;
-        let id = content_id(of, name.as_str(), entry.stamp);
-        match (&write.content, entry.what) {
-            (_, What::Removed) => {}
-            (Content::Small(content), _) => drop(self.tables.contents.insert(id, content.as_ref())?),
-            _ => drop(self.tables.files.insert(id, entry.bytes())?),
-        }
-        if matches!(entry.what, What::Records { .. }) {
-            self.number(of, name)?;
-        }
+        self.store(of, name, entry, content, hashes)?;
         Ok(Written::Kept)
+    }
+
+    /// Records the bytes of an entry. A small object without bytes is quarantined.
+    pub(super) fn store(
+        &mut self,
+        of: &PartOf,
+        name: &ObjectName,
+        entry: &Entry,
+        content: Option<&[u8]>,
+        hashes: &[ChainingValue],
+    ) -> Outcome<()> {
+        let id = content_id(of, name.as_str(), entry.stamp);
+        match content {
+            _ if entry.what == What::Removed => {}
+            Some(content) => drop(self.tables.contents.insert(id, content)?),
+            None if entry.is_small() => {
+                let key = (of.set.as_str(), of.part.number(), name.as_str());
+                self.tables.damaged.insert(key, encoded(entry).as_slice())?;
+            }
+            None => {
+                let is_new = self.tables.files.insert(id, entry.bytes())?.is_none();
+                self.file_bytes += if is_new { entry.bytes() } else { 0 };
+                self.store_hashes(id, hashes)?;
+            }
+        }
+        Ok(())
     }
 
     /// The last word on a name.
@@ -204,10 +250,14 @@ impl Changing<'_, '_> {
         entry.map(|entry| decoded(entry.value())).transpose()
     }
 
-    fn put_in(&mut self, of: &PartOf, name: &ObjectName, entry: &Entry) -> Outcome<()> {
+    /// Adds an entry for a name that has none.
+    pub(super) fn add(&mut self, of: &PartOf, name: &ObjectName, entry: &Entry) -> Outcome<()> {
         let (set, part, stamp) = (of.set.as_str(), of.part.number(), entry.stamp);
         self.tables.entries.insert((set, part, name.as_str()), encoded(entry).as_slice())?;
         self.tables.times.insert((set, part, stamp.ms, stamp.lot, name.as_str()), ())?;
+        if matches!(entry.what, What::Records { .. }) {
+            self.number(of, name)?;
+        }
         self.count(of, name, entry, true)
     }
 
@@ -216,6 +266,7 @@ impl Changing<'_, '_> {
         let (set, part, stamp) = (of.set.as_str(), of.part.number(), entry.stamp);
         self.tables.entries.remove((set, part, name.as_str()))?;
         self.tables.times.remove((set, part, stamp.ms, stamp.lot, name.as_str()))?;
+        self.tables.damaged.remove((set, part, name.as_str()))?;
         self.count(of, name, entry, false)
     }
 

@@ -35,10 +35,12 @@ impl Basis {
 pub(super) struct Fed<E> {
     engine: E,
     basis: Basis,
+    /// [`Depot::losses`] when the engine was opened: a rebuilt index numbers records differently.
+    losses: u64,
 }
 
 /// Opens the engine of a copy, and removes what is left of earlier ones.
-fn open<E: Engine>(parent: &Path, basis: Basis) -> Result<Fed<E>, AnyError> {
+fn open<E: Engine>(parent: &Path, basis: Basis, losses: u64) -> Result<Fed<E>, AnyError> {
     let folder = parent.join(basis.folder());
     fs::create_dir_all(&folder)?;
     for other in fs::read_dir(parent)? {
@@ -53,7 +55,7 @@ fn open<E: Engine>(parent: &Path, basis: Basis) -> Result<Fed<E>, AnyError> {
         fs::create_dir_all(&folder)?;
         E::open(&folder)
     })?;
-    Ok(Fed { engine, basis })
+    Ok(Fed { engine, basis, losses })
 }
 
 /// The records of an entry; an entry that another version has written has none that this one knows.
@@ -74,21 +76,24 @@ pub(super) fn feed<E: Engine>(
     kept: Option<Fed<E>>,
 ) -> Result<Option<Fed<E>>, AnyError> {
     let Some(numbering) = depot.numbering(of)? else { return Ok(None) };
-    let basis = Basis::of(&numbering);
-    let mut fed = match kept.filter(|kept| kept.basis == basis) {
+    let (basis, losses) = (Basis::of(&numbering), depot.losses());
+    let mut fed = match kept.filter(|kept| (kept.basis, kept.losses) == (basis, losses)) {
         Some(kept) => kept,
-        None => open::<E>(&folder::<E>(engines, of), basis)?,
+        None => open::<E>(&folder::<E>(engines, of), basis, losses)?,
     };
     if fed.engine.applied() > numbering.last {
         // Its copy was lost, and it was not.
         let parent = folder::<E>(engines, of);
         drop(fed);
         fs::remove_dir_all(&parent)?;
-        fed = open::<E>(&parent, basis)?;
+        fed = open::<E>(&parent, basis, losses)?;
     }
     let begin_ms = numbering.orders.keep_ms.map(|keep_ms| now_ms.saturating_sub(keep_ms));
     loop {
         let next = depot.records(of, fed.engine.applied(), BATCH_BYTES_MAX)?;
+        if depot.losses() != losses {
+            return Err("the index was damaged and has been rebuilt".into());
+        }
         let Some(last) = next.last() else { break };
         let is_alive = |record: &&Numbered| {
             record.stamp > basis.floor && begin_ms.is_none_or(|begin_ms| record.stamp.ms >= begin_ms)

@@ -10,7 +10,7 @@ use super::engine::{Engine, Records, RecordsQuery};
 use super::feeding::{Fed, feed};
 use crate::depot::Depot;
 use crate::part::{Part, PartOf};
-use crate::server::{Clock, DataServer};
+use crate::server::{DataServer, ExpiryClock};
 
 /// The engines of copies; each is held by the one that asks it.
 type Engines<E> = Mutex<BTreeMap<PartOf, Arc<Mutex<Option<Fed<E>>>>>>;
@@ -19,7 +19,7 @@ type Engines<E> = Mutex<BTreeMap<PartOf, Arc<Mutex<Option<Fed<E>>>>>>;
 /// the same.
 pub struct RecordServer<E: Engine> {
     depot: Arc<Depot>,
-    clock: Clock,
+    clock: Arc<ExpiryClock>,
     folder: PathBuf,
     engines: Arc<Engines<E>>,
 }
@@ -66,7 +66,7 @@ impl<E: Engine> RecordServer<E> {
     ) -> Result<E::Found, AnyError> {
         let mut place = lock(place);
         // One that fails is dropped, and opened anew for the next caller.
-        let fed = feed::<E>(&self.depot, &self.folder, of, (self.clock)(), place.take())?;
+        let fed = feed::<E>(&self.depot, &self.folder, of, self.clock.agreed_ms(), place.take())?;
         let fed = fed.ok_or("this worker has no copy of it")?;
         let found = fed.query(query);
         *place = Some(fed);

@@ -19,7 +19,8 @@ const WRITES_MAX: usize = 4_096;
 /// Some writes of one caller, and the way to tell it what has become of them.
 struct Waiting {
     me: NodeId,
-    now_ms: u64,
+    /// The worker's time, and the time by which entries expire.
+    now_ms: (u64, u64),
     writes: Vec<Write>,
     reply: oneshot::Sender<Result<Vec<Written>, CopyError>>,
 }
@@ -42,7 +43,7 @@ impl Committing {
     pub(super) async fn write(
         &self,
         cx: &RequestContext,
-        now_ms: u64,
+        now_ms: (u64, u64),
         of: &PartOf,
         orders: &Orders,
         entries: Vec<EntrySent>,
@@ -90,7 +91,7 @@ impl Committing {
             replies.push((waiting.writes.len(), waiting.reply));
             writes.extend(waiting.writes);
         }
-        let mut written = match self.depot.write(now_ms, &me, &writes) {
+        let mut written = match self.depot.write_at(now_ms, &me, &writes) {
             Ok(written) => Ok(written.into_iter()),
             Err(error) if error.is_full() => Ok(vec![Written::Full; writes.len()].into_iter()),
             Err(error) => Err(CopyError::from(error)),

@@ -1,19 +1,16 @@
 //! The bytes of large objects: taken from a caller, and given to one.
 
-use std::fs::File;
-use std::io::{self, Read, Seek, SeekFrom};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use phalanx_jobs::{OutgoingTransfer, Signal, TaskContext, Transfer};
 use tokio::time::timeout;
 
-use crate::depot::{Arrival, Depot};
+use crate::depot::{Arrival, Depot, ObjectFile};
 use crate::entry::Entry;
 use crate::name::ObjectName;
 use crate::part::PartOf;
-use crate::wire::{Copies, CopyCommand, CopyError, CopySoFar, CopyTaskEnd, PIECE_BYTES_MAX};
+use crate::wire::{Copies, CopyCommand, CopyError, CopySoFar, CopyTaskEnd};
 
 /// How long a task waits for a caller that says nothing. Until then no other caller can go on with the same bytes.
 const IDLE_MAX: Duration = Duration::from_secs(10);
@@ -114,16 +111,12 @@ pub(super) async fn give(
     name: ObjectName,
     entry: Entry,
 ) -> Result<CopyTaskEnd, CopyError> {
-    let depot = depot.clone();
-    let opened = cx.blocking(move || depot.file(&of, &name, &entry)).await;
-    let opened = opened.map_err(|error| CopyError::Disk(error.to_string()))?;
-    let mut file = opened.map_err(|error| {
-        tracing::debug!(%error, "an object is gone");
-        CopyError::Gone
-    })?;
+    let store = depot.clone();
+    let opened = cx.blocking(move || store.open_object(&of, &name, &entry)).await;
+    let mut file = opened.map_err(|error| CopyError::Disk(error.to_string()))??.ok_or(CopyError::Gone)?;
     loop {
         match heard(cx).await? {
-            Heard::Wanted(wanted) => file = send(cx, file, wanted).await?,
+            Heard::Wanted(wanted) => file = send(cx, depot, file, wanted).await?,
             Heard::Command(command, reply) => {
                 reply.send(Ok(CopySoFar { bytes: 0, digest: crate::ObjectDigest::of(&[]) })).await;
                 if command == CopyCommand::Done {
@@ -136,13 +129,17 @@ pub(super) async fn give(
 }
 
 /// Answers one fetch. The note is the place where it begins.
-async fn send(cx: &TaskContext<Copies>, file: File, mut wanted: OutgoingTransfer) -> Result<File, CopyError> {
-    let from: u64 = postcard::from_bytes(wanted.note()).unwrap_or_default();
-    let (mut file, sought) = with(cx, file, move |file| file.seek(SeekFrom::Start(from))).await?;
-    sought?;
+async fn send(
+    cx: &TaskContext<Copies>,
+    store: &Arc<Depot>,
+    mut file: ObjectFile,
+    mut wanted: OutgoingTransfer,
+) -> Result<ObjectFile, CopyError> {
+    let mut from: u64 = postcard::from_bytes(wanted.note()).unwrap_or_default();
     loop {
+        let depot = store.clone();
         let piece;
-        (file, piece) = with(cx, file, piece_of).await?;
+        (file, piece) = with(cx, file, move |file| depot.read_chunk(file, from)).await?;
         match piece {
             Ok(piece) if piece.is_empty() => {
                 // A reader that has not got all of it asks again.
@@ -150,6 +147,7 @@ async fn send(cx: &TaskContext<Copies>, file: File, mut wanted: OutgoingTransfer
                 return Ok(file);
             }
             Ok(piece) => {
+                from += piece.len() as u64;
                 if wanted.send(piece).await.is_err() {
                     return Ok(file);
                 }
@@ -160,15 +158,4 @@ async fn send(cx: &TaskContext<Copies>, file: File, mut wanted: OutgoingTransfer
             }
         }
     }
-}
-
-fn piece_of(file: &mut File) -> io::Result<Bytes> {
-    let mut piece = Vec::with_capacity(PIECE_BYTES_MAX);
-    file.take(PIECE_BYTES_MAX as u64).read_to_end(&mut piece)?;
-    Ok(piece.into())
-}
-
-/// One piece of an object, for a caller without a task.
-pub(super) fn piece(mut file: File, from: u64) -> Result<Bytes, CopyError> {
-    file.seek(SeekFrom::Start(from)).and_then(|_| piece_of(&mut file)).map_err(CopyError::from)
 }

@@ -164,4 +164,12 @@ pub struct WorkerCounts {
     pub transfers_out: TransferCounts,
     /// How full its machine is.
     pub usage: Usage,
+    /// Whether its data store cannot answer: the index is being checked or rebuilt, or the disk fails.
+    pub data_store_unavailable: bool,
+    /// Whether its data store has lost an index, and no operator has acknowledged that.
+    pub data_index_lost: bool,
+    /// Damaged objects in its data store that wait for repair.
+    pub data_quarantined: u64,
+    /// Damaged objects that its data store has found.
+    pub data_damage_found: u64,
 }

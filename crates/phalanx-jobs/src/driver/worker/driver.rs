@@ -249,7 +249,11 @@ impl Driver {
             Input::TaskQuestion(asked) => self.answer_question(asked),
             Input::Usage(usage) => self.core.handle_usage(usage),
             // The reader may be gone.
-            Input::Counts(reply) => drop(reply.send(self.tally.tell(&self.core))),
+            Input::Counts(reply) => {
+                let mut counts = self.tally.tell(&self.core);
+                self.tasks.shelving.iter().for_each(|shelving| shelving.report(&mut counts));
+                drop(reply.send(counts));
+            }
             Input::Parting(heard) => self.parting.wait(heard),
             Input::Discovered(addresses) => {
                 if let Some(Search { finder, .. }) = &mut self.search {

@@ -41,6 +41,10 @@ impl Shelving {
         Some(Self { shelf, spawn: spawn.clone(), answers: answers.clone() })
     }
 
+    pub(super) fn report(&self, counts: &mut crate::WorkerCounts) {
+        self.shelf.report(counts);
+    }
+
     /// Looks whether a task is started beside something. Its body is what stands before that.
     pub(super) fn find(&self, task: &TaskId, is_kept: bool, body: &mut Bytes) -> Option<Held> {
         let number = match split(body) {

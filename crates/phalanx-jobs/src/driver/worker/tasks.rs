@@ -48,7 +48,7 @@ pub(super) struct RunningTasks {
     pub(super) spans: Spans,
     answers: Sender<FromUser>,
     spawn: Arc<dyn Spawn>,
-    shelving: Option<Shelving>,
+    pub(super) shelving: Option<Shelving>,
     /// When the worker's lease expires; `None` until it has had an owner.
     lease: Option<Instant>,
 }

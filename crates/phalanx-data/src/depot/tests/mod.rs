@@ -1,5 +1,9 @@
 //! A worker's copies on a real disk: what is kept, who wins, what goes, and what arrives in pieces.
 
+mod damage;
+mod index;
+mod space;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -18,7 +22,7 @@ use crate::stamp::Stamp;
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
 
-fn me() -> NodeId {
+pub(crate) fn me() -> NodeId {
     "disk-1".parse().unwrap()
 }
 
@@ -26,7 +30,7 @@ fn config() -> DepotConfig {
     DepotConfig { cluster: "media".to_owned(), bytes_max: 10 << 20 }
 }
 
-fn open(folder: &TempDir) -> Arc<Depot> {
+pub(crate) fn open(folder: &TempDir) -> Arc<Depot> {
     Arc::new(Depot::open(folder.path().join("data"), config()).unwrap())
 }
 
@@ -36,7 +40,7 @@ fn places(count: u64, present: &[&str]) -> Orders {
     Orders { places, ..Orders::default() }
 }
 
-fn put(name: &str, ms: u64, content: &[u8]) -> Write {
+pub(crate) fn put(name: &str, ms: u64, content: &[u8]) -> Write {
     let name: ObjectName = name.parse().unwrap();
     let what = What::Object { bytes: content.len() as u64, digest: ObjectDigest::of(content) };
     Write {

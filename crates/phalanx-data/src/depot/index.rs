@@ -1,0 +1,294 @@
+//! The life cycle of the index: opening, transactions, and recovery from a failure.
+
+use std::io::{self, ErrorKind};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
+use std::sync::{Arc, Condvar, Mutex, PoisonError, RwLock};
+use std::time::Duration;
+
+use redb::{Database, DatabaseError, ReadTransaction, ReadableDatabase, ReadableTable};
+
+use super::index_file::{self, IndexFile};
+use super::objects::sync_folder;
+use super::page_checksums::{Backend, Mode, Pages, checksum_path};
+use super::size::Size;
+use super::tables::{FACTS, FILE_BYTES, FILES, FILL_MARKS, FORMAT, SIZES, Tables, optional};
+use super::{Depot, DepotError, Outcome, refused};
+
+/// How much of the index stays in memory. The page cache holds more of it.
+const CACHE_BYTES: usize = 64 << 20;
+
+/// How long a request waits while the index is checked, rebuilt or compacted.
+const BUSY_WAIT: Duration = Duration::from_secs(5);
+
+/// Opens the caller's index file.
+pub(super) type OpenFile = Box<dyn Fn() -> io::Result<Box<dyn IndexFile>> + Send + Sync>;
+
+/// The database and its state.
+#[derive(Default)]
+pub(super) struct Index {
+    /// `None`: the index is in the store's directory.
+    given: Option<OpenFile>,
+    database: RwLock<Option<Database>>,
+    /// The number of threads that have the database to themselves, or wait for that.
+    exclusive: Mutex<usize>,
+    shared_again: Condvar,
+    /// Counts successful openings, so that threads that saw the same failure reopen only once.
+    openings: AtomicU64,
+    /// Whether a page failed its checksum, or the database panicked.
+    suspect: Arc<AtomicBool>,
+    is_open: AtomicBool,
+}
+
+impl Index {
+    pub(super) fn given(open_file: OpenFile) -> Self {
+        Self { given: Some(open_file), ..Self::default() }
+    }
+
+    fn exclusive_count(&self) -> std::sync::MutexGuard<'_, usize> {
+        self.exclusive.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Runs long work on the database. Other threads fail after [`BUSY_WAIT`] instead of piling up behind it.
+    pub(super) fn exclusively<T>(&self, work: impl FnOnce(&mut Option<Database>) -> T) -> T {
+        *self.exclusive_count() += 1;
+        let done = work(&mut self.database.write().unwrap_or_else(PoisonError::into_inner));
+        *self.exclusive_count() -= 1;
+        self.shared_again.notify_all();
+        done
+    }
+
+    pub(super) fn is_busy(&self) -> bool {
+        *self.exclusive_count() > 0
+    }
+
+    pub(super) fn is_available(&self) -> bool {
+        self.is_open.load(SeqCst) && !self.is_busy()
+    }
+}
+
+/// Turns a panic of redb, which a damaged page can cause, into an error.
+pub(super) fn guarded<T>(work: impl FnOnce() -> Outcome<T>) -> Outcome<T> {
+    catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|_| {
+        Err(redb::Error::Io(io::Error::new(ErrorKind::InvalidData, "the database cannot decode a page")))
+    })
+}
+
+/// Closes a database, which commits once more and so may meet damage.
+pub(super) fn close(database: Option<Database>) {
+    let _ = guarded(|| {
+        drop(database);
+        Ok(())
+    });
+}
+
+fn is_bad_data(error: &io::Error) -> bool {
+    matches!(error.kind(), ErrorKind::InvalidData | ErrorKind::UnexpectedEof)
+}
+
+impl Depot {
+    pub(super) fn index_path(&self) -> PathBuf {
+        self.folder.join("index.redb")
+    }
+
+    /// Opens the index unless it is open. This takes long if the index must be checked or rebuilt.
+    pub(crate) fn open_index(&self) -> Result<(), DepotError> {
+        if self.index.is_open.load(SeqCst) { Ok(()) } else { self.reopen(0) }
+    }
+
+    /// Reads from one snapshot of the index.
+    pub(super) fn read<T>(&self, read: impl Fn(&ReadTransaction) -> Outcome<T>) -> Result<T, DepotError> {
+        self.with_index(|database| read(&database.begin_read()?))
+    }
+
+    pub(super) fn wait_for_index(&self) -> Result<(), DepotError> {
+        let count = self.index.exclusive_count();
+        let waited = self.index.shared_again.wait_timeout_while(count, BUSY_WAIT, |count| *count > 0);
+        match *waited.unwrap_or_else(PoisonError::into_inner).0 {
+            0 => Ok(()),
+            _ => Err(DepotError::Busy { path: self.folder.clone() }),
+        }
+    }
+
+    /// Runs a transaction. If the database has failed, opens it again and retries once.
+    pub(super) fn with_index<T>(&self, work: impl Fn(&Database) -> Outcome<T>) -> Result<T, DepotError> {
+        let attempt = || {
+            self.wait_for_index()?;
+            let database = self.index.database.read().unwrap_or_else(PoisonError::into_inner);
+            let outcome = guarded(|| database.as_ref().map_or(Err(redb::Error::DatabaseClosed), &work));
+            Ok((self.index.openings.load(SeqCst), outcome))
+        };
+        let (openings, outcome) = attempt()?;
+        match outcome {
+            Err(redb::Error::Io(error)) if is_bad_data(&error) => self.index.suspect.store(true, SeqCst),
+            Err(redb::Error::PreviousIo | redb::Error::DatabaseClosed) => {}
+            outcome => return outcome.map_err(|error| self.failed(error)),
+        }
+        self.reopen(openings)?;
+        attempt()?.1.map_err(|error| self.failed(error))
+    }
+
+    fn reopen(&self, openings: u64) -> Result<(), DepotError> {
+        self.index.exclusively(|database| {
+            if self.index.openings.load(SeqCst) != openings {
+                return Ok(());
+            }
+            self.index.is_open.store(false, SeqCst);
+            close(database.take());
+            *database = Some(match &self.index.given {
+                Some(open_file) => self.open_given(open_file)?,
+                None => self.open_in_folder()?,
+            });
+            self.index.suspect.store(false, SeqCst);
+            self.index.openings.fetch_add(1, SeqCst);
+            self.index.is_open.store(true, SeqCst);
+            Ok(())
+        })
+    }
+
+    /// A file of the caller's has no page checksums, so it is checked each time.
+    fn open_given(&self, open_file: &OpenFile) -> Result<Database, DepotError> {
+        let file = || open_file().map_err(|error| refused(&self.folder, error));
+        let open = || {
+            let backend = index_file::Backend(file()?);
+            let mut builder = Database::builder();
+            self.load(false, || builder.set_check_integrity_on_open(true).create_with_backend(backend))
+        };
+        match open() {
+            Err(DepotError::Damaged { reason, .. }) => {
+                self.record_loss(&reason)?;
+                let file = file()?;
+                file.set_len(0).and_then(|()| file.sync()).map_err(|error| refused(&self.folder, error))?;
+                open()
+            }
+            opened => opened,
+        }
+    }
+
+    fn open_in_folder(&self) -> Result<Database, DepotError> {
+        let path = self.index_path();
+        let has_bytes = |path: &std::path::Path| match path.metadata() {
+            Err(error) if error.kind() != ErrorKind::NotFound => Err(refused(path, error)),
+            file => Ok(file.is_ok_and(|file| file.len() > 0)),
+        };
+        if !has_bytes(&path)? {
+            let has_objects = self.objects.exist().map_err(|error| refused(&self.folder, error))?;
+            if has_objects || has_bytes(&checksum_path(&path))? {
+                self.record_loss("the file is missing or empty")?;
+            }
+            return self.create_index();
+        }
+        if !self.index.suspect.load(SeqCst) && has_bytes(&checksum_path(&path))? {
+            match self.open_file(Mode::Verify) {
+                Err(DepotError::Damaged { .. }) => {}
+                opened => return opened,
+            }
+        }
+        tracing::info!(index = %path.display(), "checking the whole index");
+        match self.open_file(Mode::Check) {
+            Err(DepotError::Damaged { reason, .. }) => self.rebuild(&reason),
+            opened => opened,
+        }
+    }
+
+    pub(super) fn create_index(&self) -> Result<Database, DepotError> {
+        let database = self.open_file(Mode::Verify)?;
+        sync_folder(&self.folder).map_err(|error| refused(&self.folder, error))?;
+        Ok(database)
+    }
+
+    fn open_file(&self, mode: Mode) -> Result<Database, DepotError> {
+        self.load(mode == Mode::Check, || {
+            let pages = Pages::open(&self.index_path(), mode, self.index.suspect.clone())?;
+            let mut builder = Database::builder();
+            builder.set_cache_size(CACHE_BYTES).set_check_integrity_on_open(mode == Mode::Check);
+            let database = builder.create_with_backend(Backend(pages.clone()))?;
+            if mode == Mode::Check {
+                pages.recompute()?;
+            }
+            Ok(database)
+        })
+    }
+
+    /// Opens a database, checks that it is this cluster's, and reads its totals.
+    fn load(
+        &self,
+        recount: bool,
+        open: impl FnOnce() -> Result<Database, DatabaseError>,
+    ) -> Result<Database, DepotError> {
+        let loaded = guarded(|| {
+            let database = open()?;
+            match self.is_ours(&database.begin_read()?)? {
+                Ok(true) => {}
+                Ok(false) => self.initialize(&database)?,
+                Err(error) => return Ok(Err(error)),
+            }
+            self.read_totals(&database.begin_read()?, recount)?;
+            Ok(Ok(database))
+        });
+        loaded.map_err(|error| self.failed(error))?
+    }
+
+    /// `Ok(false)` for a new index.
+    pub(super) fn is_ours(&self, transaction: &ReadTransaction) -> Outcome<Result<bool, DepotError>> {
+        let Some(facts) = optional(transaction, FACTS)? else { return Ok(Ok(false)) };
+        let (format, cluster) = (facts.get("format")?, facts.get("cluster")?);
+        let path = self.folder.clone();
+        Ok(match (format.as_ref().map(|it| it.value()), cluster.as_ref().map(|it| it.value())) {
+            (Some([format]), _) if *format > FORMAT => {
+                Err(DepotError::Later { path, format: *format, known: FORMAT })
+            }
+            (Some([_]), Some(cluster)) if cluster == self.config.cluster.as_bytes() => Ok(true),
+            (Some([_]), Some(cluster)) => Err(DepotError::OtherCluster {
+                path,
+                ours: self.config.cluster.clone(),
+                theirs: String::from_utf8_lossy(cluster).into_owned(),
+            }),
+            _ => Err(DepotError::Damaged { path, reason: "its format or cluster is missing".to_owned() }),
+        })
+    }
+
+    fn initialize(&self, database: &Database) -> Outcome<()> {
+        let transaction = database.begin_write()?;
+        {
+            // Creates each table for readers.
+            let mut tables = Tables::open(&transaction)?;
+            tables.facts.insert("format", [FORMAT].as_slice())?;
+            tables.facts.insert("cluster", self.config.cluster.as_bytes())?;
+            tables.facts.insert(FILL_MARKS, [].as_slice())?;
+        }
+        Ok(transaction.commit()?)
+    }
+
+    /// `recount`: an earlier version, which does not maintain [`FILE_BYTES`], may have written the index.
+    fn read_totals(&self, transaction: &ReadTransaction, recount: bool) -> Outcome<()> {
+        let mut used = 0_u64;
+        for sizes in transaction.open_table(SIZES)?.iter()? {
+            used += Size::from(sizes?.1.value()).taken();
+        }
+        let stored = transaction.open_table(FACTS)?.get(FILE_BYTES)?.filter(|_| !recount);
+        let file_bytes = match stored.and_then(|stored| stored.value().try_into().ok()) {
+            Some(stored) => u64::from_le_bytes(stored),
+            None => {
+                let files = transaction.open_table(FILES)?;
+                files.iter()?.map(|file| file.map(|file| file.1.value())).sum::<Result<u64, _>>()?
+            }
+        };
+        self.usage.used.store(used, SeqCst);
+        self.usage.file_bytes.store(file_bytes, SeqCst);
+        self.count_damaged(transaction)
+    }
+
+    pub(super) fn failed(&self, error: redb::Error) -> DepotError {
+        let path = self.folder.clone();
+        match error {
+            redb::Error::DatabaseAlreadyOpen => DepotError::InUse { path },
+            redb::Error::Io(error) if !is_bad_data(&error) => DepotError::Refused { path, error },
+            redb::Error::PreviousIo | redb::Error::DatabaseClosed if !self.index.suspect.load(SeqCst) => {
+                DepotError::Refused { path, error: io::Error::other("the disk fails repeatedly") }
+            }
+            error => DepotError::Damaged { path, reason: error.to_string() },
+        }
+    }
+}

@@ -1,0 +1,48 @@
+//! Limits hold for the real size of the directory, and expiry needs a second clock.
+
+use super::damage::upload;
+use super::*;
+use crate::depot::space::allocated;
+
+#[test]
+fn the_index_stays_within_the_limit_and_removals_free_its_space() {
+    let folder = TempDir::new().unwrap();
+    let depot = open(&folder);
+    // The index rounds each of these up to twice its size.
+    let batch = |round: u32| (0..8).map(move |number| format!("{round}-{number}"));
+    let mut rounds = 0;
+    loop {
+        let writes: Vec<Write> = batch(rounds).map(|name| put(&name, 5, &[7; 33_000])).collect();
+        rounds += 1;
+        if depot.write(10, &me(), &writes).unwrap().contains(&Written::Full) {
+            break;
+        }
+    }
+    assert!(allocated(&depot.index_path()) <= config().bytes_max + (2 << 20));
+    let removals: Vec<Write> = (0..rounds).flat_map(batch).map(|name| remove(&name, 6)).collect();
+    assert!(depot.write(11, &me(), &removals).unwrap().iter().all(|written| *written == Written::Kept));
+    upload(&depot, "film", 7, &vec![7; 8 << 20]);
+    assert!(allocated(&depot.index_path()) <= 3 << 20);
+}
+
+#[test]
+fn an_interrupted_upload_gives_way_to_a_new_one() {
+    let folder = TempDir::new().unwrap();
+    let depot = open(&folder);
+    depot.arrive(9, 8 << 20).unwrap().take(&vec![7; 6 << 20]).unwrap();
+    upload(&depot, "film", 7, &vec![7; 6 << 20]);
+}
+
+#[test]
+fn a_clock_that_runs_ahead_neither_expires_nor_refuses_objects() {
+    let folder = TempDir::new().unwrap();
+    let depot = open(&folder);
+    let mut cat = put("cat", DAY_MS, b"meow");
+    cat.orders.keep_ms = Some(30 * DAY_MS);
+    let written = depot.write_at((41 * DAY_MS, DAY_MS), &me(), std::slice::from_ref(&cat));
+    assert_eq!(written.unwrap(), [Written::Kept]);
+    for (agreed_ms, is_kept) in [(0, true), (DAY_MS, true), (32 * DAY_MS, false)] {
+        while depot.tidy_at(41 * DAY_MS, agreed_ms).unwrap() {}
+        assert_eq!(read(&depot, &cat).is_some(), is_kept);
+    }
+}

@@ -1,0 +1,95 @@
+//! Write transactions on the index, and the totals that follow them.
+
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::{MutexGuard, PoisonError};
+
+use redb::{Database, ReadableTable, ReadableTableMetadata};
+
+use super::tables::{FILE_BYTES, Tables};
+use super::writing::Changing;
+use super::{Depot, DepotError, Outcome};
+
+/// After a crash redb reads the whole index, unless the last commit saved the allocator state, which costs a second sync. Every commit
+/// saves it once the index holds this much. A smaller index saves it when writes pause.
+const ALWAYS_SAVE_BYTES: u64 = 1 << 30;
+
+type Change<'c, T> = &'c dyn Fn(&mut Changing<'_, '_>) -> Outcome<T>;
+
+impl Depot {
+    /// The lock that a writer holds from placing its files until it has deleted the obsolete ones.
+    pub(super) fn writer(&self) -> Result<MutexGuard<'_, ()>, DepotError> {
+        self.wait_for_index()?;
+        Ok(self.writer.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// Makes a change and syncs it.
+    pub(super) fn make<T>(
+        &self,
+        now_ms: u64,
+        change: impl Fn(&mut Changing<'_, '_>) -> Outcome<T>,
+    ) -> Result<T, DepotError> {
+        let _writer = self.writer()?;
+        self.change(now_ms, 0, &change)
+    }
+
+    /// As [`make`](Self::make), for a caller that holds the writer's lock and has `placed` bytes of new files on disk. If the disk is
+    /// full, the change is retried with the space of the reserve.
+    pub(super) fn change<T>(&self, now_ms: u64, placed: u64, change: Change<'_, T>) -> Result<T, DepotError> {
+        let attempt =
+            || self.with_index(|database| self.commit(database, (now_ms, self.limit(placed)), false, change));
+        let (changed, gone) = match attempt() {
+            Err(error) if error.is_full() && self.release_reserve() | self.objects.drop_interrupted() => {
+                attempt()
+            }
+            outcome => outcome,
+        }?;
+        self.remove_files(&gone);
+        Ok(changed)
+    }
+
+    /// Commits one transaction. Also returns the files that no version refers to any longer.
+    pub(super) fn commit<T>(
+        &self,
+        database: &Database,
+        (now_ms, bytes_max): (u64, u64),
+        saves_allocator: bool,
+        change: Change<'_, T>,
+    ) -> Outcome<(T, Vec<u128>)> {
+        let mut transaction = database.begin_write()?;
+        let (used, file_bytes) = (self.usage.used.load(SeqCst), self.usage.file_bytes.load(SeqCst));
+        let saves_allocator = saves_allocator || used.saturating_sub(file_bytes) >= ALWAYS_SAVE_BYTES;
+        transaction.set_quick_repair(saves_allocator);
+        if phalanx_base::planted!("data-not-synced") {
+            transaction.set_durability(redb::Durability::None)?;
+        }
+        let mut tables = Tables::open(&transaction)?;
+        let mut changing =
+            Changing { tables: &mut tables, now_ms, used, file_bytes, freed: 0, bytes_max, gone: Vec::new() };
+        let changed = change(&mut changing)?;
+        let Changing { used, file_bytes, freed, gone, .. } = changing;
+        if tables.facts.get(FILE_BYTES)?.is_none_or(|stored| stored.value() != file_bytes.to_le_bytes()) {
+            tables.facts.insert(FILE_BYTES, file_bytes.to_le_bytes().as_slice())?;
+        }
+        let quarantined = tables.damaged.len()?;
+        drop(tables);
+        transaction.commit()?;
+        self.usage.used.store(used, SeqCst);
+        self.usage.file_bytes.store(file_bytes, SeqCst);
+        self.usage.freed.fetch_add(freed, SeqCst);
+        self.quarantined.store(quarantined, SeqCst);
+        match saves_allocator {
+            true => self.unsaved_commits.store(0, SeqCst),
+            false => drop(self.unsaved_commits.fetch_add(1, SeqCst)),
+        }
+        Ok((changed, gone))
+    }
+
+    /// Saves the allocator state if there was no commit since the previous call, which returned `previous`.
+    pub(crate) fn checkpoint_if_idle(&self, previous: u64) -> Result<u64, DepotError> {
+        if previous > 0 && self.unsaved_commits.load(SeqCst) == previous {
+            let _writer = self.writer()?;
+            self.with_index(|database| self.commit(database, (0, 0), true, &|_| Ok(())))?;
+        }
+        Ok(self.unsaved_commits.load(SeqCst))
+    }
+}

@@ -1,0 +1,174 @@
+//! Maintenance requests to a worker's replica store: replica states, quarantine and verification.
+//!
+//! Programs that embed a worker register only the job class [`Copies`](crate::Copies), whose messages are frozen. A request is therefore
+//! sent as a tombstone with content. No valid write has that form, so an earlier version rejects it and changes nothing.
+
+use bytes::Bytes;
+use phalanx_base::NodeId;
+use serde::{Deserialize, Serialize};
+
+use crate::cluster::{Cluster, NoAnswer, ask};
+use crate::entry::{Entry, What};
+use crate::name::{ObjectName, SetName};
+use crate::part::{Part, PartOf};
+use crate::places::{Orders, ReplicaState};
+use crate::stamp::Stamp;
+use crate::wire::{CopyAnswer, CopyError, CopyQuestion, EntrySent};
+
+/// The set and object name in the message that carries a request.
+const ENVELOPE: &str = "maintenance";
+
+/// A request to a replica store. Add variants only at the end.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum Request {
+    /// Lists the replica states, [`NAMES_MAX`](crate::wire::NAMES_MAX) per page.
+    States {
+        /// The last shard of the previous page.
+        after: Option<PartOf>,
+    },
+    /// Persists whether replicas are filled.
+    Mark {
+        /// The set.
+        set: SetName,
+        /// Its shards.
+        parts: Vec<Part>,
+        /// `true` makes the replicas in sync, `false` makes them filling.
+        filled: bool,
+    },
+    /// Starts a fill. The store forgets the token when the replica loses data or the process ends.
+    BeginFill {
+        /// The shard.
+        of: PartOf,
+        /// A random number that identifies the fill.
+        token: u64,
+    },
+    /// Marks the replica as filled if the store still has the token.
+    EndFill {
+        /// The shard.
+        of: PartOf,
+        /// The token of [`BeginFill`](Self::BeginFill).
+        token: u64,
+    },
+    /// Lists the first [`NAMES_MAX`](crate::wire::NAMES_MAX) quarantined objects of a shard.
+    Damaged {
+        /// The shard.
+        of: PartOf,
+    },
+    /// Verifies the next objects of a shard, and quarantines the damaged ones.
+    Verify {
+        /// The shard.
+        of: PartOf,
+        /// Where the previous request stopped.
+        after: Option<Cursor>,
+    },
+    /// Acknowledges a lost index: deletes the damaged index file and the object files that no entry refers to.
+    DiscardLost,
+}
+
+/// The reply to a [`Request`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum Reply {
+    /// The request was carried out.
+    Done,
+    /// One page of replica states.
+    States {
+        /// The shards in order, each with its state and its number of quarantined objects.
+        shards: Vec<(PartOf, ReplicaState, u64)>,
+        /// The state of every shard that no page lists.
+        others: ReplicaState,
+    },
+    /// Whether the replica is now in sync.
+    Filled(bool),
+    /// Quarantined objects.
+    Damaged(Vec<(ObjectName, Entry)>),
+    /// The result of one verification step.
+    Verified(Verified),
+}
+
+/// The position in a shard at which verification continues.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Cursor {
+    pub(crate) name: ObjectName,
+    /// The offset in this version of the object; `None` if the object is done.
+    pub(crate) within: Option<(Stamp, u64)>,
+}
+
+/// The result of verifying a shard, or some of it.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Verified {
+    /// Where to continue; `None` at the end of the shard.
+    pub next: Option<Cursor>,
+    /// The number of objects checked.
+    pub objects: u64,
+    /// The number of bytes read.
+    pub bytes: u64,
+    /// The number of objects of the whole shard that are now in quarantine.
+    pub damaged: u64,
+}
+
+/// Sends a request, together with the caller's time. Returns `None` if the worker's version does not know the request.
+///
+/// # Errors
+/// [`NoAnswer`] if the worker is unreachable or its store fails.
+pub async fn request(
+    cluster: &dyn Cluster,
+    worker: &NodeId,
+    request: Request,
+) -> Result<Option<Reply>, NoAnswer> {
+    let question = wrap(cluster.now_ms(), &request).ok_or(NoAnswer::Unexpected)?;
+    match ask(cluster, worker, question).await {
+        Ok(CopyAnswer::Piece(reply)) => {
+            postcard::from_bytes(&reply).map(Some).map_err(|_| NoAnswer::Unexpected)
+        }
+        Ok(_) => Err(NoAnswer::Unexpected),
+        Err(NoAnswer::Copy(CopyError::Corrupt)) => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+/// Verifies every object of one replica. Returns `None` if the worker's version cannot verify.
+///
+/// # Errors
+/// As [`request`].
+pub async fn verify(
+    cluster: &dyn Cluster,
+    worker: &NodeId,
+    of: &PartOf,
+) -> Result<Option<Verified>, NoAnswer> {
+    let mut total = Verified::default();
+    loop {
+        let step = Request::Verify { of: of.clone(), after: total.next.take() };
+        let step = match request(cluster, worker, step).await? {
+            Some(Reply::Verified(step)) => step,
+            Some(_) => return Err(NoAnswer::Unexpected),
+            None => return Ok(None),
+        };
+        let objects = total.objects.saturating_add(step.objects);
+        total = Verified { objects, bytes: total.bytes.saturating_add(step.bytes), ..step };
+        if total.next.is_none() {
+            return Ok(Some(total));
+        }
+    }
+}
+
+fn wrap(now_ms: u64, request: &Request) -> Option<CopyQuestion> {
+    let name = ObjectName::new(ENVELOPE).ok()?;
+    let of = PartOf::holding(&SetName::new(ENVELOPE).ok()?, &name);
+    let entry = Entry { stamp: Stamp { ms: now_ms, lot: 0 }, what: What::Removed };
+    let content = Some(Bytes::from(postcard::to_stdvec(request).ok()?));
+    let entries = vec![EntrySent { name, entry, content, arrived: None }];
+    Some(CopyQuestion::Write { of, orders: Orders::default(), entries })
+}
+
+/// The request that a message carries, and the sender's time.
+pub(crate) fn unwrap(question: &CopyQuestion) -> Option<(u64, Request)> {
+    let CopyQuestion::Write { entries, .. } = question else { return None };
+    let [EntrySent { name, entry, content: Some(content), .. }] = entries.as_slice() else { return None };
+    if entry.what != What::Removed || name.as_str() != ENVELOPE {
+        return None;
+    }
+    Some((entry.stamp.ms, postcard::from_bytes(content).ok()?))
+}

@@ -1,0 +1,98 @@
+//! Carries a replica's status inside a [`CopyQuestion::Read`], so that a read learns in one round trip whether to trust the answer.
+//!
+//! A probe asks for the version with a reserved digest, which no content has. Workers before 0.1.13 answer that there is no such version.
+//! Later ones answer with the status in place of the content, and thereby promise to verify bytes before they send them.
+//!
+//! [`CopyQuestion::Read`]: crate::wire::CopyQuestion::Read
+
+use serde::{Deserialize, Serialize};
+
+use crate::cluster::NoAnswer;
+use crate::depot::{Depot, DepotError, Found, Size};
+use crate::digest::ObjectDigest;
+use crate::entry::{Entry, What};
+use crate::name::ObjectName;
+use crate::part::{Part, PartOf};
+use crate::places::{Orders, ReplicaState};
+use crate::stamp::Stamp;
+
+/// Which replicas a probe asks about. The values are part of the wire format.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Probe {
+    /// The shard that the request names.
+    Shard = 0,
+    /// Every shard of the request's set, in order.
+    Set = 1,
+}
+
+/// The status of one replica. This is part of the wire format.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ReplicaStatus {
+    pub(crate) state: ReplicaState,
+    pub(crate) orders: Orders,
+    pub(crate) size: Size,
+}
+
+impl ReplicaStatus {
+    /// Stands in for a worker before 0.1.13, which tracks no state.
+    pub(crate) fn assumed(size: Size) -> Self {
+        Self { state: ReplicaState::InSync, orders: Orders::default(), size }
+    }
+}
+
+impl Probe {
+    fn digest(self) -> ObjectDigest {
+        [self as u8; 32].into()
+    }
+
+    /// The item to put first in the request's names, so that the worker reads the status before the entries.
+    pub(crate) fn request(self) -> (ObjectName, Option<ObjectDigest>) {
+        (ObjectName::new("probe").expect("a valid object name"), Some(self.digest()))
+    }
+
+    /// The probe that this digest stands for, if any.
+    pub(crate) fn of(digest: ObjectDigest) -> Option<Self> {
+        [Self::Shard, Self::Set].into_iter().find(|probe| probe.digest() == digest)
+    }
+
+    /// The worker's answer.
+    pub(crate) fn answer(self, depot: &Depot, of: &PartOf) -> Result<Found, DepotError> {
+        let status = |part| {
+            let of = PartOf { set: of.set.clone(), part };
+            let state = depot.replica_state(&of)?;
+            depot.shard(&of).map(|(orders, size)| ReplicaStatus { state, orders, size })
+        };
+        let statuses = match self {
+            Self::Shard => vec![status(of.part)?],
+            Self::Set => Part::all().map(status).collect::<Result<_, _>>()?,
+        };
+        Ok(encode(&statuses))
+    }
+
+    /// Decodes the answer to [`request`](Self::request). Returns `None` for a worker before 0.1.13.
+    pub(crate) fn decode(found: Option<&Found>) -> Result<Option<Vec<ReplicaStatus>>, NoAnswer> {
+        let content = found.map(|found| found.content.as_deref().unwrap_or_default());
+        content.map(postcard::from_bytes).transpose().map_err(|_| NoAnswer::Unexpected)
+    }
+}
+
+fn encode(statuses: &[ReplicaStatus]) -> Found {
+    let content = postcard::to_stdvec(statuses).expect("numbers and strings always encode");
+    Found { entry: Entry { stamp: Stamp::ZERO, what: What::Removed }, content: Some(content.into()) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_wire_format_is_fixed() {
+        let digests = [Probe::Shard, Probe::Set].map(|probe| *probe.digest().as_bytes());
+        assert_eq!(digests, [[0; 32], [1; 32]]);
+        let statuses = vec![ReplicaStatus::assumed(Size { entries: 7, ..Size::default() })];
+        let found = encode(&statuses);
+        assert_eq!(found.content.as_deref(), Some(&[1, 2, 0, 0, 0, 0, 0, 0, 0, 7, 0, 0, 0, 0][..]));
+        assert_eq!(Probe::decode(Some(&found)), Ok(Some(statuses)));
+        assert_eq!(Probe::decode(None), Ok(None));
+    }
+}

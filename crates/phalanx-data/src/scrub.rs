@@ -1,0 +1,80 @@
+//! Verifies all replicas of a set on demand.
+
+use std::collections::BTreeMap;
+
+use futures_util::{StreamExt, stream};
+use phalanx_base::NodeId;
+
+use crate::client::DataSet;
+use crate::cluster::Cluster;
+use crate::maintenance::{Reply, Request, request, verify};
+use crate::name::ObjectName;
+use crate::part::{Part, PartOf};
+
+/// The number of workers that verify at once. Each one verifies one shard at a time.
+const WORKERS_AT_ONCE: usize = 8;
+
+/// The number of damaged objects that are named per worker.
+const NAMES_MAX: usize = 100;
+
+/// The result of verifying one worker's replicas of a set.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Scrubbed {
+    /// The number of objects checked.
+    pub objects: u64,
+    /// Their size.
+    pub bytes: u64,
+    /// The number of damaged objects. They are in quarantine until they are repaired.
+    pub damaged: u64,
+    /// The names of the first damaged objects.
+    pub names: Vec<ObjectName>,
+    /// Why the worker did not verify all of its replicas.
+    pub error: Option<String>,
+}
+
+impl DataSet {
+    /// Verifies every replica of every object against its hash. Returns `None` if the set does not exist.
+    ///
+    /// # Errors
+    /// The reason why the control node did not answer.
+    #[doc(hidden)]
+    pub async fn scrub(&self) -> Result<Option<BTreeMap<NodeId, Scrubbed>>, String> {
+        let cluster = self.cluster().as_ref();
+        let Some(known) = cluster.set(self.name()).await? else { return Ok(None) };
+        let mut shards: BTreeMap<NodeId, Vec<PartOf>> = BTreeMap::new();
+        for (part, orders) in Part::all().zip(&known.parts) {
+            for worker in orders.places.readers() {
+                shards.entry(worker.clone()).or_default().push(PartOf { set: self.name().clone(), part });
+            }
+        }
+        let scrubs = stream::iter(shards).map(|(worker, shards)| async move {
+            let mut scrubbed = Scrubbed::default();
+            scrubbed.error = scrub(cluster, &worker, &shards, &mut scrubbed).await.err();
+            (worker, scrubbed)
+        });
+        Ok(Some(scrubs.buffer_unordered(WORKERS_AT_ONCE).collect().await))
+    }
+}
+
+async fn scrub(
+    cluster: &dyn Cluster,
+    worker: &NodeId,
+    shards: &[PartOf],
+    total: &mut Scrubbed,
+) -> Result<(), String> {
+    for of in shards {
+        let verified = verify(cluster, worker, of).await.map_err(|error| error.to_string())?;
+        let verified = verified.ok_or("the worker's version cannot verify replicas: upgrade it")?;
+        total.objects = total.objects.saturating_add(verified.objects);
+        total.bytes = total.bytes.saturating_add(verified.bytes);
+        total.damaged = total.damaged.saturating_add(verified.damaged);
+        if verified.damaged > 0
+            && let Ok(Some(Reply::Damaged(damaged))) =
+                request(cluster, worker, Request::Damaged { of: of.clone() }).await
+        {
+            total.names.extend(damaged.into_iter().map(|(name, _)| name).take(NAMES_MAX - total.names.len()));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,161 @@
+//! The store's own thread: opens a large index, then scrubs, compacts and checkpoints.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError, SyncSender, TryRecvError};
+use std::thread::{self, JoinHandle};
+use std::time::Duration;
+use std::{fs, io};
+
+use serde::{Deserialize, Serialize};
+
+use super::Clock;
+use crate::depot::{Depot, DepotError, ENTRY_COST_BYTES};
+use crate::maintenance::Cursor;
+use crate::part::PartOf;
+
+const TICK: Duration = Duration::from_secs(1);
+
+/// The bytes that the scrub reads per tick.
+const SCRUB_BYTES: u64 = 8 << 20;
+
+/// The pause between two passes of the scrub.
+const SCRUB_PAUSE_MS: u64 = 24 * 60 * 60 * 1_000;
+
+/// Stops the thread when it is dropped.
+pub(super) struct Background {
+    depot: Arc<Depot>,
+    running: Option<(SyncSender<()>, JoinHandle<()>)>,
+}
+
+impl Background {
+    /// The receiver gets the result of opening the index.
+    pub(super) fn start(
+        depot: Arc<Depot>,
+        clock: Clock,
+    ) -> io::Result<(Self, Receiver<Result<(), DepotError>>)> {
+        let ((stop, stopped), (opened, result)) = (mpsc::sync_channel(0), mpsc::sync_channel(1));
+        let store = depot.clone();
+        let thread = thread::Builder::new().name("phalanx-store".to_owned()).spawn(move || {
+            let outcome = store.open_index();
+            if let Err(error) = &outcome {
+                tracing::error!(%error, "cannot open the data store");
+            }
+            let _ = opened.send(outcome);
+            run(&store, &clock, &stopped);
+        })?;
+        Ok((Self { depot, running: Some((stop, thread)) }, result))
+    }
+}
+
+impl Drop for Background {
+    /// Waits for the thread so that the directory can be opened again, unless it is in the middle of a long check or compaction.
+    fn drop(&mut self) {
+        if let Some((stop, thread)) = self.running.take() {
+            drop(stop);
+            if !self.depot.is_busy() {
+                let _ = thread.join();
+            }
+        }
+    }
+}
+
+fn run(depot: &Depot, clock: &Clock, stopped: &Receiver<()>) {
+    let (mut scrub, mut commits) = (Scrub::load(depot), 0);
+    while stopped.recv_timeout(TICK) == Err(RecvTimeoutError::Timeout) {
+        if !depot.health().is_available {
+            // Requests try to open the index again.
+            continue;
+        }
+        depot.keep_reserve();
+        depot.compact_if_useful();
+        let outcomes = [
+            depot.checkpoint_if_idle(commits).map(|now| commits = now),
+            depot.sweep(|| stopped.try_recv() == Err(TryRecvError::Disconnected)),
+            scrub.step(depot, clock()),
+        ];
+        for error in outcomes.into_iter().filter_map(Result::err) {
+            tracing::debug!(%error, "maintenance of the data store failed and will be retried");
+        }
+    }
+}
+
+/// The progress of the scrub. It is saved without a sync: losing it only starts a new pass.
+#[derive(Default, Serialize, Deserialize)]
+struct Scrub {
+    /// The shard in progress.
+    at: Option<(PartOf, Option<Cursor>)>,
+    finished_ms: u64,
+}
+
+impl Scrub {
+    fn path(depot: &Depot) -> PathBuf {
+        depot.folder().join("scrub")
+    }
+
+    fn load(depot: &Depot) -> Self {
+        let saved = fs::read(Self::path(depot)).ok();
+        saved.and_then(|saved| postcard::from_bytes(&saved).ok()).unwrap_or_default()
+    }
+
+    fn step(&mut self, depot: &Depot, now_ms: u64) -> Result<(), DepotError> {
+        if self.at.is_none() && now_ms.abs_diff(self.finished_ms) < SCRUB_PAUSE_MS {
+            return Ok(());
+        }
+        let shard_after = |after: Option<&PartOf>| {
+            depot.known_shards(after, 1).map(|(mut shards, _)| shards.pop().map(|of| (of, None)))
+        };
+        if self.at.is_none() {
+            self.at = shard_after(None)?;
+        }
+        let mut left = SCRUB_BYTES;
+        while let Some((of, cursor)) = self.at.clone().filter(|_| left > 0) {
+            let verified = match depot.verify(&of, cursor, left) {
+                Err(error @ DepotError::Busy { .. }) => return Err(error),
+                // One unreadable file must not stop the scrub of all later shards.
+                verified => {
+                    verified.inspect_err(|error| tracing::warn!(shard = %of, %error, "cannot scrub a shard"))
+                }
+            };
+            let verified = verified.unwrap_or_default();
+            let cost = verified.bytes.max((verified.objects + 1) * ENTRY_COST_BYTES);
+            left = if verified.next.is_some() { 0 } else { left.saturating_sub(cost) };
+            self.at = match verified.next {
+                Some(next) => Some((of, Some(next))),
+                None => shard_after(Some(&of))?,
+            };
+        }
+        if self.at.is_none() {
+            self.finished_ms = now_ms;
+        }
+        let _ = fs::write(Self::path(depot), postcard::to_stdvec(self).unwrap_or_default());
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::depot::tests::{me, open, put};
+
+    #[test]
+    fn the_scrub_finds_damage_that_nobody_reads_and_pauses_between_passes() {
+        let folder = tempfile::TempDir::new().unwrap();
+        let depot = open(&folder);
+        let writes: Vec<_> = (0..600).map(|number| put(&format!("n{number}"), 5, b"meow")).collect();
+        depot.write(10, &me(), &writes).unwrap();
+        let damage = |at: usize| depot.inject_damage(&writes[at].of, &writes[at].name, false).unwrap();
+        let step = |now_ms| {
+            let mut scrub = Scrub::load(&depot);
+            scrub.step(&depot, now_ms).unwrap();
+            (scrub.at.is_some(), depot.health().quarantined)
+        };
+        damage(7);
+        assert!(step(SCRUB_PAUSE_MS).0, "one step is throttled");
+        assert_eq!(step(SCRUB_PAUSE_MS), (false, 1));
+        damage(8);
+        assert_eq!(step(SCRUB_PAUSE_MS + 1), (false, 1));
+        step(2 * SCRUB_PAUSE_MS);
+        assert_eq!(step(2 * SCRUB_PAUSE_MS), (false, 2));
+    }
+}
