@@ -73,6 +73,24 @@ groups:
           summary: "{{ $value }} jobs of {{ $labels.job }} are {{ $labels.status }}."
           remedy: "`phalanx job ls` gives the reason. Apply a corrected job file, or retry with `phalanx job start`."
 
+      - alert: PhalanxDataUnavailable
+        expr: sum by (job, set) (phalanx_data_shards_unavailable) > 0
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $value }} shards of the set {{ $labels.set }} have no read quorum."
+          remedy: "`phalanx data show {{ $labels.set }}` names the unreachable workers. Bring them back."
+
+      - alert: PhalanxDataDamaged
+        expr: phalanx_data_damaged_objects > 0 or phalanx_data_index_lost > 0 or phalanx_data_store_unavailable > 0
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The data store of {{ $labels.instance }} has unrepaired objects, has lost its index, or does not answer."
+          remedy: "`phalanx doctor` says which. Check the disk, and run `phalanx data scrub`."
+
       - alert: PhalanxDataShort
         expr: sum by (job, set) (phalanx_data_parts_short) > 0
         for: 10m

@@ -18,6 +18,8 @@ tests:
       - { series: 'phalanx_job_tasks{job="p",instance="c1",name="web",state="pending"}', values: 0x30 }
       - { series: 'phalanx_job_tasks_wanted{job="p",instance="c1",name="web"}', values: 3x30 }
       - { series: 'phalanx_data_parts_short{job="p",instance="c1",set="photos"}', values: 0x30 }
+      - { series: 'phalanx_data_shards_unavailable{job="p",instance="c1",set="photos"}', values: 0x30 }
+      - { series: 'phalanx_data_damaged_objects{job="p",instance="w1"}', values: 0x30 }
       - { series: 'phalanx_events_lost_total{job="p",instance="w1"}', values: 7x30 }
       - { series: 'phalanx_user_threads_spare{job="p",instance="w1"}', values: 0x30 }
       - { series: 'phalanx_handshakes_refused_total{job="p",instance="c1",reason="wrong_secret"}', values: 2x30 }
@@ -42,6 +44,8 @@ tests:
       - { series: 'phalanx_job_tasks{job="p",instance="c1",name="web",state="pending"}', values: 0x10 2x20 }
       - { series: 'phalanx_job_tasks_wanted{job="p",instance="c1",name="web"}', values: 3x30 }
       - { series: 'phalanx_data_parts_short{job="p",instance="c1",set="photos"}', values: 0x10 5x20 }
+      - { series: 'phalanx_data_shards_unavailable{job="p",instance="c1",set="photos"}', values: 0x10 5x20 }
+      - { series: 'phalanx_data_damaged_objects{job="p",instance="w1"}', values: 0x10 5x20 }
       - { series: 'phalanx_events_lost_total{job="p",instance="w1"}', values: 0x10 5x20 }
       - { series: 'phalanx_user_threads_spare{job="p",instance="w1"}', values: 0x10 1x20 }
       - { series: 'phalanx_handshakes_refused_total{job="p",instance="c1",reason="wrong_secret"}', values: 0x10 1x20 }
@@ -63,7 +67,9 @@ tests:
         exp_samples:
           - { labels: '{alertname="PhalanxCallsUnknown"}', value: 1 }
           - { labels: '{alertname="PhalanxControlNodeDown"}', value: 1 }
+          - { labels: '{alertname="PhalanxDataDamaged"}', value: 1 }
           - { labels: '{alertname="PhalanxDataShort"}', value: 1 }
+          - { labels: '{alertname="PhalanxDataUnavailable"}', value: 1 }
           - { labels: '{alertname="PhalanxHandlersBlock"}', value: 1 }
           - { labels: '{alertname="PhalanxJobShort"}', value: 1 }
           - { labels: '{alertname="PhalanxNoMajority"}', value: 1 }

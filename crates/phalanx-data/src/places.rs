@@ -41,6 +41,18 @@ impl Places {
     }
 }
 
+/// Whether a replica can be trusted to have every write that it acknowledged.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum ReplicaState {
+    /// The replica is new, its disk was emptied, or its index was rebuilt. It takes writes, but does not count for a read quorum.
+    Filling,
+    /// The replica was filled, but has not been compared with the others since its worker started. Its disk may have been rolled back.
+    Restarted,
+    /// The replica was filled, and has been compared with the others since its worker started.
+    InSync,
+}
+
 /// What each order to a copy brings: so the newest places reach every worker that is asked for anything, also where the metadata
 /// is late.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]

@@ -7,12 +7,16 @@ use serde::{Deserialize, Serialize};
 
 use crate::cluster::KnownSet;
 use crate::depot::Size;
+use crate::health::{OrphanedSet, SetHealth};
 use crate::name::SetName;
 use crate::part::Part;
 use crate::policy::Policy;
 
-/// The form of this version.
+/// The format of [`SetQuestion`] and [`SetAnswer`].
 const FORM: u8 = 1;
+
+/// The format of [`SetRequest`] and [`SetReply`].
+const REQUEST_FORM: u8 = 2;
 
 /// A question about sets.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -96,27 +100,62 @@ impl PartStatus {
     }
 }
 
-fn encode<T: Serialize>(value: &T) -> Bytes {
-    let encoded = postcard::to_extend(value, vec![FORM]);
+/// A request about sets that control nodes understand from version 0.1.13 on. Add variants only at the end.
+#[doc(hidden)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum SetRequest {
+    /// Reports the health of a set.
+    Health(SetName),
+    /// Lists the sets that only workers know.
+    Orphans,
+    /// Records an orphaned set in the metadata.
+    Adopt {
+        /// The set.
+        set: SetName,
+        /// Whether to adopt the set although some of its workers are unreachable.
+        force: bool,
+    },
+    /// Makes the unavailable shards of a set available with the data that is left.
+    AcceptLoss(SetName),
+}
+
+/// The reply to a [`SetRequest`].
+#[doc(hidden)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum SetReply {
+    /// The request failed, or has no result.
+    Answer(SetAnswer),
+    /// The health of the set.
+    Health(SetHealth),
+    /// The orphaned sets, in the order of their names.
+    Orphans(Vec<OrphanedSet>),
+    /// The shards that were changed.
+    Shards(Vec<Part>),
+}
+
+fn encode<T: Serialize>(form: u8, value: &T) -> Bytes {
+    let encoded = postcard::to_extend(value, vec![form]);
     encoded.expect("names, numbers and bytes always encode").into()
 }
 
-/// `None` for what another version says.
-fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
-    postcard::from_bytes(bytes.strip_prefix(&[FORM])?).ok()
+/// Returns `None` for a message of another format.
+fn decode<T: DeserializeOwned>(form: u8, bytes: &[u8]) -> Option<T> {
+    postcard::from_bytes(bytes.strip_prefix(&[form])?).ok()
 }
 
 impl SetQuestion {
     /// Its bytes.
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        encode(self)
+        encode(FORM, self)
     }
 
     /// A question from its bytes; `None` for one of another version.
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Self> {
-        decode(bytes)
+        decode(FORM, bytes)
     }
 }
 
@@ -124,12 +163,40 @@ impl SetAnswer {
     /// Its bytes.
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        encode(self)
+        encode(FORM, self)
     }
 
     /// An answer from its bytes; `None` for one of another version.
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Self> {
-        decode(bytes)
+        decode(FORM, bytes)
+    }
+}
+
+impl SetRequest {
+    /// Serializes the request.
+    #[must_use]
+    pub fn encode(&self) -> Bytes {
+        encode(REQUEST_FORM, self)
+    }
+
+    /// Parses a request; `None` for one of another version.
+    #[must_use]
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
+        decode(REQUEST_FORM, bytes)
+    }
+}
+
+impl SetReply {
+    /// Serializes the reply.
+    #[must_use]
+    pub fn encode(&self) -> Bytes {
+        encode(REQUEST_FORM, self)
+    }
+
+    /// Parses a reply; `None` for one of another version.
+    #[must_use]
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
+        decode(REQUEST_FORM, bytes)
     }
 }

@@ -1,18 +1,25 @@
 //! Which worker gets the next copy.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use phalanx_base::{NodeId, NodeStatus};
-use phalanx_placement::{Metrics, Preferences, Ranking, Requirements, WorkerView, choose};
+use phalanx_placement::{LabelPath, Metrics, Preferences, Ranking, Requirements, WorkerView, choose};
 
 use super::Keeper;
+use crate::places::Orders;
 use crate::policy::Policy;
+
+/// Evening out the shares fills a worker at most to this fraction of its capacity, or to that of the worker that it relieves.
+const SHARING_FULLNESS_MAX: f64 = 0.5;
 
 /// Chooses for one set.
 pub(super) struct Choice<'k> {
     candidates: Vec<Candidate<'k>>,
     requirements: Requirements,
     preferences: Preferences,
+    spread: Option<LabelPath>,
+    /// The smallest share of any worker that the selector allows, when the round began.
+    least_share: usize,
     lot: u64,
 }
 
@@ -24,10 +31,29 @@ struct Candidate<'k> {
     free: u64,
     /// How many copies it has, with those that were chosen since.
     copies: u32,
+    /// How many of them belong to this set.
+    share: usize,
+    bytes_max: u64,
+}
+
+impl Candidate<'_> {
+    /// The used fraction of the worker's capacity after it has stored `bytes` more.
+    fn fullness(&self, bytes: u64) -> f64 {
+        1.0 - self.free.saturating_sub(bytes) as f64 / self.bytes_max.max(1) as f64
+    }
+}
+
+/// Whether a share is so far below another one that a replica should move. The margin keeps replicas from moving back and forth.
+fn is_far_below(share: usize, other: usize) -> bool {
+    (share + 1) * 4 < other * 3
 }
 
 impl<'k> Choice<'k> {
-    pub(super) fn new(keeper: &'k Keeper, policy: &Policy, lot: u64) -> Self {
+    pub(super) fn new(keeper: &'k Keeper, policy: &Policy, parts: &[Orders], lot: u64) -> Self {
+        let mut shares: BTreeMap<&NodeId, usize> = BTreeMap::new();
+        for worker in parts.iter().flat_map(|orders| &orders.places.present) {
+            *shares.entry(worker).or_default() += 1;
+        }
         let may_keep = |worker: &&super::DataWorker| {
             worker.status == NodeStatus::Ready && !policy.avoided.contains(&worker.node)
         };
@@ -36,7 +62,8 @@ impl<'k> Choice<'k> {
             // What its machine says of its disk knows nothing of the room that the data may take.
             let metrics = Metrics { disk: Some(shelf.fullness()), ..worker.metrics };
             let copies = u32::try_from(shelf.copies.len()).unwrap_or(u32::MAX);
-            Some(Candidate { worker, metrics, free: shelf.free(), copies })
+            let share = shares.get(&worker.node).copied().unwrap_or_default();
+            Some(Candidate { worker, metrics, free: shelf.free(), copies, share, bytes_max: shelf.bytes_max })
         };
         let preferences = Preferences::new(Ranking::LeastLoaded(policy.rank)).ranked(1);
         let preferences = match &policy.spread {
@@ -44,8 +71,12 @@ impl<'k> Choice<'k> {
             Some(label) => preferences.clone().spread_over(label.clone(), None).unwrap_or(preferences),
             None => preferences,
         };
+        let candidates: Vec<_> = keeper.workers.values().filter(may_keep).filter_map(candidate).collect();
+        let allowed = candidates.iter().filter(|it| policy.selector.matches(&it.worker.labels));
         Self {
-            candidates: keeper.workers.values().filter(may_keep).filter_map(candidate).collect(),
+            least_share: allowed.map(|it| it.share).min().unwrap_or_default(),
+            candidates,
+            spread: policy.spread.clone(),
             requirements: Requirements { selector: policy.selector.clone(), ..Requirements::default() },
             preferences,
             lot,
@@ -60,21 +91,82 @@ impl<'k> Choice<'k> {
 
     /// The best worker with so much room, besides these, which have a copy of the same part.
     pub(super) fn next(&mut self, present: &BTreeSet<NodeId>, bytes: u64) -> Option<NodeId> {
+        let chosen = self.best(present, bytes, |_| true)?;
+        self.assign(&chosen, bytes);
+        Some(chosen)
+    }
+
+    /// A worker that should take over the replica of `worker`. `others` hold the shard's other replicas, and `before` held it so far.
+    pub(super) fn better(
+        &mut self,
+        worker: &NodeId,
+        others: &BTreeSet<NodeId>,
+        before: &BTreeSet<NodeId>,
+        bytes: u64,
+    ) -> Option<NodeId> {
+        let index = self.index(worker)?;
+        let spread = self.spread.clone();
+        let zone = |it: &Candidate<'k>| -> Option<&'k str> {
+            let worker: &'k super::DataWorker = it.worker;
+            spread.as_ref()?.values(&worker.labels).next()
+        };
+        let zones: Vec<_> =
+            others.iter().filter_map(|it| Some(zone(&self.candidates[self.index(it)?]))).collect();
+        let crowd = |it: &Candidate<'k>| match spread {
+            Some(_) => zones.iter().filter(|other| **other == zone(it)).count(),
+            None => 0,
+        };
+        let holder = &self.candidates[index];
+        let is_excluded = !self.requirements.selector.matches(&holder.worker.labels);
+        let (crowded, share) = (crowd(holder), holder.share);
+        let fullness_max = holder.fullness(0).max(SHARING_FULLNESS_MAX);
+        if !is_excluded && crowded == 0 && !is_far_below(self.least_share, share) {
+            return None;
+        }
+        let is_better = |it: &Candidate<'k>| {
+            let evens_out = is_far_below(it.share, share) && it.fullness(bytes) <= fullness_max;
+            // A worker without the label is not known to be in another zone.
+            let spreads = crowd(it) < crowded && zone(it).is_some();
+            let keeps_spread = crowd(it) <= crowded && (zone(it).is_some() || spread.is_none());
+            !before.contains(&it.worker.node) && (is_excluded || spreads || (keeps_spread && evens_out))
+        };
+        let chosen = self.best(others, bytes, is_better)?;
+        self.candidates[index].share = share.saturating_sub(1);
+        self.assign(&chosen, bytes);
+        Some(chosen)
+    }
+
+    /// Candidates are sorted by name.
+    fn index(&self, worker: &NodeId) -> Option<usize> {
+        self.candidates.binary_search_by(|it| it.worker.node.cmp(worker)).ok()
+    }
+
+    fn assign(&mut self, worker: &NodeId, bytes: u64) {
+        if let Some(index) = self.index(worker) {
+            let candidate = &mut self.candidates[index];
+            candidate.copies += 1;
+            candidate.share += 1;
+            candidate.free = candidate.free.saturating_sub(bytes);
+        }
+    }
+
+    fn best(
+        &mut self,
+        present: &BTreeSet<NodeId>,
+        bytes: u64,
+        is_eligible: impl Fn(&Candidate<'k>) -> bool,
+    ) -> Option<NodeId> {
         let lot = self.lot();
         let excluded = present.iter().cloned().collect();
         let requirements = Requirements { excluded, ..self.requirements.clone() };
-        let fits = |it: &&Candidate<'_>| it.free > bytes || present.contains(&it.worker.node);
+        let fits =
+            |it: &&Candidate<'k>| (it.free > bytes && is_eligible(it)) || present.contains(&it.worker.node);
         let views = self.candidates.iter().filter(fits).map(|it| WorkerView {
             metrics: it.metrics,
             tasks: it.copies,
             tasks_of_job: u32::from(present.contains(&it.worker.node)),
             ..WorkerView::new(&it.worker.node, &it.worker.labels, it.worker.status)
         });
-        let chosen = choose(&requirements, &self.preferences, views, lot).ok()?.best().clone();
-        if let Some(candidate) = self.candidates.iter_mut().find(|it| it.worker.node == chosen) {
-            candidate.copies += 1;
-            candidate.free = candidate.free.saturating_sub(bytes);
-        }
-        Some(chosen)
+        Some(choose(&requirements, &self.preferences, views, lot).ok()?.best().clone())
     }
 }

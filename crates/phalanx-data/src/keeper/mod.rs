@@ -5,7 +5,10 @@
 //! is let go only under the places for which it was found to have nothing left to give. So that costs copying, and no data.
 
 mod choosing;
+mod inventory;
 mod placing;
+mod rebalancing;
+mod repair;
 mod tally;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,10 +19,11 @@ use phalanx_base::{Labels, NodeId, NodeStatus};
 use crate::depot::Size;
 use crate::name::SetName;
 use crate::part::{Part, PartOf};
-use crate::places::{Orders, Places, PlacesNumber};
+use crate::places::{Orders, Places, PlacesNumber, ReplicaState};
 use crate::policy::Policy;
 use crate::wire::CopyReport;
 
+pub use inventory::ReplicaStates;
 pub use tally::Tally;
 
 /// A worker that can keep data, as the cluster lists it.
@@ -64,6 +68,33 @@ pub enum Step {
         /// Its worker.
         worker: NodeId,
     },
+    /// Mark a replica as filled or filling. Do this before the [`Place`](Self::Place) that follows it.
+    Mark {
+        /// The shard.
+        of: PartOf,
+        /// The worker that joins the replica set.
+        worker: NodeId,
+        /// Whether the shard is new, so that an empty replica has everything.
+        filled: bool,
+    },
+    /// Copy everything from these replicas, and then mark the receiver as in sync.
+    Fill {
+        /// The shard.
+        of: PartOf,
+        /// The sources, the fullest first.
+        from: Vec<NodeId>,
+        /// The receiver.
+        to: NodeId,
+    },
+    /// Replace the quarantined objects of a replica.
+    Heal {
+        /// The shard.
+        of: PartOf,
+        /// The first source to try.
+        from: NodeId,
+        /// The worker with the damaged replica.
+        to: NodeId,
+    },
 }
 
 /// What a worker has.
@@ -72,6 +103,7 @@ struct Shelf {
     copies: BTreeMap<PartOf, (Orders, Size)>,
     bytes: u64,
     bytes_max: u64,
+    states: ReplicaStates,
 }
 
 impl Shelf {
@@ -101,6 +133,8 @@ pub struct Keeper {
     released: BTreeMap<(PartOf, NodeId), PlacesNumber>,
     /// For the [tally](Self::tally).
     before: tally::Before,
+    /// The time until which earlier moves have used up the rebalancing rate.
+    rebalanced_until: Option<Instant>,
 }
 
 impl Keeper {
@@ -120,7 +154,8 @@ impl Keeper {
     /// A worker has said all that it has.
     pub fn handle_report(&mut self, worker: &NodeId, copies: Vec<CopyReport>, bytes: u64, bytes_max: u64) {
         let copies = copies.into_iter().map(|copy| (copy.of, (copy.orders, copy.size))).collect();
-        self.shelves.insert(worker.clone(), Shelf { copies, bytes, bytes_max });
+        self.shelves
+            .insert(worker.clone(), Shelf { copies, bytes, bytes_max, states: ReplicaStates::default() });
     }
 
     /// One copy has given another one what that lacked. `given`: how many entries, under these places.
@@ -169,21 +204,27 @@ impl Keeper {
             }
         }
         let mut steps = Vec::new();
-        let mut choice = choosing::Choice::new(self, policy, lot);
+        let mut choice = choosing::Choice::new(self, policy, parts, lot);
+        let mut budget = rebalancing::Budget::new(now, self.rebalanced_until, parts);
         for (part, orders) in Part::all().zip(parts) {
             let of = PartOf { set: set.clone(), part };
             let known = self.newest(&of, orders);
-            let is_behind = |known: &Orders| (known.floor, known.keep_ms) != (orders.floor, orders.keep_ms);
+            let is_behind = |known: &Orders| known.floor < orders.floor || known.keep_ms != orders.keep_ms;
             let behind =
                 self.copies(&of).filter(|(worker, known, _)| self.is_here(worker) && is_behind(known));
             steps.extend(behind.map(|(worker, ..)| Step::Tell { of: of.clone(), worker: worker.clone() }));
-            let places = self.placed(now, &of, policy, &known, may_replace, &mut choice);
+            let mut places = self.placed(now, &of, policy, &known, may_replace, &mut choice);
+            if places == orders.places {
+                places = self.rebalanced(&of, policy, &places, &mut choice, &mut budget).unwrap_or(places);
+            }
             if places != orders.places {
+                self.mark_joining(&of, &known.places, &places, &mut steps);
                 steps.push(Step::Place(of, places));
             } else if !places.present.is_empty() {
-                self.repair(&of, &places, &mut steps);
+                self.repair(&of, &places, policy.is_removed, &mut steps);
             }
         }
+        self.rebalanced_until = Some(budget.until);
         steps
     }
 
@@ -202,6 +243,25 @@ impl Keeper {
             let (orders, size) = shelf.copies.get(of)?;
             Some((worker, orders, size))
         })
+    }
+
+    /// The state of a replica; `None` if its worker is away.
+    fn state(&self, of: &PartOf, worker: &NodeId) -> Option<ReplicaState> {
+        Some(self.shelves.get(worker).filter(|_| self.is_here(worker))?.states.of(of).0)
+    }
+
+    fn is_filling(&self, of: &PartOf, worker: &NodeId) -> bool {
+        self.state(of, worker) == Some(ReplicaState::Filling)
+    }
+
+    /// Whether the worker is here and its replica is not filling.
+    fn is_filled(&self, of: &PartOf, worker: &NodeId) -> bool {
+        self.is_here(worker) && !self.is_filling(of, worker)
+    }
+
+    /// The number of quarantined objects in a replica.
+    fn damaged(&self, of: &PartOf, worker: &NodeId) -> u64 {
+        self.shelves.get(worker).map_or(0, |shelf| shelf.states.of(of).1)
     }
 
     fn is_here(&self, worker: &NodeId) -> bool {
@@ -224,44 +284,6 @@ impl Keeper {
         let free = self.shelves.get(worker).map_or(0, Shelf::free);
         let lacking = |size: Size| self.fullest(of).taken().saturating_sub(size.taken());
         self.size(of, worker).is_some_and(|size| lacking(size) > free)
-    }
-
-    /// Lets each copy have what another one has, and former ones go that have given all.
-    fn repair(&self, of: &PartOf, places: &Places, steps: &mut Vec<Step>) {
-        let give =
-            |from: &NodeId, to: &NodeId| Step::Give { of: of.clone(), from: from.clone(), to: to.clone() };
-        let sizes: Vec<(&NodeId, Size)> =
-            places.present.iter().filter_map(|worker| Some((worker, self.size(of, worker)?))).collect();
-        let Some((fullest, most)) = sizes.iter().max_by_key(|(_, size)| size.entries) else { return };
-        let mut others =
-            sizes.iter().filter(|(_, size)| size.sum != most.sum).map(|(other, _)| other).peekable();
-        // It may lack something too: a later word on a name that all of them have makes no copy fuller.
-        steps.extend(others.peek().map(|other| give(other, fullest)));
-        steps.extend(others.map(|other| give(fullest, other)));
-        for former in places.former.iter().filter(|former| self.is_here(former)) {
-            let lacks = |to: &&NodeId| !self.has_all_of(of, places, former, to);
-            let lacking: Vec<&NodeId> = places.present.iter().filter(lacks).collect();
-            if lacking.is_empty() {
-                steps.push(Step::Release { of: of.clone(), worker: former.clone() });
-            }
-            // The others get it from the first.
-            let to = if lacking.contains(fullest) { fullest } else { lacking.first().unwrap_or(fullest) };
-            steps.extend((self.is_here(to) && !lacking.is_empty()).then(|| give(former, to)));
-        }
-    }
-
-    /// Whether a former copy had nothing to give to a present one: it was compared with that one, or with another one that was equal to
-    /// it later. The look after the comparison may have begun before its end, so that the one after that counts.
-    fn has_all_of(&self, of: &PartOf, places: &Places, former: &NodeId, to: &NodeId) -> bool {
-        places.present.iter().any(|compared| {
-            let key = (of.clone(), former.clone(), compared.clone());
-            let Some((number, look)) = self.empty.get(&key) else { return false };
-            let is_equal = || {
-                let [one, other] = [compared, to].map(|worker| self.size(of, worker).map(|size| size.sum));
-                *look + 1 < self.looks && one.is_some() && one == other
-            };
-            *number == places.number && (compared == to || is_equal())
-        })
     }
 
     /// Whether all present copies are here and equal.

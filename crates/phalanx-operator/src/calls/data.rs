@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use phalanx::{
     CallOptions, Entropy, NodeId, Reason, SystemEntropy, SystemWallClock, WallClock, WorkerHandle,
 };
-use phalanx_data::sets::{PartStatus, SetAnswer, SetQuestion};
-use phalanx_data::{Cluster, DataSet, KnownSet, Part, Policy, SetName};
+use phalanx_data::sets::{PartStatus, SetAnswer, SetQuestion, SetReply, SetRequest};
+use phalanx_data::{Cluster, DataSet, KnownSet, OrphanedSet, Part, Policy, SetHealth, SetName};
 use phalanx_jobs::DataQuestions;
 use tokio::time::Instant;
 
@@ -89,6 +90,53 @@ impl Calls {
         }
     }
 
+    /// The state of each replica of a set.
+    ///
+    /// # Errors
+    /// As [`data_sets`](Self::data_sets).
+    pub async fn data_set_health(&self, set: &SetName) -> Result<SetHealth, Failure> {
+        match self.request_about_data(SetRequest::Health(set.clone())).await {
+            Ok(SetReply::Health(health)) => Ok(health),
+            Ok(reply) => acknowledged(set, reply).and(Err(unexpected())),
+            Err(error) if error.kind == FailureKind::NotUnderstood => {
+                let parts = self.data_set_status(set).await?;
+                let policy = self.data_sets().await?.into_iter().find(|(name, _)| name == set);
+                Ok(SetHealth::from_status(policy.map(|(_, policy)| policy).unwrap_or_default(), parts))
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// The sets that workers hold but the control nodes have no record of.
+    ///
+    /// # Errors
+    /// [`Failure`]; its kind is [`FailureKind::NotUnderstood`] if the node is older than 0.1.13.
+    pub async fn orphaned_data_sets(&self) -> Result<Vec<OrphanedSet>, Failure> {
+        match self.request_about_data(SetRequest::Orphans).await? {
+            SetReply::Orphans(orphans) => Ok(orphans),
+            _ => Err(unexpected()),
+        }
+    }
+
+    /// Records an orphaned set. Without `force`, all its workers must be reachable.
+    ///
+    /// # Errors
+    /// As [`orphaned_data_sets`](Self::orphaned_data_sets).
+    pub async fn adopt_data_set(&self, set: &SetName, force: bool) -> Result<(), Failure> {
+        acknowledged(set, self.request_about_data(SetRequest::Adopt { set: set.clone(), force }).await?)
+    }
+
+    /// Makes the unavailable shards of a set available with the data that is left, and returns them.
+    ///
+    /// # Errors
+    /// As [`orphaned_data_sets`](Self::orphaned_data_sets).
+    pub async fn accept_data_loss(&self, set: &SetName) -> Result<Vec<Part>, Failure> {
+        match self.request_about_data(SetRequest::AcceptLoss(set.clone())).await? {
+            SetReply::Shards(shards) => Ok(shards),
+            reply => acknowledged(set, reply).and(Err(unexpected())),
+        }
+    }
+
     /// The parts of each set that a worker keeps, or has not given away yet.
     ///
     /// # Errors
@@ -110,13 +158,37 @@ impl Calls {
         Ok(kept)
     }
 
+    /// Acknowledges that a worker has lost its data index. The worker deletes the damaged index and the object files without an entry.
+    ///
+    /// # Errors
+    /// [`Failure`] if the worker is unreachable or has no data store.
+    pub async fn acknowledge_lost_data_index(&self, worker: &NodeId) -> Result<(), Failure> {
+        use phalanx_data::maintenance::{Request, request};
+        let cluster =
+            Connected { calls: self.clone(), entropy: SystemEntropy::new(), known: Mutex::default() };
+        let reply = request(&cluster, worker, Request::DiscardLost).await;
+        reply.map(drop).map_err(|error| Failure::new(FailureKind::Refused, format!("{worker}: {error}")))
+    }
+
     async fn ask_about_data(&self, question: SetQuestion) -> Result<SetAnswer, Failure> {
+        SetAnswer::decode(&self.call_data(question.encode(), "0.1.6").await?).ok_or_else(unexpected)
+    }
+
+    async fn request_about_data(&self, request: SetRequest) -> Result<SetReply, Failure> {
+        SetReply::decode(&self.call_data(request.encode(), "0.1.13").await?).ok_or_else(unexpected)
+    }
+
+    /// Sends a message that control nodes understand from the version `since` on.
+    async fn call_data(&self, message: Bytes, since: &str) -> Result<Bytes, Failure> {
         let options = CallOptions { deadline: ANSWER_TIMEOUT, idempotent: true, ..CallOptions::default() };
-        let answer = self.worker(&self.node).with(options).request::<DataQuestions>(question.encode()).await;
+        let answer = self.worker(&self.node).with(options).request::<DataQuestions>(message).await;
         match answer {
-            Ok(answer) => SetAnswer::decode(&answer).ok_or_else(unexpected),
+            Ok(answer) => Ok(answer),
             Err(error) if matches!(error.reason(), Some(Reason::NoSuchClass | Reason::NotSupported)) => {
-                let words = format!("{} is of a version before 0.1.6, and has no data", self.node);
+                let words = format!(
+                    "{} does not support this request: it needs a control node of {since} or later",
+                    self.node
+                );
                 Err(Failure::new(FailureKind::NotUnderstood, words))
             }
             Err(error) => {
@@ -124,6 +196,13 @@ impl Calls {
                 Err(Failure::new(FailureKind::Refused, refusal.unwrap_or_else(|| error.to_string())))
             }
         }
+    }
+}
+
+fn acknowledged(set: &SetName, reply: SetReply) -> Result<(), Failure> {
+    match reply {
+        SetReply::Answer(answer) => done(set, answer),
+        _ => Err(unexpected()),
     }
 }
 

@@ -22,6 +22,8 @@ pub struct Facts {
     pub missing: Vec<MissingNode>,
     /// All jobs.
     pub jobs: Vec<JobFacts>,
+    /// The data sets that workers hold but the control nodes have no record of.
+    pub orphaned_sets: Vec<phalanx::SetName>,
 }
 
 /// The value of a counter or a gauge.

@@ -2,6 +2,7 @@
 
 mod cluster;
 mod data;
+mod data_store;
 mod facts;
 mod nodes;
 #[cfg(test)]
@@ -55,6 +56,9 @@ const RULES: &[Rule] = &[
     nodes::store_errors,
     work::missing_workers,
     work::short_jobs,
+    data::unavailable,
+    data::orphaned,
+    data_store::damage,
     data::without_room,
     data::short,
     work::blocking_handlers,

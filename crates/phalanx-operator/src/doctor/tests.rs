@@ -32,6 +32,7 @@ fn metrics(version: &str, is_control: bool) -> Vec<MetricFamily> {
     if is_control {
         all.push(gauge("phalanx_majority", &[], 1.0));
         all.push(gauge("phalanx_data_parts_short", &[("set", "photos")], 0.0));
+        all.push(gauge("phalanx_data_shards_unavailable", &[("set", "photos")], 0.0));
         all.push(gauge("phalanx_data_parts_without_room", &[("set", "photos")], 0.0));
         all.push(gauge("phalanx_clock_ahead_seconds", &[], 0.0));
         all.push(gauge("phalanx_handshakes_refused_total", &[("reason", "wrong_secret")], 0.0));
@@ -194,6 +195,13 @@ fn faults_of_nodes_and_their_work_are_found() {
         tell(facts, "c2", "phalanx_data_parts_without_room", 5.0);
     };
     assert_eq!(fault(full), is("data-without-room", &["photos"]));
+    let unavailable = |facts: &mut Facts| {
+        short(facts);
+        tell(facts, "c2", "phalanx_data_shards_unavailable", 5.0);
+    };
+    assert_eq!(fault(unavailable), is("data-unavailable", &["photos"]));
+    let orphaned = |facts: &mut Facts| facts.orphaned_sets.push("films".parse().unwrap());
+    assert_eq!(fault(orphaned), is("data-orphaned", &["films"]));
 }
 
 #[test]

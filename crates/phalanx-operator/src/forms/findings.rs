@@ -60,6 +60,10 @@ async fn ask_all(facts: &mut Facts, client: &mut Client, controls: &BTreeSet<Nod
             None => {}
         }
     }
+    // An earlier version does not know the request, and other findings cover a node that does not answer.
+    if let Ok(Ok(orphans)) = tokio::time::timeout(ANSWERED_WITHIN, calls.orphaned_data_sets()).await {
+        facts.orphaned_sets = orphans.into_iter().map(|orphan| orphan.set).collect();
+    }
     Ok(())
 }
 

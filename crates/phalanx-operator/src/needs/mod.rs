@@ -5,7 +5,7 @@
 use bytes::Bytes;
 use phalanx::{JobClass, JobName, Right};
 use phalanx_data::Copies;
-use phalanx_data::sets::SetQuestion;
+use phalanx_data::sets::{SetQuestion, SetRequest};
 use phalanx_jobs::{
     DataQuestions, GatewayUse, HealthQuestions, MetricsQuestions, Operation, Operations, OperatorQuestions,
     TaskQuestion, TaskQuestions, TopicQuestions,
@@ -175,9 +175,10 @@ fn of_call(class: &str, body: &Bytes) -> Needs {
         OperatorQuestions::NAME => {
             message().and_then(|message| Asked::read(&message).ok()).map(|asked| asked.needs())
         }
-        DataQuestions::NAME => {
-            message().and_then(|message| SetQuestion::decode(&message)).map(|asked| of_set_question(&asked))
-        }
+        DataQuestions::NAME => message().and_then(|message| match SetQuestion::decode(&message) {
+            Some(asked) => Some(of_set_question(&asked)),
+            None => SetRequest::decode(&message).map(|request| of_set_request(&request)),
+        }),
         class => Some(of_class(class)),
     };
     needs.unwrap_or(ADMIN)
@@ -201,6 +202,14 @@ fn of_task_question(asked: &TaskQuestion) -> Needs {
         TaskQuestion::Exit(_) => READ,
         TaskQuestion::Note(_) | TaskQuestion::Notes { .. } => Needs::Class(PROGRAMS.to_owned()),
         // A later version of the crate below knows more.
+        _ => ADMIN,
+    }
+}
+
+fn of_set_request(request: &SetRequest) -> Needs {
+    match request {
+        SetRequest::Health(_) | SetRequest::Orphans => READ,
+        SetRequest::Adopt { .. } | SetRequest::AcceptLoss(_) => class::<Copies>(),
         _ => ADMIN,
     }
 }

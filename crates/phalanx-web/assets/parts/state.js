@@ -3,9 +3,9 @@
 import { html } from "../vendor/preact.js";
 
 const WORDS = {
-  good: "ready running alive placed active formed connected fits",
+  good: "ready running alive placed active formed connected fits healthy",
   busy: "launching connecting standby stopping starting pending placing updating joining draining forming suspect unknown",
-  bad: "not-connected failed down degraded paused lost gave-up missing silent refused",
+  bad: "not-connected failed down degraded paused lost gave-up missing silent refused unavailable",
   // All else, such as `stopped` and `succeeded`, is at rest.
 };
 

@@ -8,18 +8,16 @@ use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use phalanx_base::NodeId;
-use phalanx_data::wire::{CopyAnswer, CopyQuestion};
-use phalanx_data::{
-    Comparison, Copies, DataWorker, Given, Keeper, KnownSet, NoAnswer, Orders, PartOf, Places, Released,
-    SetName, Step, ask,
-};
-use phalanx_jobs::{JobClass, Nodes};
+use phalanx_data::wire::CopyError;
+use phalanx_data::{DataWorker, Keeper, KnownSet, NoAnswer, SetName, Step};
+use phalanx_jobs::Nodes;
 use phalanx_membership::ClusterView;
 use phalanx_placement::Metrics;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::surroundings::{Report, Surroundings, reports};
+use super::surroundings::{Report, Surroundings, is_copies, record, reports};
+use super::work::{Action, Outcome, Placement, Work};
 use crate::runtime::timer::until;
 use crate::shared::cluster::Ownership;
 use crate::shared::knowledge::Knowledge;
@@ -39,40 +37,8 @@ const STEPS_OF_WORKER_MAX: usize = 4;
 /// What was done.
 enum Done {
     Looked(Nodes, BTreeMap<NodeId, Report>),
-    Placed,
-    Given(Work, Result<Given, NoAnswer>),
-    Told(Work),
-    Released(Work, Result<Released, NoAnswer>),
-}
-
-/// A step about copies, with the orders under which it was decided.
-#[derive(Debug, Clone, PartialEq, Eq)]
-struct Work {
-    of: PartOf,
-    orders: Orders,
-    from: NodeId,
-    what: What,
-}
-
-/// What a worker is to do with its copy.
-#[derive(Debug, Clone, PartialEq, Eq)]
-enum What {
-    /// Give another worker what that lacks.
-    Give(NodeId),
-    /// Hear its orders.
-    Tell,
-    /// Let it go.
-    Release,
-}
-
-impl Work {
-    fn workers(&self) -> impl Iterator<Item = &NodeId> {
-        let to = match &self.what {
-            What::Give(to) => Some(to),
-            What::Tell | What::Release => None,
-        };
-        std::iter::once(&self.from).chain(to)
-    }
+    Placed(SetName),
+    Worked(Box<Work>, Result<Outcome, NoAnswer>),
 }
 
 /// The task that keeps sets.
@@ -84,6 +50,8 @@ pub(crate) struct Keeping {
     knowledge: watch::Receiver<Knowledge>,
     core: Keeper,
     mine: BTreeSet<SetName>,
+    /// Sets whose new replica sets are being published.
+    placing: BTreeSet<SetName>,
     waiting: VecDeque<Work>,
     under_way: Vec<Work>,
     work: FuturesUnordered<BoxFuture<'static, Done>>,
@@ -107,6 +75,7 @@ impl Keeping {
             view,
             core: Keeper::default(),
             mine: BTreeSet::new(),
+            placing: BTreeSet::new(),
             waiting: VecDeque::new(),
             under_way: Vec::new(),
             work: FuturesUnordered::new(),
@@ -191,38 +160,46 @@ impl Keeping {
                 self.is_looking = false;
                 self.handle_looked(nodes, reports);
             }
-            Done::Placed => self.look_soon(),
-            Done::Given(work, given) => {
-                self.under_way.retain(|other| *other != work);
-                let (Work { of, orders, from, .. }, What::Give(to)) = (&work, &work.what) else { return };
-                match given {
-                    Ok(given) => {
-                        // A former copy with nothing left to give is let go next.
-                        self.has_changed |= given.entries > 0 || !orders.places.present.contains(from);
-                        self.core.handle_given(of, from, to, given.number, given.entries);
-                        self.around.kept.handle_given(given.entries);
-                    }
-                    Err(error) => tracing::debug!(%of, %from, %to, %error, "a copy is not filled yet"),
-                }
+            Done::Placed(set) => {
+                self.placing.remove(&set);
+                self.look_soon();
             }
-            Done::Told(work) => self.under_way.retain(|other| *other != work),
-            Done::Released(work, released) => {
-                self.under_way.retain(|other| *other != work);
-                match released {
-                    Ok(Released::Gone) => {
-                        self.has_changed = true;
-                        self.core.handle_released(&work.of, &work.from, work.orders.places.number);
-                    }
-                    Ok(_) => {}
-                    Err(error) => {
-                        tracing::debug!(of = %work.of, worker = %work.from, %error, "a former copy is still there");
-                    }
-                }
+            Done::Worked(work, outcome) => {
+                self.under_way.retain(|other| *other != *work);
+                self.handle_worked(&work, outcome);
             }
         }
     }
 
-    fn handle_looked(&mut self, nodes: Nodes, mut reports: BTreeMap<NodeId, Report>) {
+    fn handle_worked(&mut self, work: &Work, outcome: Result<Outcome, NoAnswer>) {
+        let Work { of, orders, worker, action } = work;
+        match outcome {
+            Ok(Outcome::Received(from, given)) => {
+                // A former replica with nothing left to give is released next.
+                self.has_changed |= given.entries > 0 || !orders.places.present.contains(&from);
+                self.core.handle_given(of, &from, worker, given.number, given.entries);
+                self.around.kept.handle_given(given.entries);
+            }
+            Ok(Outcome::Repaired(entries)) => {
+                self.has_changed |= entries > 0 || matches!(action, Action::Fill(_));
+                self.around.kept.handle_given(entries);
+            }
+            Ok(Outcome::Released) => {
+                self.has_changed = true;
+                self.core.handle_released(of, worker, orders.places.number);
+            }
+            Ok(Outcome::Damaged) => self.has_changed = true,
+            Ok(Outcome::Unchanged) => {}
+            Err(NoAnswer::Copy(CopyError::Corrupt)) => tracing::warn!(
+                shard = %of,
+                %worker,
+                "cannot repair some objects, because no replica supplied intact bytes; write or remove them again"
+            ),
+            Err(error) => tracing::debug!(shard = %of, %worker, ?action, %error, "a repair step failed"),
+        }
+    }
+
+    fn handle_looked(&mut self, nodes: Nodes, reports: BTreeMap<NodeId, Report>) {
         let workers = u32::try_from(reports.len()).unwrap_or(u32::MAX);
         self.look_at = Some(Instant::now() + LOOK_INTERVAL.max(LOOK_INTERVAL_PER_WORKER * workers));
         // The workers of a control node that does not answer are elsewhere in a moment, and not lost.
@@ -241,9 +218,7 @@ impl Keeping {
             labels: node.labels,
             status: node.status,
         }));
-        while let Some((worker, Report { copies, bytes, bytes_max })) = reports.pop_first() {
-            self.core.handle_report(&worker, copies, bytes, bytes_max);
-        }
+        record(&mut self.core, reports);
         self.waiting.clear();
         let may_replace = self.around.service.may_replace();
         let mut seen = BTreeMap::new();
@@ -251,7 +226,10 @@ impl Keeping {
             let Some(known) = self.around.known.set(&set) else { continue };
             let lot = self.around.entropy.bits64();
             let kept = (&set, &known.policy, known.parts.as_slice());
-            let steps = self.core.steps(now, kept, may_replace, lot);
+            let steps = match self.placing.contains(&set) {
+                true => Vec::new(),
+                false => self.core.steps(now, kept, may_replace, lot),
+            };
             if !known.policy.is_removed {
                 seen.insert(set.clone(), self.core.tally(now, kept, may_replace));
             }
@@ -262,31 +240,36 @@ impl Keeping {
 
     /// Puts the steps of a set where they wait, and writes new places down.
     fn plan(&mut self, set: SetName, known: &KnownSet, steps: Vec<Step>) {
-        let mut places: Vec<Places> = known.parts.iter().map(|orders| orders.places.clone()).collect();
-        let mut has_moved = false;
+        let mut placement = Placement::default();
         for step in steps {
-            let (of, from, what) = match step {
-                Step::Place(of, new) => {
-                    places[usize::from(of.part.number())] = new;
-                    has_moved = true;
+            let (of, worker, action) = match step {
+                Step::Place(of, places) => {
+                    placement.places.insert(of.part, places);
                     continue;
                 }
-                Step::Give { of, from, to } => (of, from, What::Give(to)),
-                Step::Tell { of, worker } => (of, worker, What::Tell),
-                Step::Release { of, worker } => (of, worker, What::Release),
+                Step::Mark { of, worker, filled } => {
+                    placement.marks.entry((worker, filled)).or_default().push(of.part);
+                    continue;
+                }
+                Step::Give { of, from, to } => (of, to, Action::Receive(from)),
+                Step::Fill { of, from, to } => (of, to, Action::Fill(from)),
+                Step::Heal { of, from, to } => (of, to, Action::Heal(from)),
+                Step::Tell { of, worker } => (of, worker, Action::Tell),
+                Step::Release { of, worker } => (of, worker, Action::Release),
                 // What a later core decides too is not for this driver.
                 _ => continue,
             };
             let orders = known.orders(of.part);
-            self.waiting.push_back(Work { of, orders, from, what });
+            self.waiting.push_back(Work { of, orders, worker, action });
         }
-        if has_moved {
+        if !placement.places.is_empty() {
             let around = self.around.clone();
+            self.placing.insert(set.clone());
             self.work.push(Box::pin(async move {
-                if let Err(error) = around.write_places(&set, &places).await {
-                    tracing::warn!(%set, %error, "where the copies of a set are is not written down");
+                if let Err(error) = placement.publish(&around, &set).await {
+                    tracing::warn!(%set, %error, "cannot persist the replica sets");
                 }
-                Done::Placed
+                Done::Placed(set)
             }));
         }
     }
@@ -295,9 +278,7 @@ impl Keeping {
     fn go_on(&mut self) {
         let mut left = VecDeque::new();
         while let Some(work) = self.waiting.pop_front() {
-            let is_same =
-                |other: &&Work| (&other.of, &other.from, &other.what) == (&work.of, &work.from, &work.what);
-            if self.under_way.iter().any(|other| is_same(&other)) {
+            if self.under_way.iter().any(|other| work.duplicates(other)) {
                 continue;
             }
             let of_worker = |worker: &NodeId| {
@@ -309,42 +290,17 @@ impl Keeping {
                 continue;
             }
             self.under_way.push(work.clone());
-            self.work.push(Box::pin(take(self.around.clone(), work)));
+            let around = self.around.clone();
+            self.work.push(Box::pin(async move {
+                let outcome = work.run(around).await;
+                Done::Worked(Box::new(work), outcome)
+            }));
         }
         self.waiting = left;
         if self.waiting.is_empty() && self.under_way.is_empty() && std::mem::take(&mut self.has_changed) {
             self.look_soon();
         }
     }
-}
-
-async fn take(around: Arc<Surroundings>, work: Work) -> Done {
-    let Work { of, orders, from, what } = work.clone();
-    match what {
-        What::Give(to) => {
-            let given = Comparison::new(around, of, orders, (from, to)).run().await;
-            Done::Given(work, given)
-        }
-        What::Tell => {
-            // To ask for no minute is to tell the orders alone. A worker that does not hear it is told again.
-            let question = CopyQuestion::Sums { of, orders, minutes: (0, 0), step: 1 };
-            let _ = ask(around.as_ref(), &from, question).await;
-            Done::Told(work)
-        }
-        What::Release => {
-            let question = CopyQuestion::Release { of, number: orders.places.number };
-            let released = match ask(around.as_ref(), &from, question).await {
-                Ok(CopyAnswer::Released(released)) => Ok(released),
-                Ok(_) => Err(NoAnswer::Unexpected),
-                Err(error) => Err(error),
-            };
-            Done::Released(work, released)
-        }
-    }
-}
-
-fn is_copies(class: &phalanx_jobs::wire::ClassId) -> bool {
-    &*class.name == Copies::NAME && class.version == Copies::VERSION
 }
 
 /// Where a set is in the ring: its name as if it were a node's, so that each set has a keeper, and standbys, as a worker has.

@@ -36,6 +36,11 @@ impl KeptSets {
     pub(super) fn handle_seen(&self, sets: BTreeMap<SetName, Tally>) {
         let mut kept = self.lock();
         for (set, tally) in &sets {
+            let was_available = kept.sets.get(set).is_none_or(|before| before.shards_unavailable == 0);
+            if tally.shards_unavailable > 0 && was_available {
+                let shards = tally.shards_unavailable;
+                tracing::warn!(%set, shards, "shards are unavailable: too many of their replicas are unreachable or filling");
+            }
             let parts = tally.parts_without_room;
             let has_room = |before: &Tally| before.parts_without_room == 0;
             // A set that is new here has no copies yet.

@@ -8,15 +8,18 @@ mod kept;
 mod known;
 mod near;
 mod questions;
+mod recovery;
+mod removal;
 mod surroundings;
+mod work;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use phalanx_base::NodeId;
-use phalanx_data::sets::{CopyStatus, PartStatus};
-use phalanx_data::wire::{CopyAnswer, CopyQuestion, CopyReport, SUMS_MAX};
+use phalanx_data::sets::PartStatus;
 use phalanx_data::{
-    Cluster, DataSet, KnownSet, Orders, Part, PartOf, Policy, PolicyError, SetName, Stamp, ask,
+    Cluster, DataSet, Keeper, KnownSet, Orders, Policy, PolicyError, SetHealth, SetName, Stamp,
 };
 
 use crate::shared::metadata::SetError;
@@ -29,9 +32,6 @@ pub(crate) use surroundings::Surroundings;
 
 /// How many sets a cluster has, removed ones among them.
 const SETS_MAX: usize = 1_000;
-
-/// The minutes of a day.
-const DAY: u64 = 24 * 60;
 
 /// Why a set was not changed. Nothing has changed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -52,6 +52,18 @@ pub enum SetChangeError {
     /// It cannot be written down.
     #[error("the set cannot be written down: {0}")]
     NotWritten(String),
+    /// The set cannot be adopted safely, because some of its workers are unreachable.
+    #[error(
+        "cannot adopt the set {set}: its workers {} are unreachable. Start them, or adopt it with --force, \
+         which treats shards that only they hold as empty",
+        workers.iter().map(NodeId::as_str).collect::<Vec<_>>().join(", ")
+    )]
+    WorkersUnreachable {
+        /// The set.
+        set: SetName,
+        /// The unreachable workers.
+        workers: Vec<NodeId>,
+    },
 }
 
 impl From<SetError> for SetChangeError {
@@ -113,9 +125,17 @@ impl DataSets {
                 return Err(SetChangeError::Exists(set.clone()));
             }
             None if self.0.known.list().len() >= SETS_MAX => return Err(SetChangeError::TooMany),
+            Some(before) if before.is_removed => self.clear_places(set).await?,
             _ => {}
         }
         Ok(self.0.write_policy(set, &policy).await?)
+    }
+
+    /// Lets a set that is created again start with new replica sets. The workers of the removed set may be gone.
+    async fn clear_places(&self, set: &SetName) -> Result<(), SetError> {
+        let Some(known) = self.0.known.set(set) else { return Ok(()) };
+        let clear = |orders: &Orders| orders.places.next(self.0.lot(), BTreeSet::new(), &BTreeSet::new());
+        self.0.write_places(set, &known.parts.iter().map(clear).collect::<Vec<_>>()).await
     }
 
     /// Removes a set with all that is in it. Its name may be used again: nothing of before comes back.
@@ -124,8 +144,7 @@ impl DataSets {
     /// As [`create`](Self::create).
     pub async fn remove(&self, set: &SetName) -> Result<(), SetChangeError> {
         let known = self.known(set).ok_or_else(|| SetChangeError::NotFound(set.clone()))?;
-        let last = self.last_minute(set, &known).await;
-        let ms = self.0.now_ms().max((last + 1).saturating_mul(60_000));
+        let ms = self.0.now_ms().max(removal::newest_ms(self.0.as_ref(), set, &known).await);
         let mut policy = known.policy.clone();
         policy.floor = Stamp { ms, lot: u64::MAX }.max(policy.floor);
         policy.is_removed = true;
@@ -153,38 +172,27 @@ impl DataSets {
     /// # Errors
     /// [`SetChangeError::NotFound`].
     pub async fn status(&self, set: &SetName) -> Result<Vec<PartStatus>, SetChangeError> {
-        let known = self.known(set).ok_or_else(|| SetChangeError::NotFound(set.clone()))?;
-        let workers = known.parts.iter().flat_map(|orders| orders.places.readers()).cloned();
-        let reports = surroundings::reports(self.0.as_ref(), workers.collect()).await;
-        let copy = |of: &PartOf, orders: &Orders, worker: &NodeId| {
-            let size = |report: &Vec<CopyReport>| {
-                report.iter().find(|copy| copy.of == *of).map(|copy| copy.size).unwrap_or_default()
-            };
-            let size = reports.get(worker).map(|report| size(&report.copies));
-            CopyStatus { worker: worker.clone(), is_present: orders.places.present.contains(worker), size }
-        };
-        let part = |(part, orders): (Part, &Orders)| {
-            let of = PartOf { set: set.clone(), part };
-            PartStatus {
-                part,
-                copies: orders.places.readers().map(|worker| copy(&of, orders, worker)).collect(),
-            }
-        };
-        Ok(Part::all().zip(&known.parts).map(part).collect())
+        Ok(self.health(set).await?.shards.into_iter().map(PartStatus::from).collect())
     }
 
-    /// The last minute in which an entry was written, by the clock of its writer: that may be ahead.
-    async fn last_minute(&self, set: &SetName, known: &KnownSet) -> u64 {
-        let of_parts = Part::all().zip(&known.parts).map(|(part, orders)| async move {
-            let (of, orders) = (PartOf { set: set.clone(), part }, orders.clone());
-            let worker = orders.places.present.first()?.clone();
-            let minutes = (0, u64::MAX / 60_000 + 1);
-            let question = CopyQuestion::Sums { of, orders, minutes, step: DAY };
-            match ask(self.0.as_ref(), &worker, question).await {
-                Ok(CopyAnswer::Sums(sums, _)) if sums.len() < SUMS_MAX => Some(sums.last()?.minute + DAY),
-                _ => None,
-            }
-        });
-        futures_util::future::join_all(of_parts).await.into_iter().flatten().max().unwrap_or_default()
+    /// Asks the workers of a set for the state of each replica.
+    ///
+    /// # Errors
+    /// [`SetChangeError::NotFound`].
+    pub async fn health(&self, set: &SetName) -> Result<SetHealth, SetChangeError> {
+        let known = self.known(set).ok_or_else(|| SetChangeError::NotFound(set.clone()))?;
+        Ok(self.health_of(set, &known).await)
+    }
+
+    async fn health_of(&self, set: &SetName, known: &KnownSet) -> SetHealth {
+        let workers = known.parts.iter().flat_map(|orders| orders.places.readers()).cloned();
+        self.survey(workers.collect()).await.health(set, known)
+    }
+
+    /// A keeper that knows the current reports of these workers.
+    async fn survey(&self, workers: BTreeSet<NodeId>) -> Keeper {
+        let mut keeper = Keeper::default();
+        surroundings::record(&mut keeper, surroundings::reports(self.0.as_ref(), workers).await);
+        keeper
     }
 }

@@ -1,7 +1,7 @@
 //! What operators and programs ask about sets, through any control node.
 
 use bytes::Bytes;
-use phalanx_data::sets::{SETS_MAX, SetAnswer, SetQuestion};
+use phalanx_data::sets::{SETS_MAX, SetAnswer, SetQuestion, SetReply, SetRequest};
 use phalanx_jobs::{DataQuestions, JobHandler, Nothing, RequestContext};
 
 use super::{DataSets, SetChangeError};
@@ -11,6 +11,12 @@ pub(crate) struct Questions(pub(crate) DataSets);
 
 impl JobHandler<DataQuestions> for Questions {
     async fn request(&self, cx: RequestContext, question: Bytes) -> Result<Bytes, Nothing> {
+        if let Some(request) = SetRequest::decode(&question) {
+            return match self.reply(request).await {
+                Some(reply) => Ok(reply.encode()),
+                None => cx.refuse().await,
+            };
+        }
         match SetQuestion::decode(&question) {
             Some(question) => Ok(self.answer(question).await.encode()),
             // It is of a later version.
@@ -20,6 +26,18 @@ impl JobHandler<DataQuestions> for Questions {
 }
 
 impl Questions {
+    async fn reply(&self, request: SetRequest) -> Option<SetReply> {
+        let sets = &self.0;
+        let reply = match request {
+            SetRequest::Health(set) => sets.health(&set).await.map(SetReply::Health),
+            SetRequest::Orphans => Ok(SetReply::Orphans(sets.orphans().await)),
+            SetRequest::Adopt { set, force } => Ok(SetReply::Answer(done(sets.adopt(&set, force).await))),
+            SetRequest::AcceptLoss(set) => sets.accept_loss(&set).await.map(SetReply::Shards),
+            _ => return None,
+        };
+        Some(reply.unwrap_or_else(|error| SetReply::Answer(done(Err(error)))))
+    }
+
     async fn answer(&self, question: SetQuestion) -> SetAnswer {
         let sets = &self.0;
         match question {

@@ -7,9 +7,12 @@ use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream;
 use phalanx_base::{Entropy, NodeId, Spawn};
+use phalanx_data::maintenance::{self, Reply, Request};
 use phalanx_data::wire::{CopyAnswer, CopyQuestion, CopyReport, NAMES_MAX};
-use phalanx_data::{Cluster, KnownSet, PARTS, Places, Policy, SetName, ask};
-use phalanx_jobs::{ControlService, WorkerHandle};
+use phalanx_data::{
+    Cluster, Copies, Keeper, KnownSet, NoAnswer, PARTS, Places, Policy, ReplicaStates, SetName, ask,
+};
+use phalanx_jobs::{ControlService, JobClass, WorkerHandle};
 use phalanx_metadata::Key;
 
 use super::known::{KnownSets, PLACES, POLICIES, encode_places};
@@ -79,6 +82,40 @@ pub(super) struct Report {
     pub(super) copies: Vec<CopyReport>,
     pub(super) bytes: u64,
     pub(super) bytes_max: u64,
+    pub(super) states: ReplicaStates,
+}
+
+/// Hands the workers' reports to a keeper.
+pub(super) fn record(keeper: &mut Keeper, reports: BTreeMap<NodeId, Report>) {
+    for (worker, Report { copies, bytes, bytes_max, states }) in reports {
+        keeper.handle_report(&worker, copies, bytes, bytes_max);
+        keeper.handle_states(&worker, states);
+    }
+}
+
+/// Whether a worker with this job class stores replicas.
+pub(super) fn is_copies(class: &phalanx_jobs::wire::ClassId) -> bool {
+    &*class.name == Copies::NAME && class.version == Copies::VERSION
+}
+
+async fn states(cluster: &dyn Cluster, worker: &NodeId) -> Result<ReplicaStates, NoAnswer> {
+    let mut states = ReplicaStates::default();
+    for _ in 0..=COPIES_MAX / NAMES_MAX {
+        let after = states.shards.keys().next_back().cloned();
+        match maintenance::request(cluster, worker, Request::States { after }).await? {
+            Some(Reply::States { shards, others }) => {
+                let is_last = shards.len() < NAMES_MAX;
+                states.shards.extend(shards.into_iter().map(|(of, state, damaged)| (of, (state, damaged))));
+                states.others = others;
+                if is_last {
+                    return Ok(states);
+                }
+            }
+            Some(_) => break,
+            None => return Ok(states),
+        }
+    }
+    Err(NoAnswer::Unexpected)
 }
 
 /// Asks workers what they have. One that does not answer is missing.
@@ -91,7 +128,10 @@ pub(super) async fn reports(cluster: &dyn Cluster, workers: BTreeSet<NodeId>) ->
 }
 
 async fn report(cluster: &dyn Cluster, worker: &NodeId) -> Option<Report> {
-    let mut report = Report::default();
+    let states = states(cluster, worker).await;
+    let states =
+        states.inspect_err(|error| tracing::debug!(%worker, %error, "cannot read a worker's replica states"));
+    let mut report = Report { states: states.ok()?, ..Report::default() };
     loop {
         let after = report.copies.last().map(|last| last.of.clone());
         match ask(cluster, worker, CopyQuestion::Report { after }).await {

@@ -101,7 +101,7 @@ pub(super) async fn tell_jobs(told: &mut Families, handles: &Handles, me: &NodeI
     }
 }
 
-const JOB_STATES: [JobState; 10] = [
+const JOB_STATES: [JobState; 11] = [
     JobState::Placing,
     JobState::Placed,
     JobState::Updating,
@@ -112,6 +112,7 @@ const JOB_STATES: [JobState; 10] = [
     JobState::Stopping,
     JobState::Stopped,
     JobState::Removing,
+    JobState::Unknown,
 ];
 
 /// The instances of a job, or of all that are not told apart.
@@ -156,6 +157,8 @@ pub(super) fn tell_data(told: &mut Families, kept: &Kept) {
         told.count(names::DATA_BYTES, &set, tally.bytes);
         told.count(names::DATA_PARTS_SHORT, &set, tally.parts_short);
         told.count(names::DATA_PARTS_WITHOUT_ROOM, &set, tally.parts_without_room);
+        told.count(names::DATA_SHARDS_UNAVAILABLE, &set, tally.shards_unavailable);
+        told.count(names::DATA_REPLICAS_FILLING, &set, tally.replicas_filling);
     }
     told.count(names::DATA_REPAIRED, &[], kept.repaired);
 }

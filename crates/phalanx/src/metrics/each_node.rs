@@ -42,6 +42,10 @@ pub(super) fn tell_work(told: &mut Families, counts: &WorkerCounts) {
     told.count(names::EVENTS_EMITTED, &[], counts.events_emitted);
     told.count(names::EVENTS_LOST, &[], counts.events_lost);
     told.count(names::OUTBOX_BYTES, &[], counts.outbox_bytes);
+    told.count(names::DATA_DAMAGED, &[], counts.data_quarantined);
+    told.count(names::DATA_DAMAGE_FOUND, &[], counts.data_damage_found);
+    told.count(names::DATA_INDEX_LOST, &[], counts.data_index_lost.into());
+    told.count(names::DATA_STORE_UNAVAILABLE, &[], counts.data_store_unavailable.into());
     for (direction, transfers) in [("in", counts.transfers_in), ("out", counts.transfers_out)] {
         told.count(names::TRANSFERS, &[direction, "done"], transfers.done);
         told.count(names::TRANSFERS, &[direction, "failed"], transfers.failed);

@@ -136,6 +136,14 @@ definitions! {
         "Sessions of MQTT clients that came from other control nodes."
 
     // Data with copies.
+    DATA_DAMAGED "phalanx_data_damaged_objects" Gauge All []
+        "Objects whose replica on this node is damaged and waits for repair."
+    DATA_DAMAGE_FOUND "phalanx_data_damage_found_total" Counter All []
+        "Damaged replicas of objects that reads and scrubs have found on this node."
+    DATA_INDEX_LOST "phalanx_data_index_lost" Gauge All []
+        "1 from the loss of this node's data index until `data scrub --acknowledge`."
+    DATA_STORE_UNAVAILABLE "phalanx_data_store_unavailable" Gauge All []
+        "1 while this node's data index is being checked, rebuilt or compacted, or cannot be opened."
     DATA_ENTRIES "phalanx_data_entries" Gauge Control ["set"]
         "Names that each set knows, removed ones among them, for the sets that this control node keeps."
     DATA_BYTES "phalanx_data_bytes" Gauge Control ["set"] "What all copies of each of these sets take on the disks of the workers."
@@ -143,6 +151,10 @@ definitions! {
         "Parts of each of these sets, of 64, with fewer copies than were asked for: a worker is away, or its copy is not filled yet."
     DATA_PARTS_WITHOUT_ROOM "phalanx_data_parts_without_room" Gauge Control ["set"]
         "Those of these parts that no other worker can take."
+    DATA_SHARDS_UNAVAILABLE "phalanx_data_shards_unavailable" Gauge Control ["set"]
+        "Shards without a read quorum, because too many of their replicas are unreachable or filling."
+    DATA_REPLICAS_FILLING "phalanx_data_replicas_filling" Gauge Control ["set"]
+        "Replicas that are new or have lost their data, and do not count for a read quorum yet."
     DATA_REPAIRED "phalanx_data_entries_repaired_total" Counter Control []
         "Entries that copies have got from other ones: what they had missed, and all of a new copy."
 

@@ -4,6 +4,8 @@ mod copying;
 mod fetching;
 mod objects;
 mod place;
+mod recovery;
+mod scrub;
 mod sets;
 
 use clap::{Args, Subcommand};
@@ -44,6 +46,12 @@ enum Command {
     Rm(objects::Remove),
     /// Move the copies of a set off a worker
     Move(sets::Move),
+    /// Verify every replica of every object against its hash
+    Scrub(scrub::Scrub),
+    /// List or adopt sets that workers hold but the control nodes have lost
+    Adopt(recovery::Adopt),
+    /// Make unavailable shards available with the data that is left
+    AcceptLoss(recovery::AcceptLoss),
 }
 
 impl Arguments {
@@ -57,6 +65,9 @@ impl Arguments {
             Command::History(history) => history.run().await,
             Command::Rm(remove) => remove.run().await,
             Command::Move(moving) => moving.run().await,
+            Command::Scrub(scrub) => scrub.run().await,
+            Command::Adopt(adopt) => adopt.run().await,
+            Command::AcceptLoss(accept) => accept.run().await,
         }
     }
 }

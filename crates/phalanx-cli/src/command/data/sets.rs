@@ -1,15 +1,14 @@
 //! The commands about whole sets: made, shown, moved.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use clap::Args;
+use clap::{Args, ValueEnum};
 use phalanx::{Metric, NodeId, Selector};
-use phalanx_data::sets::PartStatus;
 use phalanx_data::{Policy, SetName};
 use phalanx_operator::forms::TimeSpan;
 use phalanx_placement::LabelPath;
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
 use crate::exit::Failure;
@@ -29,31 +28,42 @@ Examples: phalanx data create photos --spread zone
 pub(super) struct Create {
     /// The name of the set
     set: SetName,
-    /// Copies of each object, on as many workers: 1 to 7
-    #[arg(long, value_name = "NUMBER", default_value = "3")]
-    copies: u8,
+    /// Replicas of each object, on as many workers: 1 to 7 [default: 3]
+    #[arg(long, value_name = "NUMBER")]
+    copies: Option<u8>,
     /// Label whose values share the copies out, such as zone
     #[arg(long, value_name = "LABEL")]
     spread: Option<LabelPath>,
-    /// What the emptiest worker has least of: disk, memory, load, cpu or mix
-    #[arg(long, value_name = "METRIC", default_value = "disk", value_parser = metric)]
-    rank: Metric,
+    /// What the emptiest worker has least of: disk, memory, load, cpu or mix [default: disk]
+    #[arg(long, value_name = "METRIC", value_parser = metric)]
+    rank: Option<Metric>,
     /// Only workers whose labels meet this selector
     #[arg(long = "where", value_name = "SELECTOR")]
     selector: Option<Selector>,
     /// Time after which objects go by themselves, such as 30d
     #[arg(long, value_name = "DURATION")]
     keep: Option<TimeSpan>,
-    /// Time that a worker may be away before another one takes its place
-    #[arg(long, value_name = "DURATION", default_value = "5m")]
-    replace_after: TimeSpan,
-    /// Change the set if it is there already
+    /// Time that a worker may be away before another one takes its place [default: 5m]
+    #[arg(long, value_name = "DURATION")]
+    replace_after: Option<TimeSpan>,
+    /// Change the set if it exists; settings that are not given stay as they are
     #[arg(long)]
     change: bool,
+    /// With --change, settings to remove
+    #[arg(long, value_name = "SETTING", value_delimiter = ',', requires = "change")]
+    unset: Vec<Setting>,
     #[command(flatten)]
     target: Target,
     #[command(flatten)]
     format: FormatArguments,
+}
+
+/// A setting that a set can be without.
+#[derive(Debug, Clone, Copy, ValueEnum)]
+enum Setting {
+    Keep,
+    Spread,
+    Where,
 }
 
 fn metric(text: &str) -> Result<Metric, &'static str> {
@@ -73,16 +83,35 @@ fn milliseconds(time: TimeSpan) -> u64 {
 
 impl Create {
     pub(super) async fn run(self) -> Result<(), Failure> {
-        let mut policy = Policy::new(self.copies);
-        policy.spread = self.spread;
-        policy.rank = self.rank;
-        policy.selector = self.selector.unwrap_or_default();
-        policy.keep_ms = self.keep.map(milliseconds);
-        policy.replace_after_ms = milliseconds(self.replace_after);
-        policy.check().map_err(Failure::usage)?;
+        let mut policy = self.applied_to(Policy::default())?;
+        let calls = self.target.calls().await?;
+        if self.change
+            && let Some((_, current)) = calls.data_sets().await?.into_iter().find(|(set, _)| *set == self.set)
+        {
+            policy = self.applied_to(current)?;
+        }
         let shown = form::set(&self.set, &policy);
-        self.target.calls().await?.create_data_set(self.set, policy, self.change).await?;
+        calls.create_data_set(self.set, policy, self.change).await?;
         forms::done(self.format.output, &shown)
+    }
+
+    /// The policy with the settings that the command line gives.
+    fn applied_to(&self, mut policy: Policy) -> Result<Policy, Failure> {
+        for setting in &self.unset {
+            match setting {
+                Setting::Keep => policy.keep_ms = None,
+                Setting::Spread => policy.spread = None,
+                Setting::Where => policy.selector = Selector::default(),
+            }
+        }
+        policy.copies = self.copies.unwrap_or(policy.copies);
+        policy.spread = self.spread.clone().or(policy.spread);
+        policy.rank = self.rank.unwrap_or(policy.rank);
+        policy.selector = self.selector.clone().unwrap_or(policy.selector);
+        policy.keep_ms = self.keep.map(milliseconds).or(policy.keep_ms);
+        policy.replace_after_ms = self.replace_after.map_or(policy.replace_after_ms, milliseconds);
+        policy.check().map_err(Failure::usage)?;
+        Ok(policy)
     }
 }
 
@@ -96,96 +125,40 @@ pub(super) struct Show {
     format: FormatArguments,
 }
 
-/// What a worker has of a set.
-#[derive(Default)]
-struct Share {
-    parts: usize,
-    leaving: usize,
-    behind: usize,
-    objects: u64,
-    bytes: u64,
-    is_silent: bool,
-}
-
-fn shares(parts: &[PartStatus]) -> BTreeMap<&NodeId, Share> {
-    let mut shares: BTreeMap<&NodeId, Share> = BTreeMap::new();
-    for part in parts {
-        let fullest = part.copies.iter().filter_map(|copy| copy.size).max_by_key(|size| size.entries);
-        for copy in &part.copies {
-            let share = shares.entry(&copy.worker).or_default();
-            share.parts += usize::from(copy.is_present);
-            share.leaving += usize::from(!copy.is_present);
-            match (copy.size, fullest) {
-                (Some(size), Some(fullest)) => {
-                    share.behind += usize::from(copy.is_present && size.sum != fullest.sum);
-                    share.objects += size.objects;
-                    share.bytes += size.bytes;
-                }
-                _ => share.is_silent = true,
-            }
-        }
-    }
-    shares
-}
-
 impl Show {
     pub(super) async fn run(self) -> Result<(), Failure> {
-        let calls = self.target.calls().await?;
-        let parts = calls.data_set_status(&self.set).await?;
-        let sets = calls.data_sets().await?;
-        let policy = sets.into_iter().find(|(name, _)| *name == self.set).map(|(_, policy)| policy);
-        let policy = policy.unwrap_or_default();
-        let fullest = parts.iter().filter_map(|part| {
-            part.copies.iter().filter_map(|copy| copy.size).max_by_key(|size| size.entries)
-        });
-        let (objects, bytes) = fullest.fold((0, 0), |sum, size| (sum.0 + size.objects, sum.1 + size.bytes));
-        let is_whole = |part: &&PartStatus| part.whole_copies() >= usize::from(policy.copies);
-        let whole = parts.iter().filter(is_whole).count();
-        let shares = shares(&parts);
-        match self.format.output {
-            Format::Json => {
-                let workers = shares.iter().map(|(worker, share)| {
-                    json!({
-                        "node": worker.as_str(), "parts": share.parts, "leaving": share.leaving, "behind": share.behind,
-                        "objects": share.objects, "bytes": share.bytes, "answers": !share.is_silent,
-                    })
-                });
-                let mut shown = form::set(&self.set, &policy);
-                let workers: Vec<_> = workers.collect();
-                forms::add(
-                    &mut shown,
-                    json!({
-                        "objects": objects, "bytes": bytes, "parts": parts.len(), "parts_whole": whole, "workers": workers,
-                    }),
-                );
-                print_json(&shown)
-            }
-            Format::Table => {
-                let copies = policy.copies;
-                let total = parts.len();
-                let state = format!("{whole} of {total} parts have all {copies} copies\n\n");
-                let mut table =
-                    Table::new(&["WORKER", "PARTS", "BEHIND", "LEAVING", "OBJECTS", "SIZE", "ANSWERS"])
-                        .keeps(&["WORKER", "ANSWERS", "BEHIND"]);
-                for (worker, share) in &shares {
-                    table.row([
-                        worker.to_string(),
-                        share.parts.to_string(),
-                        share.behind.to_string(),
-                        share.leaving.to_string(),
-                        share.objects.to_string(),
-                        Size(share.bytes).to_string(),
-                        if share.is_silent { "no" } else { "yes" }.to_owned(),
-                    ]);
-                }
-                let size = Size(bytes);
-                print(&format!(
-                    "{}: {objects} objects, {size}; {state}{}",
-                    self.set,
-                    table.render_in(room(), false)
-                ))
-            }
+        let health = self.target.calls().await?.data_set_health(&self.set).await?;
+        let shown = form::health(&self.set, &health);
+        if matches!(self.format.output, Format::Json) {
+            return print_json(&shown);
         }
+        let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+        let size = |of: &Value| Size(of["bytes"].as_u64().unwrap_or_default()).to_string();
+        let [state, objects, complete, shards, copies] =
+            ["state", "objects", "parts_whole", "parts", "copies"].map(|key| text(&shown[key]));
+        let mut lines = vec![format!(
+            "{}: {state}; {objects} objects, {}; {complete} of {shards} parts have all {copies} copies",
+            self.set,
+            size(&shown)
+        )];
+        let unavailable: Vec<String> = health.unavailable().map(|shard| shard.part.to_string()).collect();
+        if !unavailable.is_empty() {
+            lines.push(format!(
+                "Unavailable shards, whose objects may be missing: {}",
+                unavailable.join(", ")
+            ));
+        }
+        let columns =
+            ["WORKER", "PARTS", "FILLING", "BEHIND", "LEAVING", "DAMAGED", "OBJECTS", "SIZE", "ANSWERS"];
+        let mut table = Table::new(&columns).keeps(&["WORKER", "ANSWERS", "FILLING", "DAMAGED", "BEHIND"]);
+        for worker in shown["workers"].as_array().into_iter().flatten() {
+            let [node, parts, filling, behind, leaving, damaged, objects] =
+                ["node", "parts", "filling", "behind", "leaving", "damaged", "objects"]
+                    .map(|key| text(&worker[key]));
+            let answers = if worker["answers"] == true { "yes" } else { "no" }.to_owned();
+            table.row([node, parts, filling, behind, leaving, damaged, objects, size(worker), answers]);
+        }
+        print(&format!("{}\n\n{}", lines.join("\n"), table.render_in(room(), false)))
     }
 }
 

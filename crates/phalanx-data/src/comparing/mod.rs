@@ -1,29 +1,24 @@
-//! What one copy lacks of another one, found by sums and given to it.
+//! Anti-entropy between two replicas: finds missing entries by comparing sums, and copies them.
+
+mod transfer;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use futures_util::{StreamExt, TryStreamExt, stream};
 use phalanx_base::NodeId;
 
-use crate::cluster::{Cluster, NoAnswer, ask, options};
-use crate::depot::{Sum, Written};
-use crate::digest::ObjectDigest;
-use crate::entry::{Entry, first_half};
-use crate::fetching::Fetching;
+use crate::cluster::{Cluster, NoAnswer, ask};
+use crate::depot::Sum;
+use crate::entry::Entry;
+use crate::maintenance::{self, Reply, Request};
 use crate::name::ObjectName;
 use crate::part::PartOf;
-use crate::places::{Orders, PlacesNumber};
-use crate::wire::{
-    Copies, CopyAnswer, CopyCommand, CopyError, CopyQuestion, CopyTask, CopyTaskEnd, EntrySent, NAMES_MAX,
-    SUMS_MAX,
-};
+use crate::places::{Orders, PlacesNumber, ReplicaState};
+use crate::probe::Probe;
+use crate::wire::{CopyAnswer, CopyError, CopyQuestion, NAMES_MAX, SUMS_MAX};
 
 /// The minutes of a day.
 const DAY: u64 = 24 * 60;
-
-/// How many large objects are on their way at one time.
-const LARGE_AT_ONCE: usize = 4;
 
 /// After every minute of a stamp.
 const END: u64 = u64::MAX / 60_000 + 1;
@@ -51,6 +46,19 @@ fn runs(minutes: &[(u64, u64)]) -> Vec<(u64, u64)> {
     runs
 }
 
+/// Asks a worker whether its replica of a shard is filling.
+///
+/// # Errors
+/// [`NoAnswer`] if the worker is unreachable.
+pub async fn is_filling(cluster: &dyn Cluster, worker: &NodeId, of: &PartOf) -> Result<bool, NoAnswer> {
+    let question = CopyQuestion::Read { of: of.clone(), names: vec![Probe::Shard.request()] };
+    let CopyAnswer::Read(found) = ask(cluster, worker, question).await? else {
+        return Err(NoAnswer::Unexpected);
+    };
+    let statuses = Probe::decode(found.first().ok_or(NoAnswer::Unexpected)?.as_ref())?;
+    Ok(statuses.into_iter().flatten().any(|status| status.state == ReplicaState::Filling))
+}
+
 /// What a comparison has come to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Given {
@@ -68,20 +76,25 @@ pub struct Comparison {
     from: NodeId,
     to: NodeId,
     given: u64,
+    /// The number of entries for which no replica had intact bytes.
+    skipped: u64,
+    /// Whether the receiver has the entries already and only needs their bytes.
+    is_healing: bool,
 }
 
 impl Comparison {
     /// What the first worker has is given to the second one.
     #[must_use]
     pub fn new(cluster: Arc<dyn Cluster>, of: PartOf, orders: Orders, (from, to): (NodeId, NodeId)) -> Self {
-        Self { cluster, of, orders, from, to, given: 0 }
+        Self { cluster, of, orders, from, to, given: 0, skipped: 0, is_healing: false }
     }
 
     /// Gives the one copy what it lacks of the other one. Both store the places first, so that neither takes a write meanwhile that these
     /// do not allow. Dropping the future leaves a part of it done.
     ///
     /// # Errors
-    /// [`NoAnswer`] of one of the two: what was given before stays.
+    /// [`NoAnswer`] of one of the two: what was given before stays. An object that is damaged at the source is copied from another
+    /// replica. If no replica has it intact, all other entries are copied first, and the error is [`CopyError::Corrupt`].
     pub async fn run(mut self) -> Result<Given, NoAnswer> {
         // What a set keeps no longer goes at each copy by itself, at its own time.
         let keep_minutes = self.orders.keep_ms.map(|keep_ms| keep_ms / 60_000);
@@ -94,7 +107,31 @@ impl Comparison {
                 self.give(lacking).await?;
             }
         }
-        Ok(Given { entries: self.given, number: self.orders.places.number })
+        self.result()
+    }
+
+    /// Replaces the receiver's quarantined objects with intact bytes from any other replica.
+    ///
+    /// # Errors
+    /// As [`run`](Self::run).
+    #[doc(hidden)]
+    pub async fn heal(mut self) -> Result<Given, NoAnswer> {
+        let request = Request::Damaged { of: self.of.clone() };
+        let Some(Reply::Damaged(damaged)) =
+            maintenance::request(self.cluster.as_ref(), &self.to, request).await?
+        else {
+            return Err(NoAnswer::Unexpected);
+        };
+        self.is_healing = true;
+        self.give_each(damaged).await?;
+        self.result()
+    }
+
+    fn result(&self) -> Result<Given, NoAnswer> {
+        match self.skipped {
+            0 => Ok(Given { entries: self.given, number: self.orders.places.number }),
+            _ => Err(NoAnswer::Copy(CopyError::Corrupt)),
+        }
     }
 
     /// The first minutes of those steps in which the one copy has something that the other one may lack, and how many entries it has there.
@@ -165,103 +202,6 @@ impl Comparison {
                 return Ok(written);
             }
         }
-    }
-
-    async fn give(&mut self, entries: Vec<(ObjectName, Entry)>) -> Result<(), NoAnswer> {
-        let (small, large): (Vec<_>, Vec<_>) = entries.into_iter().partition(|(_, entry)| entry.is_small());
-        let mut left = small.as_slice();
-        while !left.is_empty() {
-            let asked = &left[..left.len().min(NAMES_MAX)];
-            let names = asked.iter().map(|(name, _)| (name.clone(), None)).collect();
-            let question = CopyQuestion::Read { of: self.of.clone(), names };
-            let CopyAnswer::Read(found) = ask(self.cluster.as_ref(), &self.from, question).await? else {
-                return Err(NoAnswer::Unexpected);
-            };
-            if found.is_empty() || found.len() > asked.len() {
-                return Err(NoAnswer::Unexpected);
-            }
-            let read = found.len();
-            // One that has become large, or is gone, comes with the next comparison.
-            let sent = asked.iter().zip(found).filter_map(|((name, _), found)| {
-                let found = found.filter(|found| found.entry.is_small())?;
-                Some(EntrySent {
-                    name: name.clone(),
-                    entry: found.entry,
-                    content: found.content,
-                    arrived: None,
-                })
-            });
-            self.given += self.write(sent.collect()).await?;
-            left = &left[read..];
-        }
-        let given = {
-            let comparison = &*self;
-            let giving = large.into_iter().map(|(name, entry)| comparison.give_large(name, entry));
-            let giving = stream::iter(giving).buffer_unordered(LARGE_AT_ONCE);
-            giving.try_fold(0, |sum, given| std::future::ready(Ok(sum + given))).await?
-        };
-        self.given += given;
-        Ok(())
-    }
-
-    /// Says how many the other copy has lacked.
-    async fn write(&self, entries: Vec<EntrySent>) -> Result<u64, NoAnswer> {
-        let mut given = 0;
-        let (of, orders) = (self.of.clone(), self.orders.clone());
-        let question = CopyQuestion::Write { of, orders, entries };
-        let CopyAnswer::Written(written) = ask(self.cluster.as_ref(), &self.to, question).await? else {
-            return Err(NoAnswer::Unexpected);
-        };
-        for written in written {
-            match written {
-                Written::Kept => given += 1,
-                // It knows better.
-                Written::Later(_) | Written::Dead => {}
-                Written::Full => return Err(NoAnswer::Copy(CopyError::Full { bytes: 0 })),
-                Written::Elsewhere(_) | Written::NotArrived => return Err(NoAnswer::Copy(CopyError::Busy)),
-            }
-        }
-        Ok(given)
-    }
-
-    /// Lets the bytes of a large object flow from the one worker to the other one, from where they broke off.
-    async fn give_large(&self, name: ObjectName, entry: Entry) -> Result<u64, NoAnswer> {
-        let question = CopyQuestion::Read { of: self.of.clone(), names: vec![(name.clone(), None)] };
-        if let CopyAnswer::Read(found) = ask(self.cluster.as_ref(), &self.to, question).await?
-            && found.iter().flatten().any(|found| found.entry >= entry)
-        {
-            return Ok(0);
-        }
-        let id = self.arrival_id(&name, &entry);
-        let broken_off = |_| NoAnswer::Copy(CopyError::Interrupted);
-        let to = self.cluster.worker(&self.to).with(options());
-        let take = to.start::<Copies>(CopyTask::Take { id, bytes: entry.bytes() }).await?;
-        let mut so_far = take.command(CopyCommand::SoFar).await?;
-        if so_far.bytes == entry.bytes() && Some(so_far.digest) != entry.digest() {
-            so_far = take.command(CopyCommand::Restart).await?;
-        }
-        let object = (name.clone(), entry);
-        let fetching =
-            Fetching::new(self.cluster.clone(), self.from.clone(), self.of.clone(), object, so_far.bytes);
-        let pieces = stream::unfold(fetching, |mut fetching| async move {
-            Some((fetching.next().await.transpose()?, fetching))
-        });
-        Box::pin(take.send(pieces)).await.map_err(broken_off)?;
-        match take.output().await {
-            Ok(CopyTaskEnd::Taken(digest)) if Some(digest) == entry.digest() => {
-                self.write(vec![EntrySent { name, entry, content: None, arrived: Some(id) }]).await
-            }
-            // A copy of it is damaged, or what had arrived before is. The next try begins anew.
-            Ok(_) => Err(NoAnswer::Copy(CopyError::Corrupt)),
-            Err(_) => Err(NoAnswer::Copy(CopyError::Interrupted)),
-        }
-    }
-
-    fn arrival_id(&self, name: &ObjectName, entry: &Entry) -> u128 {
-        let mut hasher = blake3::Hasher::new();
-        hasher.update(b"repair").update(&entry.fingerprint(name).to_le_bytes());
-        hasher.update(entry.digest().unwrap_or(ObjectDigest::of(&[])).as_bytes());
-        first_half(hasher.finalize())
     }
 }
 

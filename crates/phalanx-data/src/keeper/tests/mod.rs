@@ -1,5 +1,8 @@
 //! The keeper beside a cluster of numbers instead of disks: workers come, go, fill up and are drained.
 
+mod rebalancing;
+mod states;
+
 use std::time::{Duration, Instant};
 
 use phalanx_base::{Labels, NodeStatus};
@@ -20,6 +23,8 @@ struct Cluster {
 #[derive(Default, Clone)]
 struct Disk {
     copies: BTreeMap<PartOf, (Orders, BTreeSet<u64>)>,
+    filled: BTreeSet<PartOf>,
+    damaged: BTreeSet<PartOf>,
     is_full: bool,
 }
 
@@ -71,6 +76,10 @@ impl Cluster {
             };
             let bytes = if disk.is_full { 1 << 30 } else { disk.copies.len() as u64 };
             self.keeper.handle_report(node, disk.copies.iter().map(report).collect(), bytes, 1 << 30);
+            let state =
+                |of: &PartOf| (of.clone(), (ReplicaState::InSync, u64::from(disk.damaged.contains(of))));
+            let shards = disk.filled.iter().map(state).collect();
+            self.keeper.handle_states(node, ReplicaStates { shards, others: ReplicaState::Filling });
         }
         self.keeper.steps(self.now, (&set(), &self.policy, &self.parts), true, 7)
     }
@@ -96,13 +105,36 @@ impl Cluster {
                 self.workers.get_mut(to).unwrap().1.copies.get_mut(of).unwrap().1 = of_both[1].clone();
                 self.keeper.handle_given(of, from, to, orders.places.number, given);
             }
+            Step::Mark { of, worker, filled: true } => drop(self.disk(worker).filled.insert(of.clone())),
+            Step::Mark { of, worker, filled: false } => drop(self.disk(worker).filled.remove(of)),
+            Step::Fill { of, from, to } => {
+                for from in from {
+                    self.take(&Step::Give { of: of.clone(), from: from.clone(), to: to.clone() });
+                }
+                self.disk(to).filled.insert(of.clone());
+            }
+            Step::Heal { of, to, .. } => drop(self.disk(to).damaged.remove(of)),
             Step::Tell { .. } => panic!("nothing is new of this set"),
             Step::Release { of, worker } => {
                 let number = self.parts[usize::from(of.part.number())].places.number;
                 self.workers.get_mut(worker).unwrap().1.copies.remove(of);
+                self.disk(worker).filled.remove(of);
                 self.keeper.handle_released(of, worker, number);
             }
         }
+    }
+
+    fn disk(&mut self, worker: &NodeId) -> &mut Disk {
+        &mut self.workers.get_mut(worker).unwrap().1
+    }
+
+    /// A settled cluster with 200 entries.
+    fn with_entries(workers: usize, policy: Policy) -> Self {
+        let mut cluster = Self::new(workers, policy);
+        cluster.settle();
+        (0..200).for_each(|entry| cluster.write(entry));
+        cluster.settle();
+        cluster
     }
 
     fn settle(&mut self) {

@@ -1,0 +1,114 @@
+//! Policy changes, and recovery from lost disks and lost metadata.
+
+use std::fs;
+
+use serde_json::{Value, json};
+
+use crate::agents::{Agent, Place, eventually};
+
+/// Starts a control node that workers find through the registry directory.
+fn control<'p>(place: &'p Place, name: &str) -> Agent<'p> {
+    let control = place.agent(name, &["--discover", &registry(place)]);
+    control.wait_until_ready();
+    control
+}
+
+fn registry(place: &Place) -> String {
+    format!("phalanx://{};discover=registry", place.path("nodes").display())
+}
+
+fn worker<'p>(place: &'p Place, name: &str) -> Agent<'p> {
+    let folder = place.path(&format!("disk-{name}"));
+    let role = ["--role", "worker", "--worker-credential-file", "worker", "--discover", &registry(place)];
+    let data = ["--drivers.data.folder", folder.to_str().unwrap(), "--drivers.data.bytes-max", "1GiB"];
+    let worker = place.agent(name, &[&role[..], &data].concat());
+    worker.wait_until_ready();
+    worker
+}
+
+fn put(place: &Place, control: &Agent<'_>, object: &str) {
+    fs::write(place.path("input"), object).unwrap();
+    control.ask(&["data", "put", object, "input"]).ends_with(0);
+}
+
+/// Waits until `data show` reports the set in this state.
+fn shown(control: &Agent<'_>, state: &str) -> Value {
+    eventually(state, || {
+        let shown: Value =
+            serde_json::from_str(&control.ask(&["data", "show", "s", "-o", "json"]).out).ok()?;
+        (shown["state"] == state).then_some(shown)
+    })
+}
+
+#[test]
+fn a_change_keeps_the_other_settings() {
+    let place = Place::new();
+    let control = control(&place, "control");
+    let create = |more: &[&str]| control.ask(&[&["data", "create", "s", "-o", "json"], more].concat()).json();
+    let mut expected = create(&[
+        "--copies=2",
+        "--keep=30d",
+        "--spread=zone",
+        "--where=site=eu",
+        "--rank=cpu",
+        "--replace-after=1h",
+    ]);
+    control.ask(&["data", "move", "s", "--from", "old"]).ends_with(0);
+    (expected["copies"], expected["avoided"]) = (json!(3), json!(["old"]));
+    assert_eq!(create(&["--change", "--copies=3"]), expected);
+    (expected["keep_seconds"], expected["spread"]) = (Value::Null, Value::Null);
+    create(&["--change", "--unset=keep,spread"]);
+    assert_eq!(control.ask(&["data", "ls", "-o", "json"]).json(), json!([expected]));
+}
+
+#[test]
+fn a_set_that_is_created_again_takes_writes_and_starts_empty() {
+    let place = Place::new();
+    let (control, _worker) = (control(&place, "control"), worker(&place, "a"));
+    control.ask(&["data", "create", "s", "--copies=1"]).ends_with(0);
+    put(&place, &control, "s/old");
+    control.ask(&["data", "rm", "s", "--set"]).ends_with(0);
+    control.ask(&["data", "create", "s", "--copies=1"]).ends_with(0);
+    put(&place, &control, "s/new");
+    control.ask(&["data", "get", "s/old"]).ends_with(3);
+    assert_eq!(control.ask(&["data", "ls", "s", "-o", "json"]).json()["name"], "new");
+}
+
+#[test]
+fn an_emptied_last_replica_is_unavailable_until_the_loss_is_accepted() {
+    let place = Place::new();
+    let (control, first) = (control(&place, "control"), worker(&place, "a"));
+    control.ask(&["data", "create", "s", "--copies=1"]).ends_with(0);
+    put(&place, &control, "s/lost");
+    drop(first);
+    fs::remove_dir_all(place.path("disk-a")).unwrap();
+    let _worker = worker(&place, "a");
+    eventually("the worker answers", || {
+        (shown(&control, "unavailable")["workers"][0]["filling"] == 64).then_some(())
+    });
+    control.ask(&["data", "ls", "s"]).ends_with(1);
+    control.ask(&["data", "accept-loss", "s"]).ends_with(0);
+    shown(&control, "healthy");
+    assert_eq!(control.ask(&["data", "ls", "s", "-o", "json"]).ends_with(0).out, "");
+}
+
+#[test]
+fn a_set_is_adopted_after_the_control_node_has_lost_its_directory() {
+    let place = Place::new();
+    let (first, _worker) = (control(&place, "control"), worker(&place, "a"));
+    first.ask(&["data", "create", "s", "--copies=1", "--keep=30d"]).ends_with(0);
+    put(&place, &first, "s/kept");
+    drop(first);
+    fs::remove_dir_all(place.path("control.data")).unwrap();
+    let control = control(&place, "control");
+    let orphan = eventually("the worker is back", || {
+        control.ask(&["data", "adopt", "-o", "json"]).json().get(0).cloned()
+    });
+    assert_eq!((&orphan["set"], &orphan["objects"]), (&json!("s"), &json!(1)));
+    assert!(control.ask(&["doctor"]).ends_with(1).out.contains("data-orphaned"));
+    control.ask(&["data", "adopt", "other"]).ends_with(3);
+    control.ask(&["data", "adopt", "s"]).ends_with(0);
+    let shown = shown(&control, "healthy");
+    assert_eq!((&shown["copies"], &shown["keep_seconds"]), (&json!(1), &json!(30 * 86_400)));
+    assert_eq!(control.ask(&["data", "get", "s/kept"]).out, "s/kept");
+}

@@ -1,0 +1,187 @@
+//! Copies entries to a replica. An object that is damaged at the source is taken from another replica.
+
+use futures_util::{StreamExt, TryStreamExt, stream};
+use phalanx_base::NodeId;
+
+use super::Comparison;
+use crate::cluster::{NoAnswer, ask, options};
+use crate::depot::{Found, Written};
+use crate::digest::ObjectDigest;
+use crate::entry::{Entry, first_half};
+use crate::fetching::Fetching;
+use crate::name::ObjectName;
+use crate::wire::{
+    Copies, CopyAnswer, CopyCommand, CopyError, CopyQuestion, CopyTask, CopyTaskEnd, EntrySent, NAMES_MAX,
+};
+
+/// The number of single objects in flight.
+const OBJECTS_AT_ONCE: usize = 4;
+
+/// Whether a small object came with the bytes that its entry names. Workers of earlier versions send bytes unchecked.
+fn is_intact(found: &Found) -> bool {
+    found.entry.is_small()
+        && found.content.as_ref().map(|bytes| ObjectDigest::of(bytes)) == found.entry.digest()
+}
+
+impl Comparison {
+    /// Copies small entries in batches, and then large and damaged objects one by one.
+    pub(super) async fn give(&mut self, entries: Vec<(ObjectName, Entry)>) -> Result<(), NoAnswer> {
+        let (small, mut single): (Vec<_>, Vec<_>) =
+            entries.into_iter().partition(|(_, entry)| entry.is_small());
+        let (mut left, mut batch) = (small.as_slice(), NAMES_MAX);
+        while let Some(first) = left.first() {
+            let names = left.iter().take(batch).map(|(name, _)| (name.clone(), None)).collect();
+            let found = match self.read(&self.from, names).await {
+                // One damaged object fails the whole request, so the batch is halved until it is found.
+                Err(NoAnswer::Copy(error)) if error.is_damaged() => {
+                    batch = batch.min(left.len()) / 2;
+                    if batch == 0 {
+                        single.push(first.clone());
+                        (left, batch) = (&left[1..], NAMES_MAX);
+                    }
+                    continue;
+                }
+                found => found?,
+            };
+            let (read, rest) = left.split_at(found.len());
+            let mut sent = Vec::new();
+            for ((name, _), found) in read.iter().zip(found) {
+                match found {
+                    Some(found) if is_intact(&found) => {
+                        let Found { entry, content } = found;
+                        sent.push(EntrySent { name: name.clone(), entry, content, arrived: None });
+                    }
+                    Some(found) => single.push((name.clone(), found.entry)),
+                    // The entry has expired since it was listed.
+                    None => {}
+                }
+            }
+            self.given += self.write(sent).await?;
+            left = rest;
+        }
+        self.give_each(single).await
+    }
+
+    /// Copies each object from the first replica that has it intact, and counts those that none has.
+    pub(super) async fn give_each(&mut self, objects: Vec<(ObjectName, Entry)>) -> Result<(), NoAnswer> {
+        let (given, skipped) = {
+            let comparison = &*self;
+            let giving = objects.into_iter().map(|(name, entry)| comparison.give_one(name, entry));
+            let count = |(given, skipped): (u64, u64), one: Option<u64>| {
+                std::future::ready(Ok((given + one.unwrap_or(0), skipped + u64::from(one.is_none()))))
+            };
+            stream::iter(giving).buffer_unordered(OBJECTS_AT_ONCE).try_fold((0, 0), count).await?
+        };
+        self.given += given;
+        self.skipped += skipped;
+        Ok(())
+    }
+
+    /// Returns how many entries the receiver stored, or `None` if no replica could supply the object.
+    async fn give_one(&self, name: ObjectName, entry: Entry) -> Result<Option<u64>, NoAnswer> {
+        if !self.is_healing {
+            match self.read(&self.to, vec![(name.clone(), None)]).await {
+                Ok(found) if found.iter().flatten().any(|found| found.entry >= entry) => return Ok(Some(0)),
+                Err(NoAnswer::Copy(error)) if error.is_damaged() => {}
+                found => drop(found?),
+            }
+        }
+        let others =
+            self.orders.places.readers().filter(|worker| **worker != self.from && **worker != self.to);
+        let sources: Vec<&NodeId> = std::iter::once(&self.from).chain(others).collect();
+        for source in sources {
+            let found = match self.read(source, vec![(name.clone(), entry.digest())]).await {
+                Ok(mut found) => found.pop().flatten(),
+                Err(error @ NoAnswer::Call(_)) if *source == self.from => return Err(error),
+                Err(_) => None,
+            };
+            let Some(found) = found.filter(|found| found.entry.digest() == entry.digest()) else { continue };
+            let given = if is_intact(&found) {
+                self.write(vec![EntrySent {
+                    name: name.clone(),
+                    entry,
+                    content: found.content,
+                    arrived: None,
+                }])
+                .await
+            } else if entry.is_small() {
+                continue;
+            } else {
+                self.give_large(source, name.clone(), entry).await
+            };
+            match given {
+                Err(NoAnswer::Copy(error)) if error.may_pass() => {}
+                given => return given.map(Some),
+            }
+        }
+        tracing::debug!(of = %self.of, %name, "no replica supplied intact bytes of an object");
+        Ok(None)
+    }
+
+    /// Reads at least the first of the names.
+    async fn read(
+        &self,
+        worker: &NodeId,
+        names: Vec<(ObjectName, Option<ObjectDigest>)>,
+    ) -> Result<Vec<Option<Found>>, NoAnswer> {
+        let count = names.len();
+        match ask(self.cluster.as_ref(), worker, CopyQuestion::Read { of: self.of.clone(), names }).await? {
+            CopyAnswer::Read(found) if (1..=count).contains(&found.len()) => Ok(found),
+            _ => Err(NoAnswer::Unexpected),
+        }
+    }
+
+    /// Writes entries to the receiver. Returns how many it stored.
+    async fn write(&self, entries: Vec<EntrySent>) -> Result<u64, NoAnswer> {
+        let mut given = 0;
+        let (of, orders) = (self.of.clone(), self.orders.clone());
+        let question = CopyQuestion::Write { of, orders, entries };
+        let CopyAnswer::Written(written) = ask(self.cluster.as_ref(), &self.to, question).await? else {
+            return Err(NoAnswer::Unexpected);
+        };
+        for written in written {
+            match written {
+                Written::Kept => given += 1,
+                // It knows better.
+                Written::Later(_) | Written::Dead => {}
+                Written::Full => return Err(NoAnswer::Copy(CopyError::Full { bytes: 0 })),
+                Written::Elsewhere(_) | Written::NotArrived => return Err(NoAnswer::Copy(CopyError::Busy)),
+            }
+        }
+        Ok(given)
+    }
+
+    /// Streams a large object from a source to the receiver, resuming an interrupted transfer.
+    async fn give_large(&self, source: &NodeId, name: ObjectName, entry: Entry) -> Result<u64, NoAnswer> {
+        let id = self.arrival_id(&name, &entry);
+        let broken_off = |_| NoAnswer::Copy(CopyError::Interrupted);
+        let to = self.cluster.worker(&self.to).with(options());
+        let take = to.start::<Copies>(CopyTask::Take { id, bytes: entry.bytes() }).await?;
+        let mut so_far = take.command(CopyCommand::SoFar).await?;
+        if so_far.bytes == entry.bytes() && Some(so_far.digest) != entry.digest() {
+            so_far = take.command(CopyCommand::Restart).await?;
+        }
+        let object = (name.clone(), entry);
+        let fetching =
+            Fetching::new(self.cluster.clone(), source.clone(), self.of.clone(), object, so_far.bytes);
+        let pieces = stream::unfold(fetching, |mut fetching| async move {
+            Some((fetching.next().await.transpose()?, fetching))
+        });
+        Box::pin(take.send(pieces)).await.map_err(broken_off)?;
+        match take.output().await {
+            Ok(CopyTaskEnd::Taken(digest)) if Some(digest) == entry.digest() => {
+                self.write(vec![EntrySent { name, entry, content: None, arrived: Some(id) }]).await
+            }
+            // The source or the bytes of an earlier attempt are damaged. The next attempt restarts the transfer.
+            Ok(_) => Err(NoAnswer::Copy(CopyError::Corrupt)),
+            Err(_) => Err(NoAnswer::Copy(CopyError::Interrupted)),
+        }
+    }
+
+    fn arrival_id(&self, name: &ObjectName, entry: &Entry) -> u128 {
+        let mut hasher = blake3::Hasher::new();
+        hasher.update(b"repair").update(&entry.fingerprint(name).to_le_bytes());
+        hasher.update(entry.digest().unwrap_or(ObjectDigest::of(&[])).as_bytes());
+        first_half(hasher.finalize())
+    }
+}

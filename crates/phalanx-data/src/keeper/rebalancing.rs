@@ -1,0 +1,70 @@
+//! Moves replicas of healthy shards to satisfy the selector and the spread, and to give new workers their share.
+
+use std::time::{Duration, Instant};
+
+use phalanx_base::NodeId;
+
+use super::Keeper;
+use super::choosing::Choice;
+use crate::part::PartOf;
+use crate::places::{Orders, Places};
+use crate::policy::Policy;
+
+/// Rebalancing starts no move while this many shards of the set are moving.
+pub(super) const MOVING_MAX: usize = 16;
+
+/// The average rate at which one control node starts rebalancing moves, over all its sets.
+const BYTES_PER_SECOND: u64 = 32 << 20;
+
+/// How far ahead of the rate moves may start. This covers the interval between two looks at the workers.
+const BURST: Duration = Duration::from_secs(10);
+
+/// How much rebalancing may still start in this round.
+pub(super) struct Budget {
+    shards: usize,
+    limit: Instant,
+    /// The time until which moves have used up the rate.
+    pub(super) until: Instant,
+}
+
+impl Budget {
+    pub(super) fn new(now: Instant, until: Option<Instant>, parts: &[Orders]) -> Self {
+        let moving = parts.iter().filter(|orders| !orders.places.former.is_empty()).count();
+        let until = until.map_or(now, |until| until.max(now));
+        Self { shards: MOVING_MAX.saturating_sub(moving), limit: now + BURST, until }
+    }
+
+    fn spend(&mut self, bytes: u64) {
+        self.shards -= 1;
+        self.until += Duration::from_millis(bytes / (BYTES_PER_SECOND / 1_000));
+    }
+}
+
+impl Keeper {
+    /// A better replica set for a shard, if there is one and the budget allows the move.
+    pub(super) fn rebalanced(
+        &self,
+        of: &PartOf,
+        policy: &Policy,
+        places: &Places,
+        choice: &mut Choice<'_>,
+        budget: &mut Budget,
+    ) -> Option<Places> {
+        let is_sound = |worker: &NodeId| self.is_filled(of, worker) && self.damaged(of, worker) == 0;
+        let is_settled = places.former.is_empty() && places.present.iter().all(is_sound);
+        if policy.is_removed || budget.shards == 0 || budget.until > budget.limit || !is_settled {
+            return None;
+        }
+        let (bytes, mut present) = (self.fullest(of).taken(), places.present.clone());
+        for worker in &places.present {
+            present.remove(worker);
+            let better = choice.better(worker, &present, &places.present, bytes);
+            present.insert(better.unwrap_or_else(|| worker.clone()));
+        }
+        let moves = present.difference(&places.present).count() as u64;
+        (moves > 0).then(|| {
+            budget.spend(bytes.saturating_mul(moves));
+            places.next(choice.lot(), present, &places.present)
+        })
+    }
+}

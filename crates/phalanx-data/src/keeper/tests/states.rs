@@ -1,0 +1,100 @@
+//! Filling replicas, unavailable shards and quarantined objects.
+
+use super::*;
+
+fn first() -> PartOf {
+    PartOf { set: set(), part: Part::try_from(0).unwrap() }
+}
+
+impl Cluster {
+    fn holders(&self) -> Vec<NodeId> {
+        self.parts[0].places.readers().cloned().collect()
+    }
+
+    fn is_unavailable(&self) -> bool {
+        self.keeper.shard_health(&first(), &self.parts[0].places).is_unavailable(&self.policy)
+    }
+
+    /// Runs until the workers that are away count as lost, and the keeper has done what it can.
+    fn outwait(&mut self) {
+        self.turn();
+        self.now += Policy::REPLACE_AFTER;
+        self.settle();
+    }
+}
+
+#[test]
+fn holders_that_are_all_away_are_never_replaced() {
+    for copies in 1..=3 {
+        let mut cluster = Cluster::with_entries(7, Policy::new(copies));
+        let before = cluster.parts[0].clone();
+        let away: Vec<_> =
+            cluster.holders().iter().map(|it| cluster.workers.remove_entry(it).unwrap()).collect();
+        cluster.outwait();
+        assert_eq!(cluster.parts[0], before);
+        assert!(cluster.is_unavailable());
+        cluster.workers.extend(away);
+        cluster.settle();
+        assert!(!cluster.is_unavailable());
+    }
+}
+
+#[test]
+fn a_shard_stays_unavailable_while_a_write_may_be_only_on_missing_replicas() {
+    for is_emptied in [false, true] {
+        let mut cluster = Cluster::with_entries(7, Policy::new(3));
+        let holders = cluster.holders();
+        let mut away = cluster.workers.remove_entry(&holders[0]).unwrap();
+        away.1.1.copies.get_mut(&first()).unwrap().1.insert(256);
+        match is_emptied {
+            true => *cluster.disk(&holders[1]) = Disk::default(),
+            false => drop(cluster.workers.remove(&holders[1])),
+        }
+        cluster.outwait();
+        assert!(cluster.is_unavailable());
+        cluster.workers.extend([away]);
+        cluster.settle();
+        assert!(!cluster.is_unavailable());
+        for worker in cluster.holders() {
+            assert!(cluster.disk(&worker).copies[&first()].1.contains(&256));
+        }
+    }
+}
+
+#[test]
+fn emptied_replicas_do_not_fill_each_other() {
+    let mut cluster = Cluster::with_entries(3, Policy::new(3));
+    cluster.workers.values_mut().for_each(|(_, disk)| *disk = Disk::default());
+    cluster.settle();
+    let tally = cluster.keeper.tally(cluster.now, (&set(), &cluster.policy, &cluster.parts), true);
+    assert_eq!((tally.shards_unavailable, tally.replicas_filling, tally.parts_short), (64, 192, 64));
+}
+
+#[test]
+fn a_shard_stays_available_while_its_replica_count_changes() {
+    let mut cluster = Cluster::with_entries(7, Policy::new(1));
+    for copies in [5, 2] {
+        cluster.policy.copies = copies;
+        while cluster.turn() {
+            cluster.look();
+            assert!(!cluster.is_unavailable());
+        }
+        assert_eq!(cluster.holders().len(), usize::from(copies));
+    }
+}
+
+#[test]
+fn a_former_replica_stays_until_the_others_are_healed() {
+    let mut cluster = Cluster::with_entries(3, Policy::new(3));
+    cluster.policy.copies = 2;
+    cluster.turn();
+    let damaged = cluster.holders()[0].clone();
+    for _ in 0..5 {
+        cluster.disk(&damaged).damaged.insert(first());
+        cluster.turn();
+        assert_eq!(cluster.holders().len(), 3);
+    }
+    cluster.settle();
+    assert_eq!(cluster.holders().len(), 2);
+    assert!(cluster.disk(&damaged).damaged.is_empty());
+}

@@ -1,0 +1,37 @@
+//! Whether the workers' data stores are sound.
+
+use super::{Facts, Finding, named};
+
+/// Damaged objects, lost indexes, and stores that cannot answer.
+pub(super) fn damage(facts: &Facts) -> Vec<Finding> {
+    let finding = |metric: &str, code: &str, problem: &str, remedy: &str| {
+        let nodes = facts.nodes_where(metric, &[], |value| value > 0.0);
+        let words = format!("{problem} on {}.", named(&nodes));
+        (!nodes.is_empty()).then(|| Finding::new(code, nodes, words, remedy))
+    };
+    let unavailable = finding(
+        "phalanx_data_store_unavailable",
+        "data-store-unavailable",
+        "The data store does not answer",
+        "Wait while its index is checked, rebuilt or compacted. If this lasts, read the worker's log and check its disk.",
+    );
+    let lost = finding(
+        "phalanx_data_index_lost",
+        "data-index-lost",
+        "The index of the data store was missing or damaged, and has been rebuilt",
+        "Check the disk. Once `phalanx data show` reports complete sets, run `phalanx data scrub --acknowledge WORKER`.",
+    );
+    let damaged = finding(
+        "phalanx_data_damaged_objects",
+        "data-damaged",
+        "Replicas of objects are damaged",
+        "They are repaired from other replicas. If this lasts, `phalanx data scrub` names the objects: write them again.",
+    );
+    let found = finding(
+        "phalanx_data_damage_found_total",
+        "data-damage-found",
+        "Damaged replicas of objects were found",
+        "Check the disk. `phalanx data scrub` verifies all replicas now.",
+    );
+    [unavailable, lost].into_iter().chain([damaged.or(found.map(Finding::past))]).flatten().collect()
+}

@@ -1,0 +1,83 @@
+//! Finds the timestamp up to which the removal of a set must reach.
+
+use std::collections::BTreeMap;
+
+use futures_util::future::join_all;
+use phalanx_base::NodeId;
+use phalanx_data::wire::{CopyAnswer, CopyQuestion, NAMES_MAX, SUMS_MAX};
+use phalanx_data::{Cluster, KnownSet, NoAnswer, Orders, Part, PartOf, SetName, ask};
+
+const MINUTE_MS: u64 = 60_000;
+
+/// The minutes of a day.
+const DAY: u64 = 24 * 60;
+
+/// The number of pages read of the newest minute. Beyond that, the end of the minute is used.
+const PAGES_MAX: usize = 8;
+
+/// The newest timestamp at any reachable replica, if it is not in the past. A writer's clock may have been ahead.
+pub(super) async fn newest_ms(cluster: &dyn Cluster, set: &SetName, known: &KnownSet) -> u64 {
+    let mut by_worker: BTreeMap<&NodeId, Vec<(Part, &Orders)>> = BTreeMap::new();
+    for (part, orders) in Part::all().zip(&known.parts) {
+        for worker in orders.places.readers() {
+            by_worker.entry(worker).or_default().push((part, orders));
+        }
+    }
+    let mut asking = Vec::new();
+    for (worker, shards) in by_worker {
+        asking.push(of_worker(cluster, set, worker, shards));
+    }
+    join_all(asking).await.into_iter().max().unwrap_or_default()
+}
+
+async fn of_worker(
+    cluster: &dyn Cluster,
+    set: &SetName,
+    worker: &NodeId,
+    shards: Vec<(Part, &Orders)>,
+) -> u64 {
+    let mut newest = 0;
+    for (part, orders) in shards {
+        let replica = Replica { cluster, worker, of: PartOf { set: set.clone(), part }, orders };
+        let Ok(ms) = replica.newest_ms().await else { break };
+        newest = newest.max(ms);
+    }
+    newest
+}
+
+struct Replica<'a> {
+    cluster: &'a dyn Cluster,
+    worker: &'a NodeId,
+    of: PartOf,
+    orders: &'a Orders,
+}
+
+impl Replica<'_> {
+    async fn newest_ms(&self) -> Result<u64, NoAnswer> {
+        let now = self.cluster.now_ms() / MINUTE_MS;
+        let Some(day) = self.last((now, u64::MAX / MINUTE_MS + 1), DAY).await? else { return Ok(0) };
+        let Some(minute) = self.last((day, day.saturating_add(DAY)), 1).await? else { return Ok(0) };
+        let (minutes, mut after) = ((minute, minute.saturating_add(1)), None);
+        for _ in 0..PAGES_MAX {
+            let question = CopyQuestion::WrittenIn { of: self.of.clone(), minutes, after: after.clone() };
+            let CopyAnswer::WrittenIn(mut page) = ask(self.cluster, self.worker, question).await? else {
+                break;
+            };
+            let is_last = page.len() < NAMES_MAX;
+            after = page.pop().map(|(name, entry)| (entry.stamp, name)).or(after);
+            if is_last {
+                return Ok(after.map_or(0, |(stamp, _)| stamp.ms));
+            }
+        }
+        Ok(minutes.1.saturating_mul(MINUTE_MS))
+    }
+
+    /// The first minute of the last step that has entries.
+    async fn last(&self, minutes: (u64, u64), step: u64) -> Result<Option<u64>, NoAnswer> {
+        let question = CopyQuestion::Sums { of: self.of.clone(), orders: self.orders.clone(), minutes, step };
+        match ask(self.cluster, self.worker, question).await? {
+            CopyAnswer::Sums(sums, _) if sums.len() < SUMS_MAX => Ok(sums.last().map(|sum| sum.minute)),
+            _ => Err(NoAnswer::Unexpected),
+        }
+    }
+}
