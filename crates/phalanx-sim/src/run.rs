@@ -12,8 +12,8 @@ use tokio::time::sleep;
 use crate::cluster::Cluster;
 use crate::faults::{Episode, inject};
 use crate::prober::{
-    drain_workers, keep_asking, keep_jobs, look_on, move_data, run_finite_jobs, run_updates, use_data,
-    use_topics,
+    damage_disks, drain_workers, keep_asking, keep_jobs, look_on, move_data, run_finite_jobs, run_updates,
+    use_data, use_topics,
 };
 use crate::report::{ONLY, Report, SEED, explain};
 use crate::sampler::watch_owners;
@@ -162,6 +162,9 @@ impl Sim {
         if let Some(writes) = cluster.writes.clone() {
             tokio::spawn(use_data(cluster.clone(), writes));
             tokio::spawn(move_data(cluster.clone()));
+        }
+        if self.has_disk_damage {
+            tokio::spawn(damage_disks(cluster.clone()));
         }
         if let Some(subscribers) = cluster.subscribers.clone() {
             tokio::spawn(use_topics(cluster.clone(), subscribers));

@@ -25,6 +25,7 @@ pub struct Sim {
     pub(crate) has_lifecycles: bool,
     pub(crate) has_topics: bool,
     pub(crate) has_data: bool,
+    pub(crate) has_disk_damage: bool,
     pub(crate) until_broken: bool,
     pub(crate) introduced: bool,
     pub(crate) starts: MakeStart,
@@ -50,6 +51,7 @@ pub fn cluster() -> Sim {
         has_lifecycles: false,
         has_topics: false,
         has_data: false,
+        has_disk_damage: false,
         until_broken: false,
         introduced: true,
         starts: Arc::new(|_, _| Duration::ZERO),
@@ -160,6 +162,15 @@ impl Sim {
         self
     }
 
+    /// Damages the workers' data disks: flips bytes, truncates objects and indexes, and empties and rolls back disks. Checks that no
+    /// read returns wrong bytes, that no list lacks an acknowledged object, and that the damage is repaired.
+    ///
+    /// This needs at least three workers. It cuts off and crashes workers by itself, so use it without other faults.
+    pub fn damaged_disks(mut self) -> Self {
+        self.has_disk_damage = true;
+        self
+    }
+
     /// No node is told where another one is: the nodes find each other by the strategies that the scenario gives to their
     /// builders, or by hand.
     pub fn strangers(mut self) -> Self {
@@ -182,16 +193,18 @@ impl Sim {
     /// Every option in force, for a reader who wants to know what a failing run was made of.
     pub(crate) fn options(&self) -> String {
         let Self { controls, workers, config, faults, fault_time, .. } = self;
-        let Self { probed, supervised, drained, has_lifecycles, has_topics, has_data, .. } = self;
+        let Self {
+            probed, supervised, drained, has_lifecycles, has_topics, has_data, has_disk_damage, ..
+        } = self;
         format!(
-            "{controls} control nodes, {workers} workers, probed: {probed}, supervised: {supervised}, drained: {drained}, job lifecycles: {has_lifecycles}, topics: {has_topics}, data: {has_data}, fault time: {fault_time:?}\n{faults:?}\n{config:?}"
+            "{controls} control nodes, {workers} workers, probed: {probed}, supervised: {supervised}, drained: {drained}, job lifecycles: {has_lifecycles}, topics: {has_topics}, data: {has_data}, damaged disks: {has_disk_damage}, fault time: {fault_time:?}\n{faults:?}\n{config:?}"
         )
     }
 
     pub(crate) fn plan(&self) -> Plan {
         let (make_control, make_worker) = (self.make_control.clone(), self.make_worker.clone());
         let (probed, supervised, has_lifecycles) = (self.probed, self.supervised, self.has_lifecycles);
-        let data: Option<Arc<IndexDisks>> = self.has_data.then(Arc::default);
+        let data: Option<Arc<IndexDisks>> = (self.has_data || self.has_disk_damage).then(Arc::default);
         let disks = data.clone();
         Plan {
             controls: self.controls,

@@ -210,6 +210,21 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         what: "a writer that meets a later word does not write above it",
         scenario: "data",
     },
+    Mutant {
+        name: "data-unverified",
+        what: "bytes are served without checking their hash",
+        scenario: "data-damage",
+    },
+    Mutant {
+        name: "data-filling-believed",
+        what: "a filling replica counts for a read quorum",
+        scenario: "data-damage",
+    },
+    Mutant {
+        name: "data-damage-stays",
+        what: "a quarantined object is not repaired",
+        scenario: "data-damage",
+    },
 ];
 
 /// How many seeds may be spent on one mistake.

@@ -35,6 +35,8 @@ enum Beside {
     Data,
     /// The same, while all nodes stop at one moment and start again.
     DataBlackouts,
+    /// The data disks of workers are damaged.
+    DiskDamage,
 }
 
 /// How many control nodes there are.
@@ -153,6 +155,13 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         episodes_per_minute: 3.0,
         beside: Beside::DataBlackouts,
     },
+    Scenario {
+        name: "data-damage",
+        what: "bytes are flipped, files are truncated, and disks are emptied and rolled back",
+        classes: &[],
+        episodes_per_minute: 0.0,
+        beside: Beside::DiskDamage,
+    },
 ];
 
 impl Scenario {
@@ -174,6 +183,9 @@ impl Scenario {
         }
         if matches!(self.beside, Beside::Data | Beside::DataBlackouts) {
             return sim.controls(CONTROLS).workers(6).data();
+        }
+        if self.beside == Beside::DiskDamage {
+            return sim.controls(CONTROLS).workers(4).damaged_disks();
         }
         if self.beside == Beside::JobLifecycles {
             return sim.controls(CONTROLS).workers(6).job_lifecycles();

@@ -13,6 +13,7 @@ use crate::world::Process;
 
 mod asking;
 mod data;
+mod data_damage;
 mod data_moves;
 mod drains;
 mod jobs;
@@ -25,6 +26,7 @@ mod topics;
 
 pub(crate) use asking::keep_asking;
 pub(crate) use data::{Writes, check_data, use_data};
+pub(crate) use data_damage::damage_disks;
 pub(crate) use data_moves::move_data;
 pub(crate) use drains::drain_workers;
 pub use jobs::{Probe, ProbeEvents, ProbeJobs};

@@ -122,8 +122,17 @@ pub mod name {
     /// No clock locks a writer out.
     pub const DATA_WRITES: &str = "in the end: every control node writes every object";
 
+    /// Damaged bytes are never served.
+    pub const DATA_INTACT: &str = "always: a read returns the bytes that were written";
+    /// A list that misses an object fails.
+    pub const LIST_COMPLETE: &str = "always: a successful list has every acknowledged object";
+    /// One intact replica is enough to restore the others.
+    pub const DAMAGE_REPAIRED: &str =
+        "always: damage is repaired within 90 s while one intact replica exists";
+
     /// Those about data, which [`ALL`] does not have.
-    pub const OF_DATA: &[&str] = &[DATA_WHOLE, EQUAL_SUMS, DATA_KEPT, DATA_WRITES];
+    pub const OF_DATA: &[&str] =
+        &[DATA_WHOLE, EQUAL_SUMS, DATA_KEPT, DATA_WRITES, DATA_INTACT, LIST_COMPLETE, DAMAGE_REPAIRED];
 
     /// Those about topics, which [`ALL`] does not have.
     pub const OF_TOPICS: &[&str] =

@@ -38,7 +38,7 @@ impl IndexDisks {
         let disk = lock(&self.disks).entry(machine.to_owned()).or_default().clone();
         let config = DepotConfig { cluster: "sim".to_owned(), bytes_max: BYTES_MAX };
         let open_file = move || Ok(Box::new(File::open(disk.clone())) as Box<dyn IndexFile>);
-        let depot = Depot::over(config, open_file).expect("a disk in memory that was synced is a good one");
+        let depot = Depot::over(config, open_file).expect("a store opens or rebuilds any index in memory");
         let begin = Instant::now();
         let server = DataServer::new(depot, move || {
             let since = Instant::now().saturating_duration_since(begin).as_millis();
@@ -46,6 +46,20 @@ impl IndexDisks {
         });
         lock(&self.servers).insert(machine.to_owned(), server.clone());
         server
+    }
+
+    /// The synced bytes of a machine's index.
+    pub(crate) fn snapshot(&self, machine: &str) -> Vec<u8> {
+        lock(&self.disks).get(machine).map(|disk| lock(disk).bytes.clone()).unwrap_or_default()
+    }
+
+    /// Changes the index of a machine whose process is dead.
+    pub(crate) fn tamper(&self, machine: &str, change: impl FnOnce(&mut Vec<u8>)) {
+        if let Some(disk) = lock(&self.disks).get(machine) {
+            let mut synced = lock(disk);
+            synced.opening += 1;
+            change(&mut synced.bytes);
+        }
     }
 
     /// Who keeps data on each machine, as it was started last.

@@ -165,6 +165,11 @@ impl World {
         self.processes().values().filter_map(worker).collect()
     }
 
+    /// The workers' data disks, if they store data.
+    pub(crate) fn data_disks(&self) -> Option<&IndexDisks> {
+        self.plan.data.as_deref()
+    }
+
     /// Who keeps data on each machine.
     pub(crate) fn data_servers(&self) -> BTreeMap<String, DataServer> {
         self.plan.data.as_ref().map(|disks| disks.servers()).unwrap_or_default()
