@@ -30,6 +30,7 @@ mod operators;
 mod owner_crash;
 #[cfg(target_os = "linux")]
 mod process;
+mod quorum_reads;
 mod ready;
 mod refusals;
 mod restarts;

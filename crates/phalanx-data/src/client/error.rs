@@ -6,6 +6,7 @@ use phalanx_base::NodeId;
 
 use crate::cluster::NoAnswer;
 use crate::name::{DataNameError, ObjectName, SetName};
+use crate::part::{PARTS, Part};
 
 /// What a worker said instead of what was wanted.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -66,16 +67,45 @@ pub enum DataError {
         /// How many seconds it was waited for.
         waited_s: u64,
     },
-    /// There is no such object, at none of the copies.
+    /// A read quorum confirms that there is no such object.
     #[error("there is no object {0}")]
     NotFound(ObjectName),
-    /// Those copies that answer have no such object, and others do not answer.
-    #[error("no copy that answers has an object {name}, and others do not answer ({})", Listed(.silent))]
+    /// The replicas that answer do not have the object, but they are too few to confirm that it does not exist.
+    #[error("cannot tell whether the object {name} exists: too few in-sync replicas answer ({}); retry later", Listed(.silent))]
     NotFoundYet {
         /// The object.
         name: ObjectName,
-        /// Who does not answer.
+        /// The replicas that do not answer, or are still being filled.
         silent: Vec<Refusal>,
+    },
+    /// The object exists, but no replica delivers its bytes intact.
+    #[error("cannot read the object {name} from any replica ({}); retry, or run `phalanx doctor`", Listed(.failures))]
+    #[non_exhaustive]
+    Unreadable {
+        /// The object.
+        name: ObjectName,
+        /// How each replica failed.
+        failures: Vec<Refusal>,
+    },
+    /// A list may lack objects, or contain removed ones.
+    #[error(
+        "the list of {set} is incomplete: {} of {PARTS} shards have too few in-sync replicas ({}); retry later, or see `phalanx data show {set}`",
+        .shards.len(),
+        Listed(&by_worker(.shards))
+    )]
+    #[non_exhaustive]
+    Incomplete {
+        /// The set.
+        set: SetName,
+        /// The shards without a read quorum, each with the replicas that it lacks.
+        shards: Vec<(Part, Vec<Refusal>)>,
+    },
+    /// The stream of an upload failed, or did not have the announced length.
+    #[error("the upload's input failed, so nothing was written: {why}")]
+    #[non_exhaustive]
+    Input {
+        /// How it failed.
+        why: String,
     },
     /// Fewer disks have it than have to. What is there will spread.
     #[error("{} of {needed} disks have {name}: it counts once more of them do ({})", .kept.len(), Listed(.refused))]
@@ -119,6 +149,14 @@ pub enum DataError {
         /// What the system says.
         why: String,
     },
+}
+
+/// One reason for each worker, however many shards it concerns.
+fn by_worker(shards: &[(Part, Vec<Refusal>)]) -> Vec<Refusal> {
+    let mut reasons: Vec<Refusal> = shards.iter().flat_map(|(_, reasons)| reasons.clone()).collect();
+    reasons.sort_by(|one, other| one.worker.cmp(&other.worker));
+    reasons.dedup_by(|one, other| one.worker == other.worker);
+    reasons
 }
 
 fn no_places(waited_s: u64) -> String {

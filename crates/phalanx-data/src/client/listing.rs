@@ -1,138 +1,240 @@
-//! The names of a set in their order, merged from one copy of each part.
+//! The objects of a set in the order of their names, merged from the pages of all shards.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::future::pending;
+use std::time::Duration;
 
-use futures_util::StreamExt;
-use futures_util::stream;
+use futures_util::future::join_all;
+use phalanx_base::NodeId;
+use tokio::time::timeout;
 
+use super::page::{PAGE_NAMES_MAX, Page, PageRequest, sources};
+use super::quorum::gather;
+use super::survey::{Replica, Surveyor};
 use super::{DataError, DataSet, Refusal};
-use crate::cluster::ask;
 use crate::entry::Entry;
 use crate::name::ObjectName;
-use crate::part::{Part, PartOf};
-use crate::places::Orders;
-use crate::wire::{CopyAnswer, CopyQuestion};
+use crate::part::Part;
+use crate::places::ReplicaState;
 
-/// How many names of one part are fetched at one time.
-const NAMES_AT_ONCE: u32 = 128;
+/// The size of each shard's first page. Many callers want only the start of a list.
+const FIRST_PAGE_NAMES: u32 = 32;
 
-/// How many parts are asked at one time.
-const PARTS_AT_ONCE: usize = 16;
+/// The timeout of each attempt to fetch pages. The first is short, so that a worker that freezes in mid-list costs little: the survey
+/// before the next attempt does without it.
+const ATTEMPT_TIMEOUTS: [Duration; 4] =
+    [Duration::from_secs(1), Duration::from_secs(30), Duration::from_secs(30), Duration::from_secs(30)];
 
 /// An object in a list.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ObjectInfo {
-    /// Its name.
+    /// The object's name.
     pub name: ObjectName,
-    /// What it is.
+    /// Its size, hash and timestamp.
     pub entry: Entry,
 }
 
-/// The objects of a set, in the order of their names. It is no snapshot: what changes meanwhile may be in it or not.
+/// The objects of a set, in the order of their names.
+///
+/// A complete list reflects every write that was acknowledged before it began. It is not a snapshot: later changes may or may not appear.
 pub struct Listing {
     set: DataSet,
+    surveyor: Surveyor,
     prefix: String,
-    parts: Vec<PartNames>,
+    /// The shards that have more objects, each with the name after which its next page starts.
+    cursors: BTreeMap<Part, Option<ObjectName>>,
+    /// Fetched objects that have not been returned yet, sorted.
+    fetched: VecDeque<ObjectInfo>,
+    /// How many of `fetched` precede every object that is still to be fetched.
+    ready: usize,
+    page_names: u32,
     silent: Vec<(Part, Vec<Refusal>)>,
 }
 
-/// The names of one part that were fetched and not given yet.
-struct PartNames {
-    part: Part,
-    orders: Orders,
-    names: VecDeque<(ObjectName, Entry)>,
-    last: Option<ObjectName>,
-    is_over: bool,
-}
-
 impl DataSet {
-    /// The objects whose names begin so; all of them for an empty text.
+    /// Lists the objects whose names start with `prefix`. Read the list with [`Listing::try_next`].
     ///
     /// # Errors
-    /// [`DataError`] where the set is not known.
+    /// [`DataError`] if the set is not known, or has no workers.
     pub async fn list(&self, prefix: &str) -> Result<Listing, DataError> {
         self.list_after(prefix, None).await
     }
 
-    /// The same, but only those behind this one in the order of their names.
+    /// As [`list`](Self::list), but only the objects whose names sort after `after`.
     ///
     /// # Errors
     /// As [`list`](Self::list).
     pub async fn list_after(&self, prefix: &str, after: Option<&ObjectName>) -> Result<Listing, DataError> {
-        let known = self.known().await?;
-        let parts = Part::all().map(|part| {
-            let orders = known.orders(part);
-            PartNames { part, orders, names: VecDeque::new(), last: after.cloned(), is_over: false }
-        });
         Ok(Listing {
             set: self.clone(),
+            surveyor: Surveyor::new(self).await?,
             prefix: prefix.to_owned(),
-            parts: parts.collect(),
+            cursors: Part::all().map(|part| (part, after.cloned())).collect(),
+            fetched: VecDeque::new(),
+            ready: 0,
+            page_names: FIRST_PAGE_NAMES,
             silent: Vec::new(),
         })
     }
 }
 
 impl Listing {
-    /// The next object.
-    pub async fn next(&mut self) -> Option<ObjectInfo> {
-        if self.parts.iter().any(|part| part.names.is_empty() && !part.is_over) {
-            self.fetch().await;
-        }
-        let first = self.parts.iter_mut().filter(|part| !part.names.is_empty());
-        let first = first.min_by(|one, other| {
-            let name = |part: &PartNames| part.names.front().map(|(name, _)| name.clone());
-            name(one).cmp(&name(other))
-        });
-        first?.names.pop_front().map(|(name, entry)| ObjectInfo { name, entry })
+    /// The next object, or `None` at the end of a complete list.
+    ///
+    /// # Errors
+    /// [`DataError::Incomplete`] as soon as a shard has too few in-sync replicas.
+    pub async fn try_next(&mut self) -> Result<Option<ObjectInfo>, DataError> {
+        self.fill().await;
+        self.check_complete()?;
+        Ok(self.next().await)
     }
 
-    /// The parts of which no copy has answered: their objects are missing here.
+    /// The next object that any replica has, to salvage what is left of a degraded set. The list may be incomplete: call
+    /// [`check_complete`](Self::check_complete) at its end, or use [`try_next`](Self::try_next).
+    pub async fn next(&mut self) -> Option<ObjectInfo> {
+        if self.ready == 0 {
+            self.fill().await;
+        }
+        self.ready = self.ready.saturating_sub(1);
+        self.fetched.pop_front()
+    }
+
+    /// Checks that the list is complete so far.
+    ///
+    /// # Errors
+    /// [`DataError::Incomplete`] names the shards that have too few in-sync replicas.
+    pub fn check_complete(&self) -> Result<(), DataError> {
+        match self.silent.is_empty() {
+            true => Ok(()),
+            false => Err(DataError::Incomplete { set: self.set.set.clone(), shards: self.silent.clone() }),
+        }
+    }
+
+    /// The shards that have too few in-sync replicas. Their objects may be missing from the list, or stale.
     #[must_use]
     pub fn silent(&self) -> &[(Part, Vec<Refusal>)] {
         &self.silent
     }
 
-    /// Fetches names of each part that has run out of them.
-    async fn fetch(&mut self) {
-        let (set, prefix) = (&self.set, &self.prefix);
-        let empty = self.parts.iter_mut().filter(|part| part.names.is_empty() && !part.is_over);
-        let questions = empty.map(|part| async move {
-            let silent = part.fetch(set, prefix).await;
-            (part.part, silent)
-        });
-        // Made before the first is asked: a closure that waits with them would keep the future on its thread.
-        let questions: Vec<_> = questions.collect();
-        let fetched: Vec<_> = stream::iter(questions).buffer_unordered(PARTS_AT_ONCE).collect().await;
-        self.silent.extend(fetched.into_iter().filter(|(_, silent)| !silent.is_empty()));
-        self.silent.sort_by_key(|(part, _)| *part);
+    /// Skips ahead to the objects whose names sort after `name`, without fetching those in between.
+    pub fn skip_past(&mut self, name: &ObjectName) {
+        let skipped = self.fetched.partition_point(|object| object.name <= *name);
+        self.fetched.drain(..skipped);
+        self.ready = self.ready.saturating_sub(skipped);
+        for cursor in self.cursors.values_mut().filter(|cursor| cursor.as_ref() < Some(name)) {
+            *cursor = Some(name.clone());
+            self.page_names = FIRST_PAGE_NAMES;
+        }
     }
-}
 
-impl PartNames {
-    /// Says who has not answered, if no copy has.
-    async fn fetch(&mut self, set: &DataSet, prefix: &str) -> Vec<Refusal> {
-        let mut silent = Vec::new();
-        for worker in self.orders.places.readers() {
-            let question = CopyQuestion::List {
-                of: PartOf { set: set.set.clone(), part: self.part },
-                prefix: prefix.to_owned(),
-                after: self.last.clone(),
-                count_max: NAMES_AT_ONCE,
+    /// Fetches pages until an object is ready or all shards have ended.
+    async fn fill(&mut self) {
+        while self.ready == 0 {
+            self.ready = match self.cursors.values().min() {
+                Some(end) => self.fetched.partition_point(|object| Some(&object.name) <= end.as_ref()),
+                None => self.fetched.len(),
             };
-            match ask(set.cluster.as_ref(), worker, question).await {
-                Ok(CopyAnswer::List(names)) => {
-                    self.is_over = names.len() < NAMES_AT_ONCE as usize;
-                    self.last = names.last().map(|(name, _)| name.clone());
-                    self.names = names.into();
-                    return Vec::new();
+            if self.ready > 0 || self.cursors.is_empty() {
+                return;
+            }
+            self.fetch(self.running_low()).await;
+            self.page_names = PAGE_NAMES_MAX;
+        }
+    }
+
+    /// The shards with less than a page waiting. Fetching them together saves round trips, and bounds memory at two pages per shard.
+    fn running_low(&self) -> Vec<Part> {
+        let mut waiting = BTreeMap::<Part, u32>::new();
+        for object in &self.fetched {
+            *waiting.entry(Part::of(&object.name)).or_default() += 1;
+        }
+        let is_low = |part: &Part| waiting.get(part).is_none_or(|count| *count < self.page_names);
+        self.cursors.keys().copied().filter(is_low).collect()
+    }
+
+    /// Fetches the next page of each shard, from other replicas where one fails.
+    async fn fetch(&mut self, mut parts: Vec<Part>) {
+        let mut failed = BTreeMap::new();
+        for limit in ATTEMPT_TIMEOUTS {
+            if parts.is_empty() {
+                return;
+            }
+            parts = self.attempt(&parts, limit, &mut failed).await;
+        }
+        for part in parts {
+            self.cursors.remove(&part);
+            self.note_incomplete(
+                part,
+                failed.iter().map(|(worker, why)| Refusal::new(worker, why)).collect(),
+            );
+        }
+    }
+
+    /// Returns the shards to try again, and adds the workers that returned an error to `failed`.
+    async fn attempt(
+        &mut self,
+        parts: &[Part],
+        limit: Duration,
+        failed: &mut BTreeMap<NodeId, String>,
+    ) -> Vec<Part> {
+        let views = self.surveyor.survey(parts, failed, Duration::ZERO).await;
+        let sources: Vec<Vec<Replica>> = views.iter().map(sources).collect();
+        let (set, mut pages) = (&self.set, Vec::new());
+        for (view, sources) in views.iter().zip(&sources) {
+            let after = self.cursors[&view.part].clone();
+            let request = PageRequest { prefix: &self.prefix, after, count: self.page_names };
+            pages.push(async move { timeout(limit, set.page(view, sources, &request)).await });
+        }
+        let pages = join_all(pages).await;
+
+        // A page does not say in which state its replica was. One that was emptied or released since the survey lists nothing.
+        let listed: BTreeSet<NodeId> = sources.iter().flatten().map(|source| source.worker.clone()).collect();
+        let request = |worker: NodeId| async move {
+            let status =
+                timeout(limit, set.worker_status(&worker)).await.map_err(|error| error.to_string())?;
+            status.map_err(|error| error.to_string())
+        };
+        let statuses = gather(listed.into_iter().collect(), request, |_| false, pending()).await.answers;
+
+        let mut again = Vec::new();
+        for ((view, sources), page) in views.into_iter().zip(sources).zip(pages) {
+            let is_intact = |source: &Replica| {
+                statuses.get(&source.worker).map(|status| status.of(view.part)).is_some_and(|now| {
+                    let was_reset =
+                        now.state == ReplicaState::Filling && source.state != ReplicaState::Filling;
+                    !was_reset && now.size.entries >= source.size.entries
+                })
+            };
+            match page {
+                Ok(Ok(page)) if sources.iter().all(is_intact) => {
+                    self.accept(view.part, page);
+                    if let Some(shortfall) = view.shortfall {
+                        self.note_incomplete(view.part, shortfall);
+                    }
                 }
-                Ok(_) => {}
-                Err(error) => silent.push((worker.clone(), error).into()),
+                Ok(Err(Refusal { worker, why })) => {
+                    failed.insert(worker, why);
+                    again.push(view.part);
+                }
+                _ => again.push(view.part),
             }
         }
-        self.is_over = true;
-        silent
+        self.fetched.make_contiguous().sort_by(|one, other| one.name.as_str().cmp(other.name.as_str()));
+        again
+    }
+
+    fn accept(&mut self, part: Part, page: Page) {
+        self.fetched.extend(page.objects);
+        match page.resume_after {
+            Some(name) => self.cursors.insert(part, Some(name)),
+            None => self.cursors.remove(&part),
+        };
+    }
+
+    fn note_incomplete(&mut self, part: Part, reasons: Vec<Refusal>) {
+        if let Err(at) = self.silent.binary_search_by_key(&part, |(part, _)| *part) {
+            self.silent.insert(at, (part, reasons));
+        }
     }
 }

@@ -1,10 +1,16 @@
-//! The objects of a set, for programs: written to all copies at once, and read from any.
+//! The objects of a set, for programs: written to all replicas at once, and read from a quorum of them.
 
 mod error;
 mod listing;
+mod lookup;
 mod near;
+mod page;
+mod quorum;
 mod reading;
 mod sending;
+mod source;
+mod streaming;
+mod survey;
 mod together;
 mod writing;
 
@@ -18,11 +24,12 @@ pub use listing::{Listing, ObjectInfo};
 pub use near::{Whereabouts, object_of};
 pub use reading::Reading;
 pub use sending::DataProgress;
+pub(crate) use survey::{ShardView, Surveyor};
 pub use writing::Kept;
 
 use crate::cluster::{Cluster, KnownSet};
 use crate::name::{ObjectName, SetName};
-use crate::part::PartOf;
+use crate::part::{Part, PartOf};
 use crate::places::Orders;
 use together::Together;
 
@@ -87,12 +94,21 @@ impl DataSet {
 
     /// Where an object is, once that is decided.
     async fn place(&self, name: &ObjectName) -> Result<(Arc<KnownSet>, PartOf, Orders), DataError> {
-        let (of, begun) = (PartOf::holding(&self.set, name), Instant::now());
+        let of = PartOf::holding(&self.set, name);
+        let known = self.placed(&[of.part]).await?;
+        let orders = known.orders(of.part);
+        Ok((known, of, orders))
+    }
+
+    /// What is known of the set, once these shards have workers.
+    async fn placed(&self, parts: &[Part]) -> Result<Arc<KnownSet>, DataError> {
+        let begun = Instant::now();
         loop {
             let known = self.known().await?;
-            let orders = known.orders(of.part);
-            if !orders.places.present.is_empty() {
-                return Ok((known, of, orders));
+            let orders = |part: Part| known.parts.get(usize::from(part.number()));
+            if parts.iter().all(|part| orders(*part).is_some_and(|orders| !orders.places.present.is_empty()))
+            {
+                return Ok(known);
             }
             if begun.elapsed() > PLACES_WITHIN {
                 let waited_s = begun.elapsed().as_secs();

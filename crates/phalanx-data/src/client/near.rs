@@ -1,14 +1,12 @@
 //! Tasks beside an object: which workers have it whole, and how one of them holds it for a task.
 
-use std::collections::BTreeMap;
-
-use futures_util::future::join_all;
 use phalanx_base::NodeId;
 
-use super::{DataError, DataSet, Refusal};
+use super::lookup::STRAGGLER_WAIT;
+use super::{DataError, DataSet};
 use crate::cluster::{NoAnswer, ask};
 use crate::depot::Held;
-use crate::entry::{Entry, What};
+use crate::entry::Entry;
 use crate::name::{DataNameError, ObjectName, SetName};
 use crate::wire::{CopyAnswer, CopyQuestion};
 
@@ -37,30 +35,11 @@ impl DataSet {
     /// # Errors
     /// As [`get`](Self::get).
     pub async fn whereabouts(&self, name: &str) -> Result<Whereabouts, DataError> {
-        let name = ObjectName::new(name)?;
-        let (_, of, orders) = self.place(&name).await?;
-        let asked = orders.places.readers().map(|worker| {
-            let question = CopyQuestion::History { of: of.clone(), name: name.clone() };
-            async move { (worker.clone(), ask(self.cluster.as_ref(), worker, question).await) }
-        });
-        let (mut known, mut silent) = (BTreeMap::<Entry, Vec<NodeId>>::new(), Vec::<Refusal>::new());
-        for (worker, answer) in join_all(asked).await {
-            match answer {
-                Ok(CopyAnswer::History(versions)) => {
-                    let last = versions.into_iter().find(|version| version.former_since_ms.is_none());
-                    if let Some(last) = last {
-                        known.entry(last.entry).or_default().push(worker);
-                    }
-                }
-                Ok(_) => silent.push((worker, NoAnswer::Unexpected).into()),
-                Err(error) => silent.push((worker, error).into()),
-            }
-        }
-        match known.pop_last() {
-            Some((entry, workers)) if entry.what != What::Removed => Ok(Whereabouts { entry, workers }),
-            None if !silent.is_empty() => Err(DataError::NotFoundYet { name, silent }),
-            _ => Err(DataError::NotFound(name)),
-        }
+        let located = self.locate(&ObjectName::new(name)?, None, STRAGGLER_WAIT).await?;
+        let holders = located.holders.into_iter().filter(|holder| holder.has_entry);
+        let mut workers: Vec<NodeId> = holders.map(|holder| holder.worker).collect();
+        workers.sort();
+        Ok(Whereabouts { entry: located.entry, workers })
     }
 
     /// Lets a worker hold an object for one task that is about to start there: give the number to

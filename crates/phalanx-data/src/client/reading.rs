@@ -1,59 +1,66 @@
-//! Reading an object: from any copy that has it, and from the next one where that fails.
+//! Reads the bytes of an object: verified, and from the next replica at the same offset when one fails.
 
 use std::collections::VecDeque;
+use std::io::Write;
+use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use futures_util::StreamExt;
-use futures_util::future::join_all;
-use futures_util::stream::FuturesUnordered;
-use phalanx_base::NodeId;
-use tokio::time::sleep;
 
-use super::sending::{DataProgress, Tell, blocking};
+use super::lookup::Holder;
+use super::sending::{DataProgress, Tell};
+use super::source::{blocking, file_error};
 use super::{DataError, DataSet, Refusal};
-use crate::cluster::{Cluster, NoAnswer, ask};
-use crate::depot::{Found, Version};
+use crate::cluster::Cluster;
 use crate::digest::ObjectDigest;
-use crate::entry::{Entry, What};
+use crate::entry::Entry;
 use crate::fetching::Fetching;
 use crate::name::ObjectName;
 use crate::part::PartOf;
-use crate::places::Orders;
-use crate::stamp::Stamp;
-use crate::wire::{CopyAnswer, CopyQuestion};
 
-/// How long one copy is waited for before the next one is asked too.
-const NEXT_AFTER: Duration = Duration::from_millis(250);
+/// How often each replica may fail without any progress in between.
+const FAILURES_PER_REPLICA_MAX: usize = 2;
 
-/// How often a copy may fail in the midst of an object before the reader gives up.
-const FAILURES_MAX: usize = 10;
-
-/// An object that is read piece by piece. Dropped before its end it is read no further.
+/// An object that is read chunk by chunk. Dropping it ends the transfer.
 pub struct Reading {
     cluster: Arc<dyn Cluster>,
     of: PartOf,
     name: ObjectName,
     entry: Entry,
-    /// Who may have it; the first one is read from.
-    readers: VecDeque<NodeId>,
+    may_be_stale: bool,
+    /// The first one is being read.
+    holders: VecDeque<Holder>,
+    /// The verified bytes of a small object.
     small: Option<Bytes>,
+    /// The offsets that the caller has yet to receive.
+    wanted: Range<u64>,
     fetching: Option<Fetching>,
-    hasher: blake3::Hasher,
+    /// The offset of the next byte from the worker.
     at: u64,
+    /// The hash of all bytes before `at`. `None` while a range comes from workers that verify it themselves.
+    hasher: Option<blake3::Hasher>,
+    /// The failures since the last progress.
     failures: Vec<Refusal>,
+    /// Repeated on every later call, so that a failed read never looks finished.
+    error: Option<DataError>,
+    /// How often the whole object has arrived with a wrong hash.
+    mismatches: usize,
     tell: Option<Tell>,
 }
 
 impl DataSet {
-    /// The bytes of an object, from any copy that has it. For large ones take [`open`](Self::open) or [`get_file`](Self::get_file).
+    /// The bytes of an object, as of the last acknowledged write or a later one. For large objects use [`open`](Self::open) or
+    /// [`get_file`](Self::get_file).
+    ///
+    /// If too few in-sync replicas answer, this logs a warning and returns the newest version that it finds: see [`Reading::may_be_stale`].
     ///
     /// # Errors
-    /// [`DataError::NotFound`] needs an answer from all places; else [`DataError::NotFoundYet`] names the silent ones.
+    /// [`DataError::NotFound`] if a read quorum confirms that there is no such object, [`DataError::NotFoundYet`] if none can, and
+    /// [`DataError::Unreadable`] if no replica delivers the right bytes.
     pub async fn get(&self, name: &str) -> Result<Bytes, DataError> {
-        self.collect(self.open(name).await?).await
+        self.open(name).await?.into_bytes().await
     }
 
     /// The bytes of the version that has this hash, also of one that was overwritten up to a day ago.
@@ -61,7 +68,7 @@ impl DataSet {
     /// # Errors
     /// As [`get`](Self::get).
     pub async fn get_version(&self, name: &str, digest: ObjectDigest) -> Result<Bytes, DataError> {
-        self.collect(self.open_version(name, Some(digest)).await?).await
+        self.open_version(name, Some(digest)).await?.into_bytes().await
     }
 
     /// Begins to read an object.
@@ -78,252 +85,222 @@ impl DataSet {
     /// As [`get`](Self::get).
     pub async fn open_version(&self, name: &str, digest: Option<ObjectDigest>) -> Result<Reading, DataError> {
         let name = ObjectName::new(name)?;
-        let (_, of, orders) = self.place(&name).await?;
-        let (found, first) = self.find(&of, &orders, &name, digest).await?;
-        let mut readers: VecDeque<NodeId> = orders.places.readers().cloned().collect();
-        readers.retain(|reader| *reader != first);
-        readers.push_front(first);
+        let located = self.locate(&name, digest, Duration::ZERO).await?;
+        if located.may_be_stale {
+            tracing::warn!(set = %self.set, object = %name, "too few in-sync replicas answer: the object may be stale");
+        }
         Ok(Reading {
             cluster: self.cluster.clone(),
-            of,
+            of: located.of,
             name,
-            entry: found.entry,
-            readers,
-            small: found.content,
+            entry: located.entry,
+            may_be_stale: located.may_be_stale,
+            holders: located.holders.into(),
+            small: located.content,
+            wanted: 0..located.entry.bytes(),
             fetching: None,
-            hasher: blake3::Hasher::new(),
             at: 0,
+            hasher: Some(blake3::Hasher::new()),
             failures: Vec::new(),
+            error: None,
+            mismatches: 0,
             tell: self.tell.clone(),
         })
     }
 
-    /// Writes an object into a file, which appears once all of it is there and has the right hash.
+    /// Writes an object into a file, which appears once it is complete and has the right hash.
     ///
     /// # Errors
-    /// As [`get`](Self::get); the file is as it was.
+    /// As [`get`](Self::get); the file is unchanged.
     pub async fn get_file(&self, name: &str, path: impl AsRef<Path>) -> Result<Entry, DataError> {
         self.open(name).await?.into_file(path).await
-    }
-
-    async fn collect(&self, mut reading: Reading) -> Result<Bytes, DataError> {
-        let mut content = BytesMut::new();
-        while let Some(piece) = reading.next().await? {
-            if content.is_empty() && piece.len() as u64 == reading.entry.bytes() {
-                return Ok(piece);
-            }
-            content.extend_from_slice(&piece);
-        }
-        Ok(content.freeze())
-    }
-
-    /// The first copy that has an object. One that is slow holds up no reader: the next is asked too.
-    async fn find(
-        &self,
-        of: &PartOf,
-        orders: &Orders,
-        name: &ObjectName,
-        digest: Option<ObjectDigest>,
-    ) -> Result<(Found, NodeId), DataError> {
-        let mut left: Vec<NodeId> = orders.places.readers().cloned().collect();
-        // Readers do not all go to the same copy first.
-        let present = orders.places.present.len().max(1);
-        let first = usize::try_from(self.cluster.lot() % present as u64).unwrap_or_default();
-        left[..present].rotate_left(first);
-        let (mut left, mut asked, mut silent) = (left.into_iter(), FuturesUnordered::new(), Vec::new());
-        let mut is_removed = false;
-        loop {
-            if asked.is_empty() {
-                let Some(worker) = left.next() else { break };
-                asked.push(self.read(of, worker, name, digest));
-            }
-            tokio::select! {
-                biased;
-                Some((worker, answer)) = asked.next() => match answer {
-                    Ok(Some(found)) if found.entry.what != What::Removed => return Ok((found, worker)),
-                    Ok(found) => is_removed |= found.is_some(),
-                    Err(why) => silent.push(Refusal::from((worker, why))),
-                },
-                () = sleep(NEXT_AFTER), if left.len() > 0 => {
-                    asked.extend(left.next().map(|worker| self.read(of, worker, name, digest)));
-                }
-            }
-            if is_removed && digest.is_none() {
-                break;
-            }
-        }
-        match silent.is_empty() || is_removed && digest.is_none() {
-            true => Err(DataError::NotFound(name.clone())),
-            false => Err(DataError::NotFoundYet { name: name.clone(), silent }),
-        }
-    }
-
-    async fn read(
-        &self,
-        of: &PartOf,
-        worker: NodeId,
-        name: &ObjectName,
-        digest: Option<ObjectDigest>,
-    ) -> (NodeId, Result<Option<Found>, NoAnswer>) {
-        let question = CopyQuestion::Read { of: of.clone(), names: vec![(name.clone(), digest)] };
-        let answer = match ask(self.cluster.as_ref(), &worker, question).await {
-            Ok(CopyAnswer::Read(mut found)) => found.pop().ok_or(NoAnswer::Unexpected),
-            Ok(_) => Err(NoAnswer::Unexpected),
-            Err(error) => Err(error),
-        };
-        (worker, answer)
-    }
-
-    /// The latest stamp of a name at those copies that answer.
-    pub(super) async fn last_stamp(&self, of: &PartOf, orders: &Orders, name: &ObjectName) -> Option<Stamp> {
-        let present = orders.places.present.iter().cloned();
-        let answers = join_all(present.map(|worker| self.read(of, worker, name, None))).await;
-        answers
-            .into_iter()
-            .filter_map(|(_, answer)| answer.ok().flatten())
-            .map(|found| found.entry.stamp)
-            .max()
-    }
-
-    /// All versions of an object that any copy has, the last word first.
-    ///
-    /// # Errors
-    /// As [`get`](Self::get).
-    pub async fn history(&self, name: &str) -> Result<Vec<Version>, DataError> {
-        let name = ObjectName::new(name)?;
-        let (_, of, orders) = self.place(&name).await?;
-        let asked = orders.places.readers().map(|worker| {
-            let question = CopyQuestion::History { of: of.clone(), name: name.clone() };
-            async move { (worker.clone(), ask(self.cluster.as_ref(), worker, question).await) }
-        });
-        let (mut versions, mut silent) = (std::collections::BTreeMap::<Entry, Version>::new(), Vec::new());
-        for (worker, answer) in join_all(asked).await {
-            match answer {
-                Ok(CopyAnswer::History(told)) => {
-                    for version in told {
-                        let known = versions.entry(version.entry).or_insert(version);
-                        // One copy may not have heard yet that it is a former one.
-                        known.former_since_ms = known.former_since_ms.max(version.former_since_ms);
-                    }
-                }
-                Ok(_) => silent.push((worker, NoAnswer::Unexpected).into()),
-                Err(error) => silent.push((worker, error).into()),
-            }
-        }
-        match (versions.is_empty(), silent.is_empty()) {
-            (true, true) => Err(DataError::NotFound(name)),
-            (true, false) => Err(DataError::NotFoundYet { name, silent }),
-            (false, _) => Ok(versions.into_values().rev().collect()),
-        }
     }
 }
 
 impl Reading {
-    /// What is read.
+    /// The size, hash and timestamp of the version that is read.
     #[must_use]
     pub fn entry(&self) -> &Entry {
         &self.entry
     }
 
-    /// The next bytes; `None` once all of them have come and have the right hash.
+    /// Whether too few in-sync replicas answered to rule out that the object was overwritten or removed.
+    #[must_use]
+    pub fn may_be_stale(&self) -> bool {
+        self.may_be_stale
+    }
+
+    /// Reads only the bytes at these offsets, as far as the object has them.
+    ///
+    /// A worker before 0.1.13 does not verify what it sends, so the whole object is fetched from it to check the hash.
+    #[must_use]
+    pub fn range(mut self, range: Range<u64>) -> Self {
+        let end = range.end.min(self.entry.bytes());
+        self.seek(range.start.min(end)..end);
+        self
+    }
+
+    fn seek(&mut self, wanted: Range<u64>) {
+        self.hasher = (wanted == (0..self.entry.bytes())).then(blake3::Hasher::new);
+        (self.at, self.wanted, self.fetching) = (wanted.start, wanted, None);
+    }
+
+    /// The next bytes, or `None` at the end. The last chunk is withheld until everything is verified, so a caller that has received
+    /// the full length has the right bytes.
     ///
     /// # Errors
-    /// [`DataError`]: what came before is not the whole, or not right.
+    /// [`DataError::Unreadable`]: discard the bytes received so far.
     pub async fn next(&mut self) -> Result<Option<Bytes>, DataError> {
-        if let Some(small) = self.small.take() {
-            self.at = small.len() as u64;
-            self.hasher.update(&small);
-            return Ok(Some(small).filter(|small| !small.is_empty()));
+        if let Some(error) = &self.error {
+            return Err(error.clone());
         }
-        while self.at < self.entry.bytes() {
-            match self.piece().await {
-                Ok(piece) => {
-                    self.hasher.update(&piece);
-                    self.at += piece.len() as u64;
-                    if let (Some(tell), Some(worker)) = (&self.tell, self.readers.front()) {
-                        let (bytes, bytes_total) = (self.at, self.entry.bytes());
-                        tell(DataProgress { worker: worker.clone(), bytes, bytes_total });
-                    }
-                    return Ok(Some(piece));
-                }
-                Err(why) => self.fail(why)?,
-            }
+        if self.wanted.is_empty() {
+            return Ok(None);
         }
-        self.fetching = None;
-        match Some(ObjectDigest::from(self.hasher.finalize())) == self.entry.digest() {
-            true => Ok(None),
-            false => Err(self.given_up("the bytes have another hash")),
-        }
+        let chunk = match &self.small {
+            Some(content) => overlap(content, 0, &self.wanted),
+            None => self.verified_chunk().await.inspect_err(|error| self.error = Some(error.clone()))?,
+        };
+        self.wanted.start += chunk.len() as u64;
+        Ok(Some(chunk))
     }
 
-    /// Goes on with the next copy.
-    fn fail(&mut self, why: String) -> Result<(), DataError> {
-        self.fetching = None;
-        let Some(worker) = self.readers.pop_front() else { return Err(self.given_up(&why)) };
-        self.failures.push(Refusal { worker: worker.clone(), why });
-        self.readers.push_back(worker);
-        match self.failures.len() > FAILURES_MAX {
-            true => Err(self.given_up("too many copies fail")),
-            false => Ok(()),
-        }
-    }
-
-    fn given_up(&mut self, why: &str) -> DataError {
-        if let Some(worker) = self.readers.front() {
-            self.failures.push(Refusal { worker: worker.clone(), why: why.to_owned() });
-        }
-        DataError::NotFoundYet { name: self.name.clone(), silent: std::mem::take(&mut self.failures) }
-    }
-
-    async fn piece(&mut self) -> Result<Bytes, String> {
-        let fetching = match &mut self.fetching {
-            Some(fetching) => fetching,
-            None => {
-                let worker = self.readers.front().ok_or("no copy is left")?.clone();
-                let object = (self.name.clone(), self.entry);
-                self.fetching.insert(Fetching::new(
-                    self.cluster.clone(),
-                    worker,
-                    self.of.clone(),
-                    object,
-                    self.at,
-                ))
+    async fn verified_chunk(&mut self) -> Result<Bytes, DataError> {
+        let chunk = loop {
+            let fetched = self.fetch().await?;
+            let chunk = overlap(&fetched, self.at - fetched.len() as u64, &self.wanted);
+            if !chunk.is_empty() {
+                break chunk;
             }
         };
-        fetching.next().await?.ok_or_else(|| "its file is too short".to_owned())
+        if self.at < self.wanted.end {
+            return Ok(chunk);
+        }
+        while self.hasher.is_some() && self.at < self.entry.bytes() {
+            self.fetch().await?;
+        }
+        self.fetching = None;
+        if self.hasher.as_ref().is_some_and(|hasher| Some(hasher.finalize().into()) != self.entry.digest()) {
+            self.mismatches += 1;
+            self.fail_over("the bytes do not match the hash");
+            return Err(self.unreadable());
+        }
+        Ok(chunk)
     }
 
-    /// Writes the rest into a file, which appears once it is whole and right.
+    /// The next bytes from any replica. Advances `at` past them.
+    async fn fetch(&mut self) -> Result<Bytes, DataError> {
+        while self.failures.len() < self.holders.len() * FAILURES_PER_REPLICA_MAX {
+            let Holder { worker, verifies, .. } = self.holders[0].clone();
+            if self.hasher.is_none() && !verifies {
+                self.restart_hashed();
+            }
+            let fetching = self.fetching.get_or_insert_with(|| {
+                let object = (self.name.clone(), self.entry);
+                Fetching::new(self.cluster.clone(), worker.clone(), self.of.clone(), object, self.at)
+            });
+            match fetching.next().await {
+                Ok(Some(chunk)) => {
+                    if let Some(hasher) = &mut self.hasher {
+                        hasher.update(&chunk);
+                    }
+                    self.at += chunk.len() as u64;
+                    self.failures.clear();
+                    if let Some(tell) = &self.tell {
+                        tell(DataProgress { worker, bytes: self.at, bytes_total: self.entry.bytes() });
+                    }
+                    return Ok(chunk);
+                }
+                Ok(None) => self.fail_over("the replica's file is too short"),
+                Err(why) => self.fail_over(&why.to_string()),
+            }
+        }
+        Err(self.unreadable())
+    }
+
+    /// Only the hash of the whole object can vouch for a range from a worker that does not verify.
+    fn restart_hashed(&mut self) {
+        (self.at, self.hasher) = (0, Some(blake3::Hasher::new()));
+    }
+
+    fn fail_over(&mut self, why: &str) {
+        self.fetching = None;
+        self.failures.push(Refusal::new(&self.holders[0].worker, &why));
+        self.holders.rotate_left(1);
+    }
+
+    fn unreadable(&mut self) -> DataError {
+        let mut failures = std::mem::take(&mut self.failures);
+        failures.truncate(self.holders.len());
+        DataError::Unreadable { name: self.name.clone(), failures }
+    }
+
+    /// Starts over at the next replica if the last error was a hash mismatch. Only workers before 0.1.13 cause one; later ones report
+    /// damage before they send it.
+    fn may_retry(&mut self, mismatches_before: usize, wanted: &Range<u64>) -> bool {
+        let may_retry = self.mismatches > mismatches_before && self.mismatches < self.holders.len();
+        if may_retry {
+            self.error = None;
+            self.seek(wanted.clone());
+        }
+        may_retry
+    }
+
+    async fn into_bytes(mut self) -> Result<Bytes, DataError> {
+        if let Some(content) = self.small {
+            return Ok(content);
+        }
+        let (wanted, mut content) = (self.wanted.clone(), BytesMut::new());
+        loop {
+            let mismatches = self.mismatches;
+            match self.next().await {
+                Ok(Some(chunk)) => content.extend_from_slice(&chunk),
+                Ok(None) => return Ok(content.freeze()),
+                Err(_) if self.may_retry(mismatches, &wanted) => content.clear(),
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    /// Writes the remaining bytes into a file, which appears once it is complete and verified.
     ///
     /// # Errors
-    /// As [`next`](Self::next); the file is as it was.
+    /// As [`next`](Self::next); the file is unchanged.
     pub async fn into_file(mut self, path: impl AsRef<Path>) -> Result<Entry, DataError> {
-        let path = path.as_ref().to_owned();
-        let mut partial = path.clone().into_os_string();
-        partial.push(format!(".{:08x}.part", self.cluster.lot() as u32));
-        let partial = std::path::PathBuf::from(partial);
-        let error = {
-            let path = path.display().to_string();
-            move |error: std::io::Error| DataError::File { path: path.clone(), why: error.to_string() }
-        };
-        let written = async {
-            let create = partial.clone();
-            let mut file = blocking(move || std::fs::File::create(create)).await.flatten().map_err(&error)?;
-            while let Some(piece) = self.next().await? {
-                let write = move || std::io::Write::write_all(&mut file, &piece).map(|()| file);
-                file = blocking(write).await.flatten().map_err(&error)?;
+        let (path, wanted) = (path.as_ref(), self.wanted.clone());
+        // The name does not contain the target's, which may already have the maximum length.
+        let partial = path.with_file_name(format!(".phalanx-{:016x}.part", self.cluster.lot()));
+        loop {
+            let mismatches = self.mismatches;
+            match self.write_file(&partial, path).await {
+                Ok(()) => return Ok(self.entry),
+                Err(_) if self.may_retry(mismatches, &wanted) => {}
+                Err(error) => {
+                    // The file may never have been created.
+                    let _ = blocking(move || std::fs::remove_file(partial)).await;
+                    return Err(error);
+                }
             }
-            let (from, to) = (partial.clone(), path);
-            blocking(move || file.sync_all().and_then(|()| std::fs::rename(from, to)))
-                .await
-                .flatten()
-                .map_err(&error)
-        };
-        let written = written.await;
-        if written.is_err() {
-            // It may not have been made.
-            let _ = blocking(move || std::fs::remove_file(partial)).await;
         }
-        written.map(|()| self.entry)
     }
+
+    async fn write_file(&mut self, partial: &Path, path: &Path) -> Result<(), DataError> {
+        let error = |error: std::io::Error| file_error(path, &error);
+        let (from, to) = (partial.to_owned(), path.to_owned());
+        let create = from.clone();
+        let mut file = blocking(move || std::fs::File::create(create)).await.flatten().map_err(error)?;
+        while let Some(chunk) = self.next().await? {
+            file = blocking(move || file.write_all(&chunk).map(|()| file)).await.flatten().map_err(error)?;
+        }
+        blocking(move || file.sync_all().and_then(|()| std::fs::rename(from, to)))
+            .await
+            .flatten()
+            .map_err(error)
+    }
+}
+
+/// The part of `chunk`, which starts at `offset` of the object, that lies in `wanted`.
+fn overlap(chunk: &Bytes, offset: u64, wanted: &Range<u64>) -> Bytes {
+    let index = |at: u64| usize::try_from(at.saturating_sub(offset)).unwrap_or(usize::MAX).min(chunk.len());
+    chunk.slice(index(wanted.start)..index(wanted.end))
 }

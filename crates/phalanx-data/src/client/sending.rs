@@ -1,27 +1,31 @@
 //! Large objects on their way to the copies: each takes the bytes from where they broke off.
 
-use std::fs::File;
-use std::io::{self, Read, Seek, SeekFrom};
-use std::path::{Path, PathBuf};
+use std::collections::BTreeMap;
+use std::io;
+use std::path::Path;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::join_all;
-use futures_util::{Stream, stream};
+use futures_util::Stream;
 use phalanx_base::NodeId;
 use phalanx_jobs::{CallError, TaskError, TaskHandle};
+use tokio::time::Instant;
 
+use super::lookup::STRAGGLER_WAIT;
+use super::quorum::gather;
+use super::source::{FileSource, Source, blocking, file_error};
 use super::writing::{Round, Writing};
 use super::{DataError, DataSet, Kept};
 use crate::cluster::{Cluster, options};
 use crate::digest::ObjectDigest;
-use crate::entry::{Entry, SMALL_BYTES_MAX, What, first_half};
+use crate::entry::{Entry, SMALL_BYTES_MAX, What};
 use crate::name::ObjectName;
 use crate::wire::{Copies, CopyCommand, CopyTask, CopyTaskEnd, EntrySent};
 
-/// How many bytes are read and sent at one time.
-const PIECE_BYTES: usize = 256 << 10;
+/// The longest wait for a replica that makes no progress, once enough others have the bytes.
+const STALL_MAX: Duration = Duration::from_secs(5);
 
 /// How often the bytes go to a worker again that has not got all of them.
 const TRIES_MAX: u32 = 5;
@@ -47,137 +51,42 @@ pub struct DataProgress {
 /// Whom to tell how far a large object is.
 pub(super) type Tell = Arc<dyn Fn(DataProgress) + Send + Sync>;
 
-/// Where the bytes of an object come from. Each copy reads them by itself.
-#[derive(Clone)]
-pub(super) enum Source {
-    Memory(Bytes),
-    File(Arc<FileSource>),
+/// The progress of one object's uploads to all replicas.
+pub(super) struct Progress {
+    tell: Option<Tell>,
+    bytes_total: u64,
+    begun: Instant,
+    chunks_sent: Arc<AtomicU64>,
 }
 
-/// A file that is to be the same when it was read.
-pub(super) struct FileSource {
-    path: PathBuf,
-    bytes: u64,
-    changed: SystemTime,
-}
-
-fn file_error(path: &Path, error: &dyn std::fmt::Display) -> DataError {
-    DataError::File { path: path.display().to_string(), why: error.to_string() }
-}
-
-/// Runs work that may block.
-pub(super) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> io::Result<T> {
-    tokio::task::spawn_blocking(work).await.map_err(io::Error::other)
-}
-
-impl FileSource {
-    fn open(path: &Path) -> io::Result<Self> {
-        let facts = File::open(path)?.metadata()?;
-        if !facts.is_file() {
-            return Err(io::Error::new(io::ErrorKind::InvalidInput, "this is no file"));
-        }
-        Ok(Self { path: path.into(), bytes: facts.len(), changed: facts.modified()? })
+impl Progress {
+    pub(super) fn new(set: &DataSet, bytes_total: u64) -> Self {
+        Self { tell: set.tell.clone(), bytes_total, begun: Instant::now(), chunks_sent: Arc::default() }
     }
 
-    fn has_changed(&self) -> bool {
-        !Self::open(&self.path).is_ok_and(|now| (now.bytes, now.changed) == (self.bytes, self.changed))
-    }
-}
-
-impl Source {
-    fn bytes(&self) -> u64 {
-        match self {
-            Self::Memory(content) => content.len() as u64,
-            Self::File(file) => file.bytes,
-        }
-    }
-
-    /// The number by which copies know a try to send it again. Equal numbers do not mean equal bytes: these are compared.
-    fn id(&self, name: &ObjectName, lot: u64) -> u128 {
-        let mut hasher = blake3::Hasher::new();
-        hasher.update(name.as_str().as_bytes()).update(&[0]);
-        match self {
-            Self::Memory(_) => hasher.update(&lot.to_le_bytes()),
-            Self::File(file) => {
-                let changed = file.changed.duration_since(UNIX_EPOCH).unwrap_or_default();
-                let path = file.path.as_os_str().as_encoded_bytes();
-                hasher
-                    .update(path)
-                    .update(&file.bytes.to_le_bytes())
-                    .update(&changed.as_nanos().to_le_bytes())
-            }
-        };
-        first_half(hasher.finalize())
-    }
-
-    fn piece(&self, at: u64, open: &mut Option<File>) -> io::Result<Bytes> {
-        match self {
-            Self::Memory(content) => {
-                let from = usize::try_from(at).unwrap_or(usize::MAX).min(content.len());
-                Ok(content.slice(from..content.len().min(from + PIECE_BYTES)))
-            }
-            Self::File(source) => {
-                let file = match open {
-                    Some(file) => file,
-                    None => {
-                        let file = open.insert(File::open(&source.path)?);
-                        file.seek(SeekFrom::Start(at))?;
-                        file
-                    }
-                };
-                // A file that grows is read no further than it was at first.
-                let left = source.bytes.saturating_sub(at).min(PIECE_BYTES as u64);
-                let mut piece = Vec::with_capacity(PIECE_BYTES);
-                file.take(left).read_to_end(&mut piece)?;
-                Ok(piece.into())
+    /// The function to call with the number of bytes sent to a worker.
+    pub(super) fn reporter(&self, worker: NodeId) -> impl Fn(u64) + Clone + Send + 'static + use<> {
+        let (tell, bytes_total, chunks_sent) =
+            (self.tell.clone(), self.bytes_total, self.chunks_sent.clone());
+        move |bytes| {
+            chunks_sent.fetch_add(1, Ordering::Relaxed);
+            if let Some(tell) = &tell {
+                tell(DataProgress { worker: worker.clone(), bytes, bytes_total });
             }
         }
     }
 
-    /// The hash of the first bytes.
-    async fn digest_upto(&self, upto: u64) -> io::Result<ObjectDigest> {
-        let source = self.clone();
-        blocking(move || {
-            let (mut hasher, mut at, mut open) = (blake3::Hasher::new(), 0, None);
-            while at < upto {
-                let piece = source.piece(at, &mut open)?;
-                if piece.is_empty() {
-                    break;
-                }
-                let wanted = piece.len().min(usize::try_from(upto - at).unwrap_or(usize::MAX));
-                hasher.update(&piece[..wanted]);
-                at += wanted as u64;
+    /// Returns once no upload advances any more. A slow replica is worth waiting for, since repair would send it everything again; a
+    /// frozen one is not. The wait grows with the upload, as the final sync does.
+    pub(super) async fn stalled(&self) {
+        let wait = (STRAGGLER_WAIT + self.begun.elapsed() / 10).min(STALL_MAX);
+        loop {
+            let before = self.chunks_sent.load(Ordering::Relaxed);
+            tokio::time::sleep(wait).await;
+            if self.chunks_sent.load(Ordering::Relaxed) == before {
+                return;
             }
-            Ok(hasher.finalize().into())
-        })
-        .await?
-    }
-
-    fn chunks<T: Fn(u64) + Send + 'static>(
-        &self,
-        from: u64,
-        tell: T,
-    ) -> impl Stream<Item = io::Result<Bytes>> + Send + use<T> {
-        let source = self.clone();
-        stream::unfold((source, from, None, tell), |(source, at, mut open, tell)| async move {
-            let read = blocking(move || {
-                let piece = source.piece(at, &mut open);
-                (source, open, piece)
-            });
-            let (source, open, piece) = match read.await {
-                Ok(read) => read,
-                Err(error) => return Some((Err(error), (Self::Memory(Bytes::new()), 0, None, tell))),
-            };
-            match piece {
-                Ok(piece) if piece.is_empty() => None,
-                Ok(piece) => {
-                    let next = at + piece.len() as u64;
-                    tell(next);
-                    Some((Ok(piece), (source, next, open, tell)))
-                }
-                Err(error) => Some((Err(error), (source, at, open, tell))),
-            }
-        })
+        }
     }
 }
 
@@ -204,28 +113,38 @@ impl DataSet {
         self.put(name.as_str(), content).await
     }
 
+    /// Prepares the write of bytes that will arrive under `id`. The digest is filled in once they have.
+    pub(super) async fn begin_large(
+        &self,
+        name: ObjectName,
+        bytes: u64,
+        id: u128,
+    ) -> Result<Writing, DataError> {
+        let entry =
+            Entry { stamp: self.stamp(), what: What::Object { bytes, digest: ObjectDigest::of(&[]) } };
+        self.begin(EntrySent { name, entry, content: None, arrived: Some(id) }).await
+    }
+
     pub(super) async fn put_large(&self, name: ObjectName, source: Source) -> Result<Kept, DataError> {
-        let (bytes, stamp) = (source.bytes(), self.stamp());
-        let id = source.id(&name, stamp.lot);
-        let what = What::Object { bytes, digest: ObjectDigest::of(&[]) };
-        let sent = EntrySent { name, entry: Entry { stamp, what }, content: None, arrived: Some(id) };
-        let mut writing = self.begin(sent).await?;
+        let (bytes, id) = (source.bytes(), source.id(&name, self.cluster.lot()));
+        let mut writing = self.begin_large(name, bytes, id).await?;
         let mut to: Vec<NodeId> = writing.orders.places.present.iter().cloned().collect();
-        let (mut arrived, mut refused) = (Vec::new(), std::collections::BTreeMap::new());
+        let (mut arrived, mut refused, progress) = (Vec::new(), BTreeMap::new(), Progress::new(self, bytes));
         for _ in 0..TRIES_MAX {
-            for (worker, sent) in join_all(to.iter().map(|worker| self.send(worker, id, &source))).await {
-                match sent {
-                    Ok(digest) => arrived.push(digest),
-                    Err(why) => drop(refused.insert(worker, why)),
-                }
-            }
+            let (source, progress) = (&source, &progress);
+            let upload = |worker: NodeId| async move {
+                send(self.cluster.as_ref(), &worker, id, source, progress.reporter(worker.clone())).await
+            };
+            let lacking = writing
+                .needed
+                .saturating_sub(writing.kept.intersection(&writing.orders.places.present).count());
+            let uploads =
+                gather(to, upload, |replies| replies.answers.len() >= lacking, progress.stalled()).await;
+            arrived.extend(uploads.answers.into_values());
+            refused.extend(uploads.failures);
             let Some(digest) = arrived.first().copied() else { break };
-            self.check_source(&source, &arrived).await?;
+            self.check_source(source, &arrived).await?;
             writing.sent.entry.what = What::Object { bytes, digest };
-            // What a copy refuses it does not keep either, and it would have to be sent again.
-            if let Some(known) = self.last_stamp(&writing.of, &writing.orders, &writing.sent.name).await {
-                writing.sent.entry.stamp = writing.sent.entry.stamp.above(known);
-            }
             match self.commit(&mut writing).await? {
                 Round::Kept => return Ok(writing.done()),
                 Round::NotArrived(missing) => to = missing,
@@ -240,8 +159,15 @@ impl DataSet {
         Err(writing.failed())
     }
 
-    /// Makes what has arrived visible, above each later word.
-    async fn commit(&self, writing: &mut Writing) -> Result<Round, DataError> {
+    /// Commits the upload. If a replica has a newer write, retries with a higher timestamp.
+    pub(super) async fn commit(&self, writing: &mut Writing) -> Result<Round, DataError> {
+        // A replica deletes an upload that it refuses, so the timestamp should be high enough at the first try.
+        let current =
+            self.current_entries(&writing.of, &writing.orders, &writing.sent.name, writing.needed).await;
+        let newest = current.answers.into_values().filter_map(|answer| answer.entry).max();
+        if let Some(newest) = newest.filter(|newest| *newest > writing.sent.entry) {
+            writing.go_above(newest.stamp);
+        }
         loop {
             match writing.round(&self.cluster, &self.together).await {
                 // Another writer came between. The bytes are sent anew to copies that have not kept them.
@@ -261,22 +187,6 @@ impl DataSet {
             true => Err(DataError::SourceChanged(path)),
             false => Ok(()),
         }
-    }
-
-    async fn send(
-        &self,
-        worker: &NodeId,
-        id: u128,
-        source: &Source,
-    ) -> (NodeId, Result<ObjectDigest, String>) {
-        let tell = self.tell.clone();
-        let (who, bytes_total) = (worker.clone(), source.bytes());
-        let tell = move |bytes| {
-            if let Some(tell) = &tell {
-                tell(DataProgress { worker: who.clone(), bytes, bytes_total });
-            }
-        };
-        (worker.clone(), send(self.cluster.as_ref(), worker, id, source, tell).await)
     }
 }
 
@@ -321,9 +231,16 @@ async fn try_to_send(
         let restarted = task.command(CopyCommand::Restart).await;
         restarted.map_err(|error: CallError<_>| (error.to_string(), true))?.bytes
     };
-    match task.send(source.chunks(from, tell)).await {
-        Ok(_) => {}
-        Err(error) => return Err(last_word(&task, error.to_string()).await),
+    taken(&task, source.chunks(from, tell)).await
+}
+
+/// Sends the chunks, and waits until the worker has them on disk. An error says whether another try may succeed.
+pub(super) async fn taken(
+    task: &TaskHandle<Copies>,
+    chunks: impl Stream<Item = io::Result<Bytes>> + Send,
+) -> Result<ObjectDigest, (String, bool)> {
+    if let Err(error) = task.send(chunks).await {
+        return Err(last_word(task, error.to_string()).await);
     }
     match task.output().await {
         Ok(CopyTaskEnd::Taken(digest)) => Ok(digest),

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use phalanx_base::NodeId;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::together::{Together, told};
 use super::{DataError, DataSet, Refusal};
@@ -24,6 +24,9 @@ use crate::wire::EntrySent;
 
 /// How often a write goes out again: above a later word, or to other places.
 const ROUNDS_MAX: u32 = 8;
+
+/// How long a round that must be repeated waits for each further replica.
+const REPEAT_AFTER: Duration = Duration::from_millis(250);
 
 /// For how long records are written again that too few disks have, and the pause before each time.
 const RECORDS_WITHIN: Duration = Duration::from_secs(10);
@@ -72,7 +75,7 @@ impl DataSet {
     pub async fn put(&self, name: &str, content: impl Into<Bytes>) -> Result<Kept, DataError> {
         let (name, content) = (ObjectName::new(name)?, content.into());
         if content.len() > SMALL_BYTES_MAX {
-            return self.put_large(name, super::sending::Source::Memory(content)).await;
+            return self.put_large(name, super::source::Source::Memory(content)).await;
         }
         let what = What::Object { bytes: content.len() as u64, digest: ObjectDigest::of(&content) };
         self.write(name, what, Some(content)).await
@@ -125,8 +128,12 @@ impl DataSet {
         Stamp { ms: self.cluster.now_ms(), lot: self.cluster.lot() }
     }
 
-    pub(super) async fn begin(&self, sent: EntrySent) -> Result<Writing, DataError> {
+    pub(super) async fn begin(&self, mut sent: EntrySent) -> Result<Writing, DataError> {
         let (known, of, orders) = self.place(&sent.name).await?;
+        // The set was removed and created again, by a clock that is ahead of this one.
+        if sent.entry.stamp <= orders.floor {
+            sent.entry.stamp.ms = orders.floor.ms.saturating_add(1);
+        }
         let needed = known.policy.needed();
         Ok(Writing { of, orders, sent, needed, kept: BTreeSet::new(), refused: BTreeMap::new() })
     }
@@ -144,7 +151,12 @@ impl Writing {
         });
         let mut answers: FuturesUnordered<_> = asked.collect();
         let (mut above, mut moved, mut not_arrived) = (None, false, Vec::new());
-        while let Some((worker, answer)) = answers.next().await {
+        loop {
+            let next = match above.is_some() || moved {
+                true => timeout(REPEAT_AFTER, answers.next()).await.unwrap_or_default(),
+                false => answers.next().await,
+            };
+            let Some((worker, answer)) = next else { break };
             match answer {
                 Ok(Written::Kept) => drop(self.kept.insert(worker)),
                 Ok(Written::Later(stamp)) => above = above.max(Some(stamp)),

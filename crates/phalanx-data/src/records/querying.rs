@@ -10,11 +10,13 @@ use phalanx_jobs::{AnyError, CallOptions};
 use super::RecordSet;
 use super::asking::{Asking, Copy};
 use super::engine::{Engine, Records, RecordsQuery};
-use crate::client::{DataError, Refusal};
-use crate::cluster::{KnownSet, NoAnswer, ask, options};
-use crate::depot::Size;
+use crate::client::{DataError, Refusal, ShardView, Surveyor};
+use crate::cluster::options;
 use crate::part::Part;
-use crate::wire::{CopyAnswer, CopyQuestion};
+use crate::places::ReplicaState;
+
+/// How long the replicas beyond a read quorum are waited for. Each one is another that can answer if an engine fails.
+const STRAGGLER_WAIT: Duration = Duration::from_secs(1);
 
 /// How long a worker may take: it may have to build engines first.
 const ANSWER_WITHIN: Duration = Duration::from_secs(60);
@@ -25,14 +27,12 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(60);
 pub struct Answer<F> {
     /// The answer for all parts but the missing ones.
     pub found: F,
-    /// The parts for which no copy answers, and why not: their records are not in the answer.
+    /// The shards for which no in-sync replica answers, and why: their records are not in the answer.
     pub missing: Vec<(Part, Vec<Refusal>)>,
-    /// Parts whose copies differ at this moment, or do not all answer: some of the newest records may not be in the answer.
+    /// The shards whose replicas differ at this moment, or are too few for a read quorum: some of their records may not be in the answer.
+    /// Every other shard that is not missing contributes all its acknowledged records.
     pub behind: Vec<Part>,
 }
-
-/// What each worker has of a set; `None` where it does not answer.
-type Sizes = BTreeMap<NodeId, Result<BTreeMap<Part, Size>, NoAnswer>>;
 
 impl<E: Engine> RecordSet<E> {
     /// Asks the records of the set. It is no snapshot: of two queries the later one may be answered by a copy that is behind.
@@ -40,17 +40,18 @@ impl<E: Engine> RecordSet<E> {
     /// # Errors
     /// [`DataError`] where the set is not known. Where copies do not answer, [`Answer::missing`] says so.
     pub async fn query(&self, query: &E::Query) -> Result<Answer<E::Found>, DataError> {
-        let known = self.set.known().await?;
-        let sizes = self.sizes(&known).await;
+        let parts: Vec<Part> = Part::all().collect();
+        let views = Surveyor::new(&self.set).await?.survey(&parts, &BTreeMap::new(), STRAGGLER_WAIT).await;
         let (mut copies, mut behind, mut refused) = (Vec::new(), Vec::new(), BTreeMap::new());
-        for part in Part::all() {
-            let look = look(&known, part, &sizes);
-            if look.is_behind {
-                behind.push(part);
+        for view in views {
+            let sums: BTreeSet<u128> = view.replicas.iter().map(|replica| replica.size.sum).collect();
+            if sums.len() > 1 || view.shortfall.is_some() {
+                behind.push(view.part);
             }
-            if !look.copies.is_empty() || !look.silent.is_empty() {
-                copies.push((part, look.copies));
-                refused.insert(part, look.silent);
+            let is_empty = view.replicas.iter().all(|replica| replica.size.entries == 0);
+            if !is_empty || view.shortfall.is_some() {
+                copies.push((view.part, candidates(&view)));
+                refused.insert(view.part, view.shortfall.unwrap_or_default());
             }
         }
         let (mut asking, mut found) = (Asking::new(copies), Vec::new());
@@ -79,22 +80,6 @@ impl<E: Engine> RecordSet<E> {
         Ok(Answer { found: E::merge(found), missing, behind })
     }
 
-    /// Asks every worker of the set how much it has.
-    async fn sizes(&self, known: &KnownSet) -> Sizes {
-        let workers: BTreeSet<&NodeId> =
-            known.parts.iter().flat_map(|orders| orders.places.readers()).collect();
-        let asked = workers.into_iter().map(|worker| async move {
-            let question = CopyQuestion::Sizes { set: self.set.name().clone() };
-            let sizes = match ask(self.set.cluster().as_ref(), worker, question).await {
-                Ok(CopyAnswer::Sizes(sizes)) => Ok(sizes.into_iter().collect()),
-                Ok(_) => Err(NoAnswer::Unexpected),
-                Err(error) => Err(error),
-            };
-            (worker.clone(), sizes)
-        });
-        join_all(asked).await.into_iter().collect()
-    }
-
     /// Asks one worker for the answer of its copies, and which of them have none.
     async fn ask(
         &self,
@@ -116,36 +101,14 @@ impl<E: Engine> RecordSet<E> {
     }
 }
 
-/// The copies of one part.
-struct Look {
-    copies: BTreeMap<NodeId, Copy>,
-    silent: Vec<Refusal>,
-    is_behind: bool,
-}
-
-fn look(known: &KnownSet, part: Part, sizes: &Sizes) -> Look {
-    let places = known.orders(part).places;
-    let mut look = Look { copies: BTreeMap::new(), silent: Vec::new(), is_behind: false };
-    let mut sums = BTreeSet::new();
-    for worker in places.readers() {
-        let is_present = places.present.contains(worker);
-        match sizes.get(worker) {
-            Some(Ok(sizes)) => {
-                let size = sizes.get(&part).copied();
-                if is_present {
-                    sums.insert(size.unwrap_or_default().sum);
-                }
-                if let Some(size) = size {
-                    look.copies.insert(worker.clone(), Copy { size, is_present });
-                }
-            }
-            Some(Err(error)) => {
-                look.is_behind |= is_present;
-                look.silent.push((worker.clone(), error.clone()).into());
-            }
-            None => {}
-        }
-    }
-    look.is_behind |= sums.len() > 1;
-    look
+/// The replicas that may answer for a shard. An empty one never does. A filling one does only if no replica of a quorum has more.
+fn candidates(view: &ShardView) -> BTreeMap<NodeId, Copy> {
+    let most = view.replicas.iter().map(|replica| replica.size.entries).max();
+    let replicas = view.replicas.iter().filter(|replica| {
+        let is_fullest = view.shortfall.is_none() && Some(replica.size.entries) == most;
+        replica.size.entries > 0 && (replica.state != ReplicaState::Filling || is_fullest)
+    });
+    replicas
+        .map(|replica| (replica.worker.clone(), Copy { size: replica.size, is_present: replica.is_present }))
+        .collect()
 }

@@ -1,0 +1,132 @@
+//! One page of one shard's objects, as a read quorum has them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures_util::future::try_join_all;
+use phalanx_base::NodeId;
+
+use super::survey::{Replica, ShardView};
+use super::{DataSet, ObjectInfo, Refusal};
+use crate::cluster::{NoAnswer, ask};
+use crate::entry::{Entry, What};
+use crate::name::ObjectName;
+use crate::part::PartOf;
+use crate::wire::{CopyAnswer, CopyQuestion};
+
+/// The most names in a page, so that the longest names still fit into one message.
+pub(super) const PAGE_NAMES_MAX: u32 = 400;
+
+/// Which page to fetch.
+pub(super) struct PageRequest<'a> {
+    pub(super) prefix: &'a str,
+    pub(super) after: Option<ObjectName>,
+    pub(super) count: u32,
+}
+
+/// Objects in the order of their names.
+#[derive(Default)]
+pub(super) struct Page {
+    pub(super) objects: Vec<ObjectInfo>,
+    /// The name after which the next page starts; `None` at the end of the shard.
+    pub(super) resume_after: Option<ObjectName>,
+}
+
+/// The replicas to list. Replicas with equal sums have equal entries, so one stands for all, and usually only one is listed.
+pub(super) fn sources(view: &ShardView) -> Vec<Replica> {
+    let mut replicas = view.replicas.clone();
+    if phalanx_base::planted!("data-list-one-replica") {
+        replicas.truncate(1);
+    }
+    let first = usize::from(view.part.number()).checked_rem(replicas.len()).unwrap_or_default();
+    replicas.rotate_left(first);
+    let mut sums = BTreeSet::new();
+    replicas.retain(|replica| replica.size.entries > 0 && sums.insert(replica.size.sum));
+    replicas
+}
+
+impl DataSet {
+    /// Lists a page at each source, and keeps the newest entry of each name.
+    pub(super) async fn page(
+        &self,
+        view: &ShardView,
+        sources: &[Replica],
+        request: &PageRequest<'_>,
+    ) -> Result<Page, Refusal> {
+        let of = PartOf { set: self.set.clone(), part: view.part };
+        let lists: Vec<_> =
+            sources.iter().map(|source| self.list_replica(&source.worker, &of, request)).collect();
+        let mut lists = try_join_all(lists).await?;
+        // Beyond the end of the shortest full page, some replica's entries are still unknown.
+        let full = lists.iter().filter(|list| list.len() >= request.count as usize);
+        let resume_after = full.filter_map(|list| list.last()).map(|(name, _)| name).min().cloned();
+        let entries = match lists.len() {
+            0 | 1 => lists.pop().unwrap_or_default(),
+            _ => self.merge(&of, sources, &lists, resume_after.as_ref()).await?,
+        };
+        let mut objects = Vec::with_capacity(entries.len());
+        for (name, entry) in entries {
+            if matches!(entry.what, What::Object { .. }) && entry.stamp > view.floor {
+                objects.push(ObjectInfo { name, entry });
+            }
+        }
+        Ok(Page { objects, resume_after })
+    }
+
+    /// Merges lists up to the name `end`. Lists omit tombstones, so a replica that lacks a name is asked whether it was removed.
+    async fn merge(
+        &self,
+        of: &PartOf,
+        sources: &[Replica],
+        lists: &[Vec<(ObjectName, Entry)>],
+        end: Option<&ObjectName>,
+    ) -> Result<Vec<(ObjectName, Entry)>, Refusal> {
+        let mut merged = BTreeMap::<ObjectName, Entry>::new();
+        for (name, entry) in lists.iter().flatten() {
+            if end.is_none_or(|end| name <= end) {
+                keep_newest(&mut merged, name, *entry);
+            }
+        }
+        for (source, list) in sources.iter().zip(lists) {
+            let mut absent: Vec<ObjectName> = merged.keys().cloned().collect();
+            absent.retain(|name| list.binary_search_by(|(listed, _)| listed.cmp(name)).is_err());
+            while !absent.is_empty() {
+                let names =
+                    absent.iter().take(PAGE_NAMES_MAX as usize).map(|name| (name.clone(), None)).collect();
+                let question = CopyQuestion::Read { of: of.clone(), names };
+                let found = match ask(self.cluster.as_ref(), &source.worker, question).await {
+                    Ok(CopyAnswer::Read(found)) if (1..=absent.len()).contains(&found.len()) => found,
+                    answer => return Err(refusal(&source.worker, answer)),
+                };
+                for (name, found) in absent.drain(..found.len()).zip(found) {
+                    if let Some(found) = found {
+                        keep_newest(&mut merged, &name, found.entry);
+                    }
+                }
+            }
+        }
+        Ok(merged.into_iter().collect())
+    }
+
+    async fn list_replica(
+        &self,
+        worker: &NodeId,
+        of: &PartOf,
+        request: &PageRequest<'_>,
+    ) -> Result<Vec<(ObjectName, Entry)>, Refusal> {
+        let (prefix, after) = (request.prefix.to_owned(), request.after.clone());
+        let question = CopyQuestion::List { of: of.clone(), prefix, after, count_max: request.count };
+        match ask(self.cluster.as_ref(), worker, question).await {
+            Ok(CopyAnswer::List(list)) => Ok(list),
+            answer => Err(refusal(worker, answer)),
+        }
+    }
+}
+
+fn keep_newest(entries: &mut BTreeMap<ObjectName, Entry>, name: &ObjectName, entry: Entry) {
+    let known = entries.entry(name.clone()).or_insert(entry);
+    *known = entry.max(*known);
+}
+
+fn refusal(worker: &NodeId, answer: Result<CopyAnswer, NoAnswer>) -> Refusal {
+    Refusal::new(worker, &answer.err().unwrap_or(NoAnswer::Unexpected))
+}

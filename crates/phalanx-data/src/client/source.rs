@@ -1,0 +1,162 @@
+//! The bytes of a large object that is being written, readable from any offset.
+
+use std::fs::File;
+use std::io::{self, Read, Seek, SeekFrom};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use bytes::Bytes;
+use futures_util::{Stream, stream};
+
+use super::DataError;
+use crate::digest::ObjectDigest;
+use crate::entry::first_half;
+use crate::name::ObjectName;
+
+/// How many bytes are read and sent at one time.
+pub(super) const PIECE_BYTES: usize = 256 << 10;
+
+/// Where the bytes of an object come from. Each copy reads them by itself.
+#[derive(Clone)]
+pub(super) enum Source {
+    Memory(Bytes),
+    File(Arc<FileSource>),
+    /// An unnamed temporary file, and its length.
+    Spool(Arc<Mutex<File>>, u64),
+}
+
+/// A file that is to be the same when it was read.
+pub(super) struct FileSource {
+    pub(super) path: PathBuf,
+    pub(super) bytes: u64,
+    changed: SystemTime,
+}
+
+pub(super) fn file_error(path: &Path, error: &dyn std::fmt::Display) -> DataError {
+    DataError::File { path: path.display().to_string(), why: error.to_string() }
+}
+
+/// Runs work that may block.
+pub(super) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> io::Result<T> {
+    tokio::task::spawn_blocking(work).await.map_err(io::Error::other)
+}
+
+impl FileSource {
+    pub(super) fn open(path: &Path) -> io::Result<Self> {
+        let facts = File::open(path)?.metadata()?;
+        if !facts.is_file() {
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, "this is no file"));
+        }
+        Ok(Self { path: path.into(), bytes: facts.len(), changed: facts.modified()? })
+    }
+
+    pub(super) fn has_changed(&self) -> bool {
+        !Self::open(&self.path).is_ok_and(|now| (now.bytes, now.changed) == (self.bytes, self.changed))
+    }
+}
+
+impl Source {
+    pub(super) fn bytes(&self) -> u64 {
+        match self {
+            Self::Memory(content) => content.len() as u64,
+            Self::File(file) => file.bytes,
+            Self::Spool(_, bytes) => *bytes,
+        }
+    }
+
+    /// The number by which copies know a try to send it again. Equal numbers do not mean equal bytes: these are compared.
+    pub(super) fn id(&self, name: &ObjectName, lot: u64) -> u128 {
+        let mut hasher = blake3::Hasher::new();
+        hasher.update(name.as_str().as_bytes()).update(&[0]);
+        match self {
+            Self::Memory(_) | Self::Spool(..) => hasher.update(&lot.to_le_bytes()),
+            Self::File(file) => {
+                let changed = file.changed.duration_since(UNIX_EPOCH).unwrap_or_default();
+                let path = file.path.as_os_str().as_encoded_bytes();
+                hasher
+                    .update(path)
+                    .update(&file.bytes.to_le_bytes())
+                    .update(&changed.as_nanos().to_le_bytes())
+            }
+        };
+        first_half(hasher.finalize())
+    }
+
+    fn piece(&self, at: u64, open: &mut Option<File>) -> io::Result<Bytes> {
+        match self {
+            Self::Memory(content) => {
+                let from = usize::try_from(at).unwrap_or(usize::MAX).min(content.len());
+                Ok(content.slice(from..content.len().min(from + PIECE_BYTES)))
+            }
+            Self::Spool(file, _) => {
+                let mut file = file.lock().unwrap_or_else(PoisonError::into_inner);
+                file.seek(SeekFrom::Start(at))?;
+                let mut piece = Vec::with_capacity(PIECE_BYTES);
+                (&*file).take(PIECE_BYTES as u64).read_to_end(&mut piece)?;
+                Ok(piece.into())
+            }
+            Self::File(source) => {
+                let file = match open {
+                    Some(file) => file,
+                    None => {
+                        let file = open.insert(File::open(&source.path)?);
+                        file.seek(SeekFrom::Start(at))?;
+                        file
+                    }
+                };
+                // A file that grows is read no further than it was at first.
+                let left = source.bytes.saturating_sub(at).min(PIECE_BYTES as u64);
+                let mut piece = Vec::with_capacity(PIECE_BYTES);
+                file.take(left).read_to_end(&mut piece)?;
+                Ok(piece.into())
+            }
+        }
+    }
+
+    /// The hash of the first bytes.
+    pub(super) async fn digest_upto(&self, upto: u64) -> io::Result<ObjectDigest> {
+        let source = self.clone();
+        blocking(move || {
+            let (mut hasher, mut at, mut open) = (blake3::Hasher::new(), 0, None);
+            while at < upto {
+                let piece = source.piece(at, &mut open)?;
+                if piece.is_empty() {
+                    break;
+                }
+                let wanted = piece.len().min(usize::try_from(upto - at).unwrap_or(usize::MAX));
+                hasher.update(&piece[..wanted]);
+                at += wanted as u64;
+            }
+            Ok(hasher.finalize().into())
+        })
+        .await?
+    }
+
+    pub(super) fn chunks<T: Fn(u64) + Send + 'static>(
+        &self,
+        from: u64,
+        tell: T,
+    ) -> impl Stream<Item = io::Result<Bytes>> + Send + use<T> {
+        let source = self.clone();
+        stream::unfold((source, from, None, tell), |(source, at, mut open, tell)| async move {
+            let read = blocking(move || {
+                let piece = source.piece(at, &mut open);
+                (source, open, piece)
+            });
+            let (source, open, piece) = match read.await {
+                Ok(read) => read,
+                Err(error) => return Some((Err(error), (Self::Memory(Bytes::new()), 0, None, tell))),
+            };
+            match piece {
+                Ok(piece) if piece.is_empty() => None,
+                Ok(piece) => {
+                    let next = at + piece.len() as u64;
+                    tell(next);
+                    Some((Ok(piece), (source, next, open, tell)))
+                }
+                Err(error) => Some((Err(error), (source, at, open, tell))),
+            }
+        })
+    }
+}

@@ -1,0 +1,138 @@
+//! The status of all replicas of a set, with one request to each worker. Lists and record queries choose their replicas by it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use phalanx_base::NodeId;
+
+use super::lookup::pause;
+use super::quorum::{Quorum, REDIRECTS_MAX, Replies, gather};
+use super::{DataError, DataSet, Refusal};
+use crate::cluster::{NoAnswer, ask};
+use crate::depot::Size;
+use crate::part::{PARTS, Part, PartOf};
+use crate::places::ReplicaState;
+use crate::probe::{Probe, ReplicaStatus};
+use crate::stamp::Stamp;
+use crate::wire::{CopyAnswer, CopyQuestion};
+
+/// A worker's status for every shard of a set.
+pub(super) struct WorkerStatus(Vec<ReplicaStatus>);
+
+impl WorkerStatus {
+    pub(super) fn of(&self, part: Part) -> &ReplicaStatus {
+        &self.0[usize::from(part.number())]
+    }
+}
+
+/// A replica that has answered a survey.
+#[derive(Debug, Clone)]
+pub(crate) struct Replica {
+    pub(crate) worker: NodeId,
+    pub(crate) state: ReplicaState,
+    pub(crate) size: Size,
+    /// Whether it takes writes.
+    pub(crate) is_present: bool,
+}
+
+/// What a survey has found out about one shard.
+pub(crate) struct ShardView {
+    pub(crate) part: Part,
+    pub(crate) replicas: Vec<Replica>,
+    /// Why these replicas may lack an acknowledged write; `None` if they are a read quorum.
+    pub(crate) shortfall: Option<Vec<Refusal>>,
+    /// Entries up to this timestamp belong to a removed set.
+    pub(crate) floor: Stamp,
+}
+
+/// Surveys one set repeatedly, and remembers newer replica sets that workers report.
+pub(crate) struct Surveyor {
+    set: DataSet,
+    quorums: BTreeMap<Part, Quorum>,
+}
+
+impl Surveyor {
+    pub(crate) async fn new(set: &DataSet) -> Result<Self, DataError> {
+        let parts: Vec<Part> = Part::all().collect();
+        let known = set.placed(&parts).await?;
+        Ok(Self {
+            set: set.clone(),
+            quorums: Part::all().map(|part| (part, Quorum::new(&known, part))).collect(),
+        })
+    }
+
+    /// Surveys these shards, and waits up to `linger` for the workers beyond the quorums. Workers in `failed` are not asked.
+    pub(crate) async fn survey(
+        &mut self,
+        parts: &[Part],
+        failed: &BTreeMap<NodeId, String>,
+        linger: Duration,
+    ) -> Vec<ShardView> {
+        let mut redirects = 0;
+        let replies = loop {
+            let mut workers: BTreeSet<NodeId> = BTreeSet::new();
+            for part in parts {
+                workers.extend(self.quorums[part].holders());
+            }
+            let set = &self.set;
+            let request = |worker: NodeId| async move {
+                match failed.get(&worker) {
+                    Some(why) => Err(why.clone()),
+                    None => set.worker_status(&worker).await.map_err(|error| error.to_string()),
+                }
+            };
+            let is_enough = |replies: &Replies<WorkerStatus>| {
+                parts.iter().all(|part| self.quorums[part].is_met(replies, |status| status.of(*part).state))
+            };
+            let replies = gather(workers.into_iter().collect(), request, is_enough, pause(linger)).await;
+            let mut has_moved = false;
+            for (part, quorum) in &mut self.quorums {
+                for status in replies.answers.values() {
+                    has_moved |= quorum.learn(&status.of(*part).orders);
+                }
+            }
+            if !has_moved || redirects == REDIRECTS_MAX {
+                break replies;
+            }
+            redirects += 1;
+        };
+        parts.iter().map(|part| view(*part, &self.quorums[part], &replies)).collect()
+    }
+}
+
+fn view(part: Part, quorum: &Quorum, replies: &Replies<WorkerStatus>) -> ShardView {
+    let places = &quorum.orders.places;
+    let replica = |worker: &NodeId| {
+        let ReplicaStatus { state, size, .. } = *replies.answers.get(worker)?.of(part);
+        Some(Replica { worker: worker.clone(), state, size, is_present: places.present.contains(worker) })
+    };
+    ShardView {
+        part,
+        replicas: places.readers().filter_map(replica).collect(),
+        shortfall: quorum.shortfall(replies, |status| status.of(part).state),
+        floor: quorum.orders.floor,
+    }
+}
+
+impl DataSet {
+    pub(super) async fn worker_status(&self, worker: &NodeId) -> Result<WorkerStatus, NoAnswer> {
+        let (cluster, probe) = (self.cluster.as_ref(), Probe::Set.request());
+        let question = CopyQuestion::Read { of: PartOf::holding(&self.set, &probe.0), names: vec![probe] };
+        let CopyAnswer::Read(found) = ask(cluster, worker, question).await? else {
+            return Err(NoAnswer::Unexpected);
+        };
+        match Probe::decode(found.first().ok_or(NoAnswer::Unexpected)?.as_ref())? {
+            Some(statuses) if statuses.len() == usize::from(PARTS) => return Ok(WorkerStatus(statuses)),
+            Some(_) => return Err(NoAnswer::Unexpected),
+            None => {}
+        }
+        let CopyAnswer::Sizes(sizes) =
+            ask(cluster, worker, CopyQuestion::Sizes { set: self.set.clone() }).await?
+        else {
+            return Err(NoAnswer::Unexpected);
+        };
+        let sizes: BTreeMap<Part, Size> = sizes.into_iter().collect();
+        let status = |part| ReplicaStatus::assumed(sizes.get(&part).copied().unwrap_or_default());
+        Ok(WorkerStatus(Part::all().map(status).collect()))
+    }
+}

@@ -1,0 +1,244 @@
+//! Reads, lists and writes of objects while replicas are behind, empty, frozen, damaged or of an older version.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::try_join_all;
+use futures_util::stream;
+use phalanx::prelude::*;
+use phalanx::{Copies, DataError, DataPolicy, DataReading, DataServer, DataSet, DepotConfig, SetName};
+use phalanx::{SystemWallClock, WallClock};
+use phalanx_data::wire::{CopyAnswer, CopyError, CopyQuestion, CopyTask, CopyTaskEnd};
+use tempfile::TempDir;
+use tests::{CLUSTER_NAME, Cluster, until, within};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Fault {
+    None,
+    /// Fails every request.
+    Down,
+    /// Never answers.
+    Frozen,
+    /// Takes no writes, not even from repair.
+    Behind,
+    /// Ends each transfer after 100,000 bytes.
+    BreaksOff,
+    /// Behaves like version 0.1.12 with a flipped byte in each object: reports no status, and verifies nothing.
+    OldAndRotten,
+    /// Behaves like version 0.1.12.
+    Old,
+}
+
+/// A real data server behind a fault.
+#[derive(Clone)]
+struct Faulty(Arc<Mutex<(Fault, DataServer)>>);
+
+impl Faulty {
+    async fn enter(&self) -> Result<(Fault, DataServer), CopyError> {
+        let (fault, server) = self.0.lock().unwrap().clone();
+        match fault {
+            Fault::Down => Err(CopyError::Interrupted),
+            Fault::Frozen => std::future::pending().await,
+            _ => Ok((fault, server)),
+        }
+    }
+}
+
+fn flipped(content: &[u8]) -> Bytes {
+    let mut content = content.to_vec();
+    content[1] ^= 1;
+    content.into()
+}
+
+impl JobHandler<Copies> for Faulty {
+    async fn request(&self, cx: RequestContext, question: CopyQuestion) -> Result<CopyAnswer, CopyError> {
+        let (fault, server) = self.enter().await?;
+        if fault == Fault::Behind && matches!(question, CopyQuestion::Write { .. }) {
+            return Err(CopyError::Interrupted);
+        }
+        let is_probe =
+            matches!(&question, CopyQuestion::Read { names, .. } if names[0].0.as_str() == "probe");
+        let mut answer = server.request(cx, question).await?;
+        if let (CopyAnswer::Read(found), Fault::Old | Fault::OldAndRotten, true) =
+            (&mut answer, fault, is_probe)
+        {
+            found[0] = None;
+            for found in found.iter_mut().flatten().filter(|_| fault == Fault::OldAndRotten) {
+                found.content = found.content.as_deref().map(flipped);
+            }
+        }
+        Ok(answer)
+    }
+
+    async fn task(&self, cx: TaskContext<Copies>, task: CopyTask) -> Result<CopyTaskEnd, CopyError> {
+        let (fault, server) = self.enter().await?;
+        if !matches!((&task, fault), (CopyTask::Give { .. }, Fault::BreaksOff | Fault::OldAndRotten)) {
+            return server.task(cx, task).await;
+        }
+        let mut transfer = cx.outgoing().await.ok_or(CopyError::Interrupted)?;
+        let from: usize = postcard::from_bytes(transfer.note()).unwrap();
+        let content = match fault {
+            Fault::BreaksOff => large().slice(from..large().len().min(from + 100_000)),
+            _ => flipped(&large()).slice(from..),
+        };
+        let _ = transfer.send(content).await;
+        let _ = transfer.finish().await;
+        Ok(CopyTaskEnd::Given)
+    }
+}
+
+fn large() -> Bytes {
+    (0..700_000_u32).map(|at| (at % 251) as u8).collect()
+}
+
+fn server(folder: &TempDir, name: &str) -> DataServer {
+    let config = DepotConfig { cluster: CLUSTER_NAME.to_owned(), bytes_max: 1 << 30 };
+    DataServer::open(folder.path().join(name), config, || SystemWallClock.unix_ms()).unwrap()
+}
+
+/// A set with three replicas.
+struct Fleet {
+    set: DataSet,
+    workers: [Faulty; 3],
+    _cluster: Cluster,
+    folder: TempDir,
+}
+
+impl Fleet {
+    async fn start() -> Self {
+        let (folder, mut cluster) = (tempfile::tempdir().unwrap(), Cluster::start(&["athens"], &[]).await);
+        let names = ["ant", "bee", "cat"];
+        let workers = names.map(|name| Faulty(Arc::new(Mutex::new((Fault::None, server(&folder, name))))));
+        for (name, worker) in names.iter().zip(&workers) {
+            let builder = cluster.worker_builder(name).job::<Copies>(worker.clone());
+            cluster.adopt_worker(builder.start().await.unwrap());
+        }
+        cluster.formed().await;
+        let (control, name) = (cluster.control("athens"), SetName::new("films").unwrap());
+        control.data_sets().create(&name, DataPolicy::new(3)).await.unwrap();
+        until("each shard has three replicas", async || {
+            let parts = control.data_sets().status(&name).await;
+            parts.is_ok_and(|parts| parts.iter().all(|part| part.whole_copies() == 3))
+        })
+        .await;
+        Self { set: control.data("films").unwrap(), workers, _cluster: cluster, folder }
+    }
+
+    fn inject(&self, faults: [Fault; 3]) {
+        self.workers.iter().zip(faults).for_each(|(worker, fault)| worker.0.lock().unwrap().0 = fault);
+    }
+
+    async fn put_everywhere(&self, name: &str, content: impl Into<Bytes>) {
+        self.set.put(name, content).await.unwrap();
+        until("all replicas have it", async || self.set.whereabouts(name).await.unwrap().workers.len() == 3)
+            .await;
+    }
+
+    async fn names(&self) -> Result<Vec<String>, DataError> {
+        let (mut listing, mut names) = (self.set.list("").await?, Vec::new());
+        while let Some(object) = listing.try_next().await? {
+            names.push(object.name.to_string());
+        }
+        Ok(names)
+    }
+}
+
+/// The bytes that a reader hands out, and how it ends.
+async fn drain(mut reading: DataReading) -> (Vec<u8>, Result<(), DataError>) {
+    let mut content = Vec::new();
+    loop {
+        match reading.next().await {
+            Ok(Some(chunk)) => content.extend(chunk),
+            end => return (content, end.map(drop)),
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replica_that_is_behind_or_empty_is_never_believed_alone() {
+    let fleet = Fleet::start().await;
+    let set = &fleet.set;
+    fleet.put_everywhere("changed", "old").await;
+    fleet.put_everywhere("removed", "old").await;
+    fleet.inject([Fault::Behind, Fault::None, Fault::None]);
+    // All in one shard, so that its list has several pages.
+    let in_shard = |name: &String| phalanx_data::Part::of(&name.parse().unwrap()).number() == 0;
+    let mut names: Vec<String> = (0..).map(|at| format!("new/{at:05}")).filter(in_shard).take(450).collect();
+    try_join_all(names.iter().map(|name| set.put(name, "new"))).await.unwrap();
+    set.put("changed", "new").await.unwrap();
+    set.remove("removed").await.unwrap();
+    names.insert(0, "changed".to_owned());
+
+    for faults in [[Fault::Behind, Fault::None, Fault::Down], [Fault::Behind, Fault::Down, Fault::Old]] {
+        fleet.inject(faults);
+        assert_eq!(fleet.names().await.unwrap(), names);
+        assert!(!set.open("changed").await.unwrap().may_be_stale());
+        assert_eq!(set.get("changed").await.unwrap(), "new");
+        assert!(matches!(set.get("removed").await, Err(DataError::NotFound(_))));
+    }
+
+    fleet.inject([Fault::Behind, Fault::None, Fault::Down]);
+    fleet.workers[0].0.lock().unwrap().1 = server(&fleet.folder, "emptied");
+    assert!(matches!(fleet.names().await, Err(DataError::Incomplete { .. })));
+    assert!(matches!(set.get("never").await, Err(DataError::NotFoundYet { .. })));
+    let last = set.open("changed").await.unwrap();
+    assert!(last.may_be_stale());
+    assert_eq!(drain(last).await, (b"new".to_vec(), Ok(())));
+    fleet.inject([Fault::Behind, Fault::None, Fault::None]);
+    assert_eq!(fleet.names().await.unwrap(), names);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn wrong_bytes_never_look_complete() {
+    let fleet = Fleet::start().await;
+    let set = &fleet.set;
+    fleet.put_everywhere("small", "small").await;
+    fleet.put_everywhere("large", large()).await;
+    let read = async |from: usize, to: usize| {
+        let (content, end) = drain(set.open("large").await.unwrap().range(from as u64..to as u64)).await;
+        assert_eq!(end.is_ok(), content.len() == to - from, "{end:?}");
+        assert!(end.is_err() || content == large()[from..to]);
+        end.is_ok()
+    };
+    let ranges = [(0, large().len()), (0, 8), (300_001, 650_000)];
+    for (fault, is_readable) in
+        [(Fault::None, true), (Fault::Old, true), (Fault::BreaksOff, true), (Fault::OldAndRotten, false)]
+    {
+        fleet.inject([fault; 3]);
+        for (from, to) in ranges {
+            assert_eq!(read(from, to).await, is_readable, "{fault:?} {from}..{to}");
+        }
+    }
+    assert!(matches!(set.get("small").await, Err(DataError::Unreadable { .. })));
+
+    fleet.inject([Fault::OldAndRotten, Fault::OldAndRotten, Fault::Old]);
+    let file = fleet.folder.path().join("n".repeat(255));
+    for _ in 0..4 {
+        assert_eq!(set.get("small").await.unwrap(), "small");
+        assert!(set.get("large").await.unwrap() == large());
+        set.get_file("large", &file).await.unwrap();
+        assert!(std::fs::read(&file).unwrap() == large());
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_frozen_worker_stalls_nothing() {
+    let fleet = Fleet::start().await;
+    let set = &fleet.set;
+    fleet.inject([Fault::Frozen, Fault::None, Fault::None]);
+    let length = DataSet::STREAM_BUFFER_BYTES + 1;
+    let chunks = || stream::iter([Ok(Bytes::from(vec![7; length]))]);
+    // Both fit within the deadline of a single request to the frozen worker.
+    within(Duration::from_secs(9), "a write and a list", async {
+        set.put("large", large()).await.unwrap();
+        assert_eq!(fleet.names().await.unwrap(), ["large"]);
+    })
+    .await;
+    let kept = set.put_stream("relayed", Some(length as u64), chunks()).await.unwrap();
+    assert_eq!((kept.entry.bytes(), kept.workers.len()), (length as u64, 2));
+
+    let short = set.put_stream("short", Some(9), stream::iter([Ok(Bytes::from("cut"))])).await;
+    assert!(matches!(short, Err(DataError::Input { .. })), "{short:?}");
+    assert!(matches!(set.get("short").await, Err(DataError::NotFound(_))));
+}
