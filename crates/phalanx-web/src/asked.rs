@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use axum::http::{HeaderMap, Method};
 use axum::response::Response;
 use bytes::Bytes;
 use futures_util::stream::BoxStream;
@@ -12,6 +13,7 @@ use crate::login::Pass;
 use crate::query::Query;
 use crate::shared::Shared;
 use crate::stream::{Message, send};
+use crate::upload::Upload;
 
 /// What is asked, and by whom.
 #[derive(Clone)]
@@ -19,7 +21,11 @@ pub(crate) struct Asked {
     pub(crate) shared: Arc<Shared>,
     pub(crate) query: Query,
     pub(crate) pass: Pass,
+    pub(crate) method: Method,
+    pub(crate) headers: HeaderMap,
     pub(crate) body: Bytes,
+    /// The body of a route that streams it.
+    pub(crate) upload: Upload,
 }
 
 impl Asked {

@@ -18,6 +18,7 @@ mod shares;
 mod site;
 mod stream;
 mod tokens;
+mod upload;
 mod way;
 mod web;
 

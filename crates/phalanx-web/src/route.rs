@@ -40,8 +40,10 @@ pub(crate) struct Route {
     /// What an operator needs for it at least. The node decides, by its one table of rights.
     pub(crate) right: Right,
     pub(crate) parameters: &'static [Parameter],
-    /// The most bytes of its body; 0 where it has none.
+    /// The most bytes of its body that are held in memory; 0 where it has none.
     pub(crate) body_max: usize,
+    /// Whether the route moves an object's bytes: its body is an unlimited stream, and a `GET` also answers `HEAD`.
+    pub(crate) is_transfer: bool,
     /// What it may answer.
     pub(crate) sample: &'static str,
     pub(crate) run: fn(Asked) -> Answered,
@@ -71,7 +73,17 @@ impl Route {
         sample: &'static str,
         run: fn(Asked) -> Answered,
     ) -> Self {
-        Self { verb: Verb::Get, path, about, right: Right::Read, parameters, body_max: 0, sample, run }
+        Self {
+            verb: Verb::Get,
+            path,
+            about,
+            right: Right::Read,
+            parameters,
+            body_max: 0,
+            is_transfer: false,
+            sample,
+            run,
+        }
     }
 
     /// One that changes something.
@@ -83,12 +95,32 @@ impl Route {
         sample: &'static str,
         run: fn(Asked) -> Answered,
     ) -> Self {
-        Self { verb: Verb::Post, path, about, right, parameters, body_max: 0, sample, run }
+        Self {
+            verb: Verb::Post,
+            path,
+            about,
+            right,
+            parameters,
+            body_max: 0,
+            is_transfer: false,
+            sample,
+            run,
+        }
     }
 
     /// The same with a body.
     pub(crate) const fn with_body(self, verb: Verb, body_max: usize) -> Self {
         Self { verb, body_max, ..self }
+    }
+
+    /// Marks the route as one that moves an object's bytes.
+    pub(crate) const fn transfer(self) -> Self {
+        Self { is_transfer: true, ..self }
+    }
+
+    /// Whether the route answers requests with this method.
+    pub(crate) fn accepts(&self, method: &str) -> bool {
+        method == self.verb.as_str() || method == "HEAD" && self.verb == Verb::Get && self.is_transfer
     }
 
     /// Whether it changes something.

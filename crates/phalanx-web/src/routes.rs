@@ -20,6 +20,7 @@ use crate::login::Pass;
 use crate::query::Query;
 use crate::route::Route;
 use crate::shared::Shared;
+use crate::upload::Upload;
 use crate::{api, assets};
 
 /// How long a body may take.
@@ -29,7 +30,8 @@ const BODY_TIMEOUT: Duration = Duration::from_secs(60);
 pub(crate) const BODIES_MIB_MAX: usize = 256;
 
 /// What pages of other sites may read beside the body.
-const EXPOSED: HeaderValue = HeaderValue::from_static("link, total-count");
+const EXPOSED: HeaderValue =
+    HeaderValue::from_static("link, total-count, etag, accept-ranges, content-range, phalanx-stale");
 
 /// Every question of the API.
 pub(crate) fn all() -> impl Iterator<Item = &'static Route> {
@@ -71,7 +73,7 @@ fn allowed() -> Response {
     headers.insert(header::ACCESS_CONTROL_ALLOW_METHODS, HeaderValue::from_static("GET, POST, PUT, DELETE"));
     headers.insert(
         header::ACCESS_CONTROL_ALLOW_HEADERS,
-        HeaderValue::from_static("authorization, content-type"),
+        HeaderValue::from_static("authorization, content-type, range, if-range, if-match, if-none-match"),
     );
     response
 }
@@ -93,11 +95,12 @@ async fn find(shared: Arc<Shared>, request: Request) -> Response {
         let words = format!("there is nothing at v1/{path}: v1/openapi.json lists all there is");
         return refusal(StatusCode::NOT_FOUND, Code::NotFound, &words);
     }
-    let Some(route) = same_path.into_iter().find(|route| route.verb.as_str() == parts.method.as_str()) else {
+    let Some(route) = same_path.into_iter().find(|route| route.accepts(parts.method.as_str())) else {
         let words = format!("v1/{path} is not for {}: see v1/openapi.json", parts.method);
         return refusal(StatusCode::METHOD_NOT_ALLOWED, Code::Usage, &words);
     };
-    match run(shared, route, parts.uri.query().unwrap_or_default(), pass, body).await {
+    let query = parts.uri.query().unwrap_or_default().to_owned();
+    match run(shared, route, &query, pass, Request::from_parts(parts, body)).await {
         Ok(response) => response,
         Err(found) => trouble(&found),
     }
@@ -123,7 +126,7 @@ pub(crate) async fn look(
     let route = all().find(|route| route.path == path && !route.is_change());
     let route =
         route.ok_or_else(|| Trouble::new(Code::NotFound, format!("there is nothing at v1/{path}")))?;
-    run(shared, route, query, pass, Body::empty()).await
+    run(shared, route, query, pass, Request::new(Body::empty())).await
 }
 
 async fn run(
@@ -131,7 +134,7 @@ async fn run(
     route: &Route,
     query: &str,
     pass: Pass,
-    body: Body,
+    request: Request,
 ) -> Result<Response, Trouble> {
     let query = Query::new(query);
     let known: Vec<&str> = route.parameters.iter().map(|parameter| parameter.name).collect();
@@ -142,8 +145,13 @@ async fn run(
         };
         return Err(Trouble::usage(words));
     }
+    let (parts, body) = request.into_parts();
+    let (memory_bytes, upload, body) = match route.is_transfer && route.is_change() {
+        true => (Upload::memory_bytes(&body, route.body_max), Upload::new(body), Body::empty()),
+        false => (route.body_max, Upload::default(), body),
+    };
     // Held until the answer is there, since the body is.
-    let _room = room(&shared, route.body_max)?;
+    let _room = room(&shared, memory_bytes)?;
     let body = match route.body_max {
         0 => Bytes::new(),
         // It says so itself.
@@ -158,7 +166,15 @@ async fn run(
             })?
         }
     };
-    let asked = Asked { shared: shared.clone(), query, pass, body };
+    let asked = Asked {
+        shared: shared.clone(),
+        query,
+        pass,
+        method: parts.method,
+        headers: parts.headers,
+        body,
+        upload,
+    };
     let answered = (route.run)(asked).await;
     if route.is_change() {
         shared.lookout.note_change();

@@ -3,22 +3,22 @@
 use std::fmt;
 use std::str::FromStr;
 
-use axum::body::Body;
-use axum::http::header;
-use axum::response::{IntoResponse, Response};
-use futures_util::stream::unfold;
+use axum::http::{HeaderName, StatusCode, header};
+use axum::response::Response;
 use phalanx::Right;
-use phalanx_data::{DataError, DataNameError, DataSet, Entry, ObjectName, SetName};
-use phalanx_operator::forms::{Trouble, data};
+use phalanx_data::{DataNameError, DataSet, Entry, ObjectName, SetName};
+use phalanx_operator::forms::{Code, Trouble, data};
 use serde_json::{Value, json};
 
+use super::download;
 use super::watch::{LIMIT, limit};
-use crate::answer::{Rows, form, page};
+use crate::answer::{Rows, form, page, refusal};
 use crate::asked::Asked;
 use crate::route::{Route, Verb, needed, optional};
 
-/// The largest object that is written over HTTP: it is held in memory until it is on the disks.
-const OBJECT_BYTES_MAX: usize = 32 << 20;
+/// Headers that make a write conditional or partial. Ignoring one would overwrite what the client wants to keep.
+const WRITE_CONDITIONS: [HeaderName; 4] =
+    [header::IF_MATCH, header::IF_NONE_MATCH, header::IF_UNMODIFIED_SINCE, header::CONTENT_RANGE];
 
 pub(super) const ROUTES: &[Route] = &[
     Route::get(
@@ -27,6 +27,10 @@ pub(super) const ROUTES: &[Route] = &[
         &[
             optional("place", "A set, or a folder in it, such as photos/2026"),
             optional("after", "Only objects behind this name"),
+            optional(
+                "delimiter",
+                "With /, each subdirectory is one row with the key prefix, in place of its objects",
+            ),
             LIMIT,
         ],
         r#"[{"name": "2026/cat.jpg", "written": "2026-05-01T12:00:00.000Z", "bytes": 17, "blake3": "…"}]"#,
@@ -34,20 +38,22 @@ pub(super) const ROUTES: &[Route] = &[
     ),
     Route::get(
         "data/object",
-        "The bytes of an object",
+        "The bytes of an object; supports HEAD, Range, If-Range, If-Match and If-None-Match",
         &[needed("name", "The object, as SET/NAME")],
         r#""any bytes""#,
         |asked| Box::pin(read(asked)),
-    ),
+    )
+    .transfer(),
     Route::post(
         "data",
         Right::Run,
-        "Write an object: the body, of 32 MiB at most",
+        "Write an object: the body, of any size",
         &[needed("name", "The object, as SET/NAME")],
         r#"{"name": "2026/cat.jpg", "bytes": 17, "workers": ["worker-1", "worker-2"]}"#,
         |asked| Box::pin(write(asked)),
     )
-    .with_body(Verb::Put, OBJECT_BYTES_MAX),
+    .with_body(Verb::Put, DataSet::STREAM_BUFFER_BYTES)
+    .transfer(),
     Route::post(
         "data",
         Right::Run,
@@ -90,20 +96,40 @@ async fn list(asked: Asked) -> Result<Response, Trouble> {
         let sets = calls.data_sets().await?;
         return Ok(form(&sets.iter().map(|(name, policy)| data::set(name, policy)).collect()));
     };
-    let (after, limit) = (asked.query.one::<ObjectName>("after")?, limit(&asked.query)?);
+    let is_delimited = match asked.query.one::<String>("delimiter")?.as_deref() {
+        None => false,
+        Some("/") => true,
+        Some(_) => return Err(Trouble::usage("delimiter: only / is supported")),
+    };
+    // The key of the previous page's last row: the name of an object, or a directory with its slash.
+    let (after, limit) = (asked.query.one::<String>("after")?, limit(&asked.query)?);
+    let start = after.as_deref().map(|after| ObjectName::new(after.strip_suffix('/').unwrap_or(after)));
+    let start = start.transpose().map_err(|error| Trouble::usage(format!("after: {error}")))?;
     let prefix = match place.path.is_empty() || place.path.ends_with('/') {
         true => place.path,
         false => format!("{}/", place.path),
     };
-    let mut listing = calls.data(place.set).list_after(&prefix, after.as_ref()).await?;
+    let mut listing = calls.data(place.set).list_after(&prefix, start.as_ref()).await?;
     let mut rows = Rows::default();
     while rows.rows.len() <= limit
-        && let Some(object) = listing.next().await
+        && let Some(object) = listing.try_next().await?
     {
-        rows.rows.push((object.name.to_string(), data::object(&object.name, &object.entry)));
-    }
-    if !listing.silent().is_empty() {
-        return Err(Trouble::failed("some parts of the set do not answer, so their objects are missing"));
+        let name = object.name.as_str();
+        let slash = name.strip_prefix(&prefix).and_then(|rest| rest.find('/')).filter(|_| is_delimited);
+        let (key, row) = match slash.map(|at| &name[..=prefix.len() + at]) {
+            Some(directory) => {
+                // Names that are too long for this, or sort after it, are skipped one by one below.
+                if let Ok(end) = ObjectName::new(&format!("{directory}{}", char::MAX)) {
+                    listing.skip_past(&end);
+                }
+                (directory, json!({"prefix": directory}))
+            }
+            None => (name, data::object(&object.name, &object.entry)),
+        };
+        let previous = rows.rows.last().map(|(key, _)| key).or(after.as_ref());
+        if previous.is_none_or(|previous| key > previous.as_str()) {
+            rows.rows.push((key.to_owned(), row));
+        }
     }
     rows.more = rows.rows.len() > limit;
     rows.rows.truncate(limit);
@@ -123,29 +149,24 @@ async fn object(asked: &Asked) -> Result<(DataSet, String), Trouble> {
 
 async fn read(asked: Asked) -> Result<Response, Trouble> {
     let (set, name) = object(&asked).await?;
-    let reading = set.open(&name).await?;
-    let length = reading.entry().bytes();
-    // One that breaks off ends the connection before its length: so a reader sees it.
-    let pieces = unfold(Some(reading), |reading| async move {
-        let mut reading = reading?;
-        match reading.next().await {
-            Ok(Some(piece)) => Some((Ok(piece), Some(reading))),
-            Ok(None) => None,
-            Err(error) => Some((Err::<_, DataError>(error), None)),
-        }
-    });
-    // What others have written is shown by no browser as a page of this site.
-    let headers = [
-        (header::CONTENT_TYPE, "application/octet-stream"),
-        (header::CONTENT_DISPOSITION, "attachment"),
-        (header::CACHE_CONTROL, "no-store"),
-    ];
-    Ok((headers, [(header::CONTENT_LENGTH, length)], Body::from_stream(pieces)).into_response())
+    download::respond(&asked.method, &asked.headers, set.open(&name).await?).await
+}
+
+/// The response to a write that has a condition.
+fn refuse_conditional(asked: &Asked) -> Option<Response> {
+    let name = WRITE_CONDITIONS.into_iter().find(|name| asked.headers.contains_key(name))?;
+    let message =
+        format!("{name} is not supported on writes, since the last write always wins: nothing was changed");
+    Some(refusal(StatusCode::NOT_IMPLEMENTED, Code::Usage, &message))
 }
 
 async fn write(asked: Asked) -> Result<Response, Trouble> {
+    if let Some(refusal) = refuse_conditional(&asked) {
+        return Ok(refusal);
+    }
     let (set, name) = object(&asked).await?;
-    let kept = set.put(&name, asked.body.clone()).await?;
+    let (length, chunks) = asked.upload.take();
+    let kept = set.put_stream(&name, length, chunks).await?;
     Ok(form(&written(&name, &kept.entry, kept.workers.iter().map(ToString::to_string).collect())))
 }
 
@@ -156,6 +177,9 @@ fn written(name: &str, entry: &Entry, workers: Vec<String>) -> Value {
 }
 
 async fn remove(asked: Asked) -> Result<Response, Trouble> {
+    if let Some(refusal) = refuse_conditional(&asked) {
+        return Ok(refusal);
+    }
     let (set, name) = object(&asked).await?;
     set.remove(&name).await?;
     Ok(form(&json!({"removed": 1})))

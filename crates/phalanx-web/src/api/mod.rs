@@ -2,6 +2,8 @@
 
 mod cluster;
 mod data;
+mod download;
+mod data_health;
 mod discovery;
 mod events;
 mod explain;
@@ -40,6 +42,7 @@ pub(crate) const ROUTES: &[&[Route]] = &[
     explain::ROUTES,
     discovery::ROUTES,
     data::ROUTES,
+    data_health::ROUTES,
     topics::ROUTES,
     cluster::ROUTES,
 ];

@@ -1,12 +1,13 @@
 //! The command that writes files as objects.
 
-use std::io::Read;
 use std::path::{Path, PathBuf};
 
+use bytes::{Bytes, BytesMut};
 use clap::Args;
-use futures_util::{StreamExt, stream};
+use futures_util::{Stream, StreamExt, stream};
 use phalanx_data::{DataError, DataSet, Kept, SMALL_BYTES_MAX};
 use serde_json::{Value, json};
+use tokio::io::AsyncReadExt;
 
 use super::connect;
 use super::place::Place;
@@ -20,6 +21,9 @@ use phalanx_operator::forms::data as form;
 /// How many files are sent at one time. Small ones wait for the disks of the workers, which write many with one sync.
 const LARGE_AT_ONCE: usize = 16;
 const SMALL_AT_ONCE: usize = 1_024;
+
+/// How many bytes of the standard input are read at one time.
+const INPUT_CHUNK_BYTES: usize = 256 << 10;
 
 /// From how many small files on a bar shows how far they are.
 const BAR_MIN: usize = 128;
@@ -38,7 +42,7 @@ pub(super) struct Put {
     place: Place,
     /// The file; - for the standard input
     file: PathBuf,
-    /// Write every file below a folder
+    /// Write every file below a directory, following symbolic links
     #[arg(short, long)]
     recursive: bool,
     #[command(flatten)]
@@ -54,9 +58,7 @@ impl Put {
             if self.place.is_folder() {
                 return Err(Failure::usage("name the object that gets the standard input"));
             }
-            let mut content = Vec::new();
-            std::io::stdin().lock().read_to_end(&mut content)?;
-            let kept = set.put(&self.place.path, content).await?;
+            let kept = set.put_stream(&self.place.path, None, standard_input()).await?;
             return self.report(&[(self.place.path.clone(), kept)]);
         }
         let facts = std::fs::metadata(&self.file);
@@ -92,24 +94,32 @@ impl Put {
         }
     }
 
-    /// Every file below the folder, with the name of its object.
+    /// Every file below the directory, with the name of its object. Follows symbolic links, and reports what it skips.
     fn below(&self) -> Result<Vec<(String, PathBuf)>, Failure> {
-        let (prefix, mut files, mut folders) = (self.place.prefix(), Vec::new(), vec![self.file.clone()]);
-        while let Some(folder) = folders.pop() {
-            let entries = std::fs::read_dir(&folder);
-            let entries =
-                entries.map_err(|error| Failure::failed(format!("{}: {error}", folder.display())))?;
-            for entry in entries {
+        let failed =
+            |path: &Path, error: std::io::Error| Failure::failed(format!("{}: {error}", path.display()));
+        let (prefix, mut files) = (self.place.prefix(), Vec::new());
+        // Each directory comes with the real paths of those that lead to it.
+        let mut directories = vec![(self.file.clone(), Vec::<PathBuf>::new())];
+        while let Some((directory, mut ancestors)) = directories.pop() {
+            let real = directory.canonicalize().map_err(|error| failed(&directory, error))?;
+            if ancestors.iter().any(|ancestor| ancestor.starts_with(&real)) {
+                say!("warning: skipped {}: it links to a directory that contains it", directory.display());
+                continue;
+            }
+            ancestors.push(real);
+            for entry in std::fs::read_dir(&directory).map_err(|error| failed(&directory, error))? {
                 let path = entry?.path();
-                let kind = std::fs::metadata(&path);
-                let kind = kind.map_err(|error| Failure::failed(format!("{}: {error}", path.display())))?;
-                if kind.is_dir() && !path.is_symlink() {
-                    folders.push(path);
+                let kind = std::fs::metadata(&path).map_err(|error| failed(&path, error))?;
+                if kind.is_dir() {
+                    directories.push((path, ancestors.clone()));
                 } else if kind.is_file() {
                     let steps = path.strip_prefix(&self.file).unwrap_or(&path).iter();
                     let steps: Vec<String> =
                         steps.map(|step| name(Path::new(step))).collect::<Result<_, _>>()?;
                     files.push((format!("{prefix}{}", steps.join("/")), path));
+                } else {
+                    say!("warning: skipped {}: it is neither a regular file nor a directory", path.display());
                 }
             }
         }
@@ -130,6 +140,13 @@ impl Put {
             }
         }
     }
+}
+
+fn standard_input() -> impl Stream<Item = std::io::Result<Bytes>> + Send {
+    stream::try_unfold(tokio::io::stdin(), |mut input| async move {
+        let mut chunk = BytesMut::with_capacity(INPUT_CHUNK_BYTES);
+        Ok((input.read_buf(&mut chunk).await? > 0).then(|| (chunk.freeze(), input)))
+    })
 }
 
 /// The last step of a path, as a part of an object's name.

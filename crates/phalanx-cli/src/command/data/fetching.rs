@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use futures_util::{StreamExt, stream};
-use phalanx_data::{DataSet, Entry, ObjectDigest};
+use phalanx_data::{DataSet, Entry, ObjectDigest, Reading};
 use serde_json::json;
 
 use super::connect;
@@ -59,13 +59,13 @@ impl Get {
                 let bar = bars.bar(&self.place.path);
                 let telling = bar.clone();
                 let set = set.on_progress(move |progress| telling.tell(progress.bytes, progress.bytes_total));
-                let reading = set.open_version(&self.place.path, self.version).await?;
+                let reading = open(&set, &self.place.path, self.version).await?;
                 let entry = reading.into_file(&file).await?;
                 bar.finish();
                 self.report(&[(self.place.path.clone(), entry)])
             }
             None => {
-                let mut reading = set.open_version(&self.place.path, self.version).await?;
+                let mut reading = open(&set, &self.place.path, self.version).await?;
                 let mut output = RawOutput::new(self.raw.raw);
                 while let Some(piece) = reading.next().await? {
                     match output.write_out(&piece) {
@@ -85,10 +85,10 @@ impl Get {
         while let Some(object) = listing.next().await {
             objects.push(object.name);
         }
-        if !listing.silent().is_empty() {
-            return Err(Failure::failed("some parts of the set do not answer: repeat the command later"));
-        }
+        // An incomplete list fails the command, but only after everything that is left has been saved.
+        let completeness = listing.check_complete();
         if objects.is_empty() {
+            completeness?;
             return Err(Failure::new(Exit::NotFound, format!("there is no object below {}", self.place)));
         }
         let prefix = prefix.as_str();
@@ -96,11 +96,18 @@ impl Get {
             // A name is a path below a folder: it has no step that leads out of it.
             let path = folder.join(name.as_str().strip_prefix(prefix).unwrap_or(name.as_str()));
             if let Some(parent) = path.parent() {
-                std::fs::create_dir_all(parent)?;
+                std::fs::create_dir_all(parent)
+                    .map_err(|error| Failure::failed(format!("{}: {error}", parent.display())))?;
             }
-            Ok::<_, Failure>((name.to_string(), set.get_file(name.as_str(), &path).await?))
+            let entry = open(set, name.as_str(), None).await?.into_file(&path).await?;
+            Ok::<_, Failure>((name.to_string(), entry))
         });
         let read: Vec<_> = read.buffer_unordered(OBJECTS_AT_ONCE).collect().await;
+        let (count, failures) = (read.len(), read.iter().filter(|outcome| outcome.is_err()).count());
+        if failures > 0 {
+            say!("{failures} of {count} listed objects were not read");
+        }
+        completeness?;
         let mut read = read.into_iter().collect::<Result<Vec<_>, _>>()?;
         read.sort_by(|one, other| one.0.cmp(&other.0));
         self.report(&read)
@@ -125,4 +132,16 @@ impl Get {
             }
         }
     }
+}
+
+/// Begins to read an object, and warns if it may be stale.
+async fn open(set: &DataSet, name: &str, version: Option<ObjectDigest>) -> Result<Reading, Failure> {
+    let reading = set.open_version(name, version).await?;
+    if reading.may_be_stale() {
+        let set = set.name();
+        say!(
+            "warning: {set}/{name} may be stale: too few in-sync replicas answer; see `phalanx data show {set}`"
+        );
+    }
+    Ok(reading)
 }

@@ -49,14 +49,7 @@ impl List {
         if self.format.output == Format::Table {
             print_table(&table)?;
         }
-        if listing.silent().is_empty() {
-            return Ok(());
-        }
-        let parts: Vec<String> = listing.silent().iter().map(|(part, _)| part.to_string()).collect();
-        Err(Failure::failed(format!(
-            "no copy of these parts of the set answers, so their objects are missing: {}",
-            parts.join(", ")
-        )))
+        Ok(listing.check_complete()?)
     }
 
     async fn sets(&self) -> Result<(), Failure> {
@@ -164,11 +157,7 @@ impl Remove {
                 let removals = stream::iter(&names).map(|name| set.remove(name.as_str()));
                 let removed: Vec<_> = removals.buffer_unordered(REMOVED_AT_ONCE).collect().await;
                 let removed = removed.into_iter().collect::<Result<Vec<_>, _>>()?.len();
-                if !listing.silent().is_empty() {
-                    return Err(Failure::failed(
-                        "some parts of the set do not answer: remove the rest later",
-                    ));
-                }
+                listing.check_complete()?;
                 removed
             }
             (false, false, true) => {

@@ -9,8 +9,13 @@ use crate::agents::{Agent, Place, eventually};
 
 /// An agent that answers over HTTP.
 fn agent(place: &Place) -> (Agent<'_>, Site) {
+    agent_with(place, &[])
+}
+
+pub(super) fn agent_with<'p>(place: &'p Place, arguments: &[&str]) -> (Agent<'p>, Site) {
     let site = "http://board.example";
-    let agent = place.agent("control-1", &["--http", "127.0.0.1:0", "--http-origins", site]);
+    let agent =
+        place.agent("control-1", &[&["--http", "127.0.0.1:0", "--http-origins", site], arguments].concat());
     agent.wait_until_ready();
     let address = eventually("it answers over HTTP", || {
         let log = agent.log();

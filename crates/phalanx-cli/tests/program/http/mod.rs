@@ -2,6 +2,7 @@
 
 mod client;
 mod guards;
+mod objects;
 
 use std::fs;
 use std::io::{BufRead, BufReader};

@@ -1,0 +1,163 @@
+//! The response with an object's bytes: validators, conditions and ranges, as in RFC 9110.
+
+use std::ops::Range;
+
+use axum::body::Body;
+use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
+use axum::response::Response;
+use futures_util::{StreamExt, stream};
+use phalanx_data::{DataError, Reading};
+use phalanx_operator::forms::{Code, Trouble};
+
+use crate::answer::{empty, refusal};
+
+/// Set when too few in-sync replicas answered to rule out a newer write.
+const STALE: HeaderName = HeaderName::from_static("phalanx-stale");
+
+/// What a request's headers select of an object.
+#[derive(Debug, PartialEq, Eq)]
+enum Selection {
+    Whole,
+    Part(Range<u64>),
+    Unsatisfiable,
+    NotModified,
+    PreconditionFailed,
+}
+
+pub(super) async fn respond(
+    method: &Method,
+    request: &HeaderMap,
+    reading: Reading,
+) -> Result<Response, Trouble> {
+    let (length, may_be_stale) = (reading.entry().bytes(), reading.may_be_stale());
+    let etag =
+        format!("\"{}\"", reading.entry().digest().map(|digest| digest.to_string()).unwrap_or_default());
+    let mut response = match select(method, request, &etag, length) {
+        Selection::Whole => content(method, reading, 0..length).await?,
+        Selection::Part(range) => {
+            let mut response = content(method, reading, range.clone()).await?;
+            *response.status_mut() = StatusCode::PARTIAL_CONTENT;
+            set(
+                &mut response,
+                header::CONTENT_RANGE,
+                &format!("bytes {}-{}/{length}", range.start, range.end - 1),
+            );
+            response
+        }
+        Selection::Unsatisfiable => {
+            let message = format!("the range lies outside the object, which has {length} bytes");
+            let mut response = refusal(StatusCode::RANGE_NOT_SATISFIABLE, Code::Usage, &message);
+            set(&mut response, header::CONTENT_RANGE, &format!("bytes */{length}"));
+            response
+        }
+        Selection::NotModified => empty(StatusCode::NOT_MODIFIED),
+        Selection::PreconditionFailed => refusal(
+            StatusCode::PRECONDITION_FAILED,
+            Code::Failed,
+            "the object does not have the ETag in If-Match",
+        ),
+    };
+    set(&mut response, header::ETAG, &etag);
+    set(&mut response, header::ACCEPT_RANGES, "bytes");
+    set(&mut response, header::CACHE_CONTROL, "no-store");
+    if may_be_stale {
+        set(&mut response, STALE, "true");
+    }
+    Ok(response)
+}
+
+async fn content(method: &Method, reading: Reading, range: Range<u64>) -> Result<Response, Trouble> {
+    let length = range.end - range.start;
+    let mut reading = reading.range(range);
+    let mut response = Response::new(Body::empty());
+    if method != Method::HEAD {
+        // An object that fails at once gets an error status. A later failure ends the connection short of the length, because the last
+        // chunk comes only after everything is verified.
+        let first = reading.next().await?;
+        let rest = stream::try_unfold(reading, |mut reading| async move {
+            Ok::<_, DataError>(reading.next().await?.map(|chunk| (chunk, reading)))
+        });
+        *response.body_mut() = Body::from_stream(stream::iter(first.map(Ok)).chain(rest));
+    }
+    response.headers_mut().insert(header::CONTENT_LENGTH, length.into());
+    // No browser may show what others have uploaded as a page of this site.
+    set(&mut response, header::CONTENT_TYPE, "application/octet-stream");
+    set(&mut response, header::CONTENT_DISPOSITION, "attachment");
+    Ok(response)
+}
+
+fn set(response: &mut Response, name: HeaderName, value: &str) {
+    response.headers_mut().extend(HeaderValue::try_from(value).ok().map(|value| (name, value)));
+}
+
+fn select(method: &Method, request: &HeaderMap, etag: &str, length: u64) -> Selection {
+    let tags = |name| {
+        let values = request.get_all(name).into_iter().filter_map(|value| value.to_str().ok());
+        values.flat_map(|value| value.split(',')).map(str::trim)
+    };
+    if request.contains_key(header::IF_MATCH) && !tags(header::IF_MATCH).any(|tag| tag == "*" || tag == etag)
+    {
+        return Selection::PreconditionFailed;
+    }
+    if tags(header::IF_NONE_MATCH).any(|tag| tag == "*" || tag.trim_start_matches("W/") == etag) {
+        return Selection::NotModified;
+    }
+    let is_same_version = request.get(header::IF_RANGE).is_none_or(|tag| tag == etag);
+    let range = request.get(header::RANGE).filter(|_| is_same_version && method == Method::GET);
+    match range.and_then(|range| byte_range(range.to_str().ok()?, length)) {
+        Some(range) if range.is_empty() => Selection::Unsatisfiable,
+        Some(range) => Selection::Part(range),
+        None => Selection::Whole,
+    }
+}
+
+/// The offsets that a `Range` header selects. Returns `None` for a header to ignore: malformed, or with several ranges.
+fn byte_range(header: &str, length: u64) -> Option<Range<u64>> {
+    let (first, last) = header.strip_prefix("bytes=")?.trim().split_once('-')?;
+    let number = |digits: &str| {
+        let is_number = !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit());
+        is_number.then(|| digits.parse().unwrap_or(u64::MAX))
+    };
+    match (first, last) {
+        ("", suffix) => Some(length.saturating_sub(number(suffix)?)..length),
+        (first, "") => Some(number(first)?..length),
+        (first, last) => {
+            let (first, last) = (number(first)?, number(last)?);
+            (first <= last).then(|| first..last.saturating_add(1).min(length))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Selection::{NotModified, Part, PreconditionFailed, Unsatisfiable, Whole};
+    use super::*;
+
+    #[test]
+    fn headers_select_what_the_standard_says() {
+        let cases: [(&[(&str, &str)], Selection); 17] = [
+            (&[], Whole),
+            (&[("range", "bytes=2-4")], Part(2..5)),
+            (&[("range", "bytes=2-")], Part(2..10)),
+            (&[("range", "bytes=-3")], Part(7..10)),
+            (&[("range", "bytes=-30")], Part(0..10)),
+            (&[("range", "bytes=9-99999999999999999999999")], Part(9..10)),
+            (&[("range", "bytes=10-")], Unsatisfiable),
+            (&[("range", "bytes=-0")], Unsatisfiable),
+            (&[("range", "bytes=4-2")], Whole),
+            (&[("range", "bytes=0-1,4-5")], Whole),
+            (&[("range", "lines=0-1")], Whole),
+            (&[("range", "bytes=0-0"), ("if-range", "\"a\"")], Part(0..1)),
+            (&[("range", "bytes=0-0"), ("if-range", "\"b\"")], Whole),
+            (&[("range", "bytes=0-0"), ("if-none-match", "\"b\", W/\"a\"")], NotModified),
+            (&[("if-none-match", "\"b\"")], Whole),
+            (&[("if-match", "W/\"a\"")], PreconditionFailed),
+            (&[("if-match", "*")], Whole),
+        ];
+        for (headers, expected) in cases {
+            let pair = |(name, value): &(&str, &str)| (name.parse().unwrap(), value.parse().unwrap());
+            let request: HeaderMap = headers.iter().map(pair).collect();
+            assert_eq!(select(&Method::GET, &request, "\"a\"", 10), expected, "{headers:?}");
+        }
+    }
+}
