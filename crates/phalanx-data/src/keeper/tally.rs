@@ -59,8 +59,13 @@ impl Keeper {
             };
             let health = self.shard_health(&of, &orders.places);
             tally.shards_unavailable += u64::from(health.is_unavailable(policy));
-            tally.replicas_filling += present.iter().filter(|it| self.is_filling(&of, it)).count() as u64;
-            tally.parts_short += u64::from(present.iter().filter(|it| is_whole(it)).count() < copies);
+            let filling = present.iter().filter(|it| self.is_filling(&of, it)).count();
+            tally.replicas_filling += filling as u64;
+            // A replica that is moving is not missing: the former one stays until its successor is filled.
+            let moving =
+                orders.places.former.iter().filter(|it| self.is_filled(&of, it)).count().min(filling);
+            tally.parts_short +=
+                u64::from(present.iter().filter(|it| is_whole(it)).count() + moving < copies);
             // A worker that is away has its time to come back before another one is looked for.
             let will_do = |worker| match self.is_here(worker) {
                 true => !self.lacks_room(&of, worker),

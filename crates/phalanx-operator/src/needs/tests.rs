@@ -224,5 +224,8 @@ fn each_call_has_a_right() {
     assert_eq!(of("phalanx.operator", &body(&LaterRequest::Notices.encode().unwrap())), READ);
     assert_eq!(of("phalanx.data", &body(&SetQuestion::List(None).encode())), READ);
     let set = "s".parse().unwrap();
+    assert_eq!(of("phalanx.data", &body(&SetRequest::Orphans.encode())), READ);
+    let accept = SetRequest::AcceptLoss("photos".parse().unwrap());
+    assert_eq!(of("phalanx.data", &body(&accept.encode())), class("driver.data"));
     assert_eq!(of("phalanx.data", &body(&SetQuestion::Remove(set).encode())), class("driver.data"));
 }

@@ -181,7 +181,14 @@ impl Keeping {
                 self.around.kept.handle_given(given.entries);
             }
             Ok(Outcome::Repaired(entries)) => {
-                self.has_changed |= entries > 0 || matches!(action, Action::Fill(_));
+                self.has_changed |= entries > 0;
+                if let Action::Fill(sources) = action {
+                    self.has_changed = true;
+                    // A former replica takes no writes, so it has nothing left for the replica that it has just filled.
+                    for former in sources.iter().filter(|source| orders.places.former.contains(*source)) {
+                        self.core.handle_given(of, former, worker, orders.places.number, 0);
+                    }
+                }
                 self.around.kept.handle_given(entries);
             }
             Ok(Outcome::Released) => {
