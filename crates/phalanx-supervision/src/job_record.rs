@@ -1,5 +1,7 @@
 //! The part of a supervisor's state that belongs to a whole job and must survive a failover.
 
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
 
 use crate::name::JobName;
@@ -26,6 +28,8 @@ pub struct JobRecord {
     /// The version of the spec that was supervised.
     pub(crate) version: u64,
     pub(crate) task: TaskIdentity,
+    /// The `stop-after` that the tasks of a known version were started with.
+    pub(crate) stop_after: Option<Duration>,
     pub(crate) update: Option<UpdateState>,
     /// The last spec that was rolled out completely.
     pub(crate) stable: Option<JobSpec>,

@@ -33,6 +33,8 @@ pub enum JobState {
     Stopped,
     /// The job was removed, and some tasks may still be running.
     Removing,
+    /// The control node that was asked has no majority, so its records of the job's tasks may be stale.
+    Unknown,
 }
 
 impl JobState {
@@ -84,6 +86,7 @@ impl JobState {
             Self::Stopping => "stopping",
             Self::Stopped => "stopped",
             Self::Removing => "removing",
+            Self::Unknown => "unknown",
         }
     }
 }
@@ -99,7 +102,7 @@ impl From<JobState> for JobStatus {
         match state {
             JobState::Placing => Self::Placing,
             JobState::Placed | JobState::Updating | JobState::Stopping => Self::Placed,
-            JobState::Paused | JobState::Degraded | JobState::Failed => Self::Degraded,
+            JobState::Paused | JobState::Degraded | JobState::Failed | JobState::Unknown => Self::Degraded,
             JobState::Complete => Self::Complete,
             JobState::Stopped | JobState::Removing => Self::Stopped,
         }
@@ -134,6 +137,8 @@ fn condition(record: &InstanceRecord, spec: &JobSpec) -> Condition {
         InstanceState::Running => Condition::Up,
         InstanceState::Unknown => Condition::Down,
         InstanceState::Stopping => Condition::Starting,
+        // The move has failed, and the old attempt is still running.
+        _ if record.has_failed(spec) && record.set_aside().is_some() => Condition::Down,
         _ if record.has_failed(spec) => Condition::Failed,
         InstanceState::Succeeded if !record.has_successor(spec) => Condition::Succeeded,
         // Between two runs of a job that always restarts.

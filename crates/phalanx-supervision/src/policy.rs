@@ -108,6 +108,15 @@ pub enum LostPolicy {
 }
 
 impl LostPolicy {
+    /// The time of [`StopAfter`](Self::StopAfter). A task gets it when it starts, so a change of it replaces the running tasks.
+    #[must_use]
+    pub fn stop_after(self) -> Option<Duration> {
+        match self {
+            Self::StopAfter(after) => Some(after),
+            Self::Keep | Self::Replace { .. } => None,
+        }
+    }
+
     pub(crate) fn check(self) -> Result<(), PolicyError> {
         match self {
             Self::Keep => Ok(()),

@@ -163,7 +163,13 @@ fn replace(job: &mut Job, mut held: usize, turn: &mut Turn<'_>) -> usize {
         None => one.state() == InstanceState::Unknown && is_old(one),
     };
     let slots = job.max_parallel().saturating_sub(job.wanted(turn.nodes).filter(is_down).count());
-    let running = job.wanted(turn.nodes).filter(is_old).filter(|one| one.state() == InstanceState::Running);
+    // A per-node instance can restart only on its own worker.
+    let can_restart = |one: &&Instance| match &one.record.instance {
+        InstanceName::Node(node) => turn.nodes.node(node).is_some_and(|node| node.status().takes_tasks()),
+        InstanceName::Index(_) => true,
+    };
+    let old = job.wanted(turn.nodes).filter(is_old).filter(can_restart);
+    let running = old.filter(|one| one.state() == InstanceState::Running);
     let names: Vec<InstanceName> = running.map(|one| one.record.instance.clone()).collect();
     for name in &names {
         let Some(instance) = job.instances.get_mut(name) else { continue };

@@ -91,3 +91,18 @@ fn instances_without_a_worker_are_listed_and_a_wait_can_time_out() {
     cluster.ask(&["job", "scale", "job", "0"]).ends_with(0);
     eventually("it needs no task", || (described(&cluster)["status"] == "placed").then_some(()));
 }
+
+#[test]
+fn a_wait_fails_if_its_update_is_stopped() {
+    let place = Place::new();
+    let cluster = Cluster::start(&place);
+    write(&place, 1, "exec sleep 600", "update = { healthy-after = '10m' }");
+    cluster.ask(&["job", "apply", "job.toml", "--wait=1m"]).ends_with(0);
+    std::thread::scope(|scope| {
+        let restart = scope.spawn(|| cluster.ask(&["job", "restart", "job", "--wait=1m"]));
+        eventually("the update has begun", || (described(&cluster)["status"] == "updating").then_some(()));
+        cluster.ask(&["job", "stop", "job"]).ends_with(0);
+        let restarted = restart.join().unwrap().ends_with(1);
+        assert!(restarted.err.contains("was stopped by another command"), "{restarted:?}");
+    });
+}

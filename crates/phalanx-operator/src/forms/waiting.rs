@@ -46,6 +46,11 @@ async fn explain(
     details: &JobDetails,
     workers: &mut Option<Workers>,
 ) -> Result<Option<String>, Trouble> {
+    if details.status == "unknown" {
+        return Ok(Some(
+            "this control node has no majority, so it cannot tell which tasks are running".to_owned(),
+        ));
+    }
     if details.status == "paused" {
         match client.job_update_state(details.spec.name.clone()).await {
             Ok(Some(UpdateState::Paused { reason })) => {
@@ -77,6 +82,11 @@ fn failed(details: &JobDetails) -> Option<String> {
     let mut failed = details.instances.iter().filter(is_failed);
     let first = failed.next()?;
     let (instance, reason) = (&first.instance, &first.end()?.reason);
+    if let Some(node) = first.set_aside().and_then(|old| old.node.as_ref()) {
+        return Some(format!(
+            "instance {instance} stays on {node}, because it failed on another worker: {reason}"
+        ));
+    }
     Some(match failed.count() {
         0 => format!("instance {instance} has failed and will not restart: {reason}"),
         others => format!("{} instances have failed and will not restart; {instance}: {reason}", others + 1),

@@ -1,6 +1,6 @@
 //! Task versions: which one each instance runs, and which one it restarts in while an update is incomplete.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use crate::instance::{Change, Instance};
 use crate::job::Job;
@@ -42,6 +42,7 @@ impl Job {
         let ran = std::mem::replace(&mut self.task, TaskIdentity::of(&self.spec));
         (self.placing, self.explained) = (Placing::new(&self.spec), None);
         let was_updating = self.rollout.take().is_some();
+        self.follow_stop_after(previous.on_lost.stop_after());
         if ran == self.task {
             self.rollout = was_updating.then(|| Rollout::new(UpdateState::InProgress, now));
             return;
@@ -68,9 +69,21 @@ impl Job {
         self.recorded = Some(key_of(&record));
         self.rollout = record.update(&self.spec).map(|state| Rollout::new(state, now));
         self.stable = record.stable.map(Stable::new);
+        self.follow_stop_after(record.stop_after);
         if record.task != self.task {
             self.recorded = None;
             self.correct_versions(record.task);
+        }
+    }
+
+    /// If `stop-after` is no longer `previous`, marks the running tasks as outdated, because they still enforce the old value.
+    fn follow_stop_after(&mut self, previous: Option<Duration>) {
+        if previous != self.spec.on_lost.stop_after() {
+            self.instances
+                .values_mut()
+                .filter(|one| one.state().is_live())
+                .for_each(|one| one.set_task_version(0));
+            self.recorded = None;
         }
     }
 
@@ -150,7 +163,8 @@ impl Job {
         }
         self.recorded = Some(key);
         let (job, version) = (self.spec.name.clone(), self.spec.version);
-        Some(JobRecord { job, version, task: self.task, update, stable: stable.cloned() })
+        let stop_after = self.spec.on_lost.stop_after();
+        Some(JobRecord { job, version, task: self.task, stop_after, update, stable: stable.cloned() })
     }
 }
 

@@ -93,6 +93,8 @@ fn give_up(instance: &mut Instance, spec: &JobSpec, since: Instant, turn: &mut T
     let (at, reason) = match spec.on_lost {
         LostPolicy::Keep | LostPolicy::Replace { .. } if is_revoked => (turn.now, "its worker was revoked"),
         LostPolicy::Keep => return false,
+        // A task of an unknown version may have been started without `stop-after`.
+        LostPolicy::StopAfter(_) if instance.record.task_version == 0 && !is_revoked => return false,
         LostPolicy::StopAfter(after) => {
             // A supervisor that has slept may not know that the worker was back: what counts is since when it looks after the task.
             let since = since.max(instance.since);

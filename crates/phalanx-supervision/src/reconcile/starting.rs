@@ -9,7 +9,6 @@ use crate::instance::{Change, Instance};
 use crate::job::Job;
 use crate::name::InstanceName;
 use crate::placing::{Crowd, Obstacle};
-use crate::policy::LostPolicy;
 use crate::reconcile::{STARTS_IN_FLIGHT_MAX, Turn};
 use crate::record::Place;
 use crate::state::InstanceState;
@@ -181,10 +180,7 @@ fn explain(job: &mut Job, waiting: Waiting, turn: &mut Turn<'_>) {
 
 /// Sends the starts whose record is durable.
 pub(crate) fn send(job: &mut Job, turn: &mut Turn<'_>) {
-    let stop_after = match job.spec.on_lost {
-        LostPolicy::StopAfter(after) => Some(after),
-        LostPolicy::Keep | LostPolicy::Replace { .. } => None,
-    };
+    let stop_after = job.spec.on_lost.stop_after();
     let is_ready = |one: &&Instance| {
         one.state() == InstanceState::Starting && !one.is_start_sent && one.durable >= one.record.revision
     };

@@ -196,3 +196,15 @@ fn each_job_has_its_own_random_placement() {
     }
     assert_eq!(chosen.len(), 4);
 }
+
+#[test]
+fn a_job_has_not_failed_while_the_old_attempt_of_a_failed_move_is_running() {
+    let mut job = spec(Count::Exactly(1));
+    job.restart.restarts_max = Some(0);
+    let mut world = World::new(&["a"], job);
+    world.come("b");
+    world.drain("a");
+    world.advance(seconds(1));
+    world.end(&world.record(0).tag(), &id("b"), EndKind::Failed);
+    assert_eq!((world.count_at("a"), world.state()), (1, JobState::Degraded));
+}

@@ -1,6 +1,7 @@
 //! Rolling updates that go wrong: a bad version must not spread, and must not block a rollback or a drain.
 
 use bytes::Bytes;
+use phalanx_base::NodeStatus;
 use phalanx_supervision::{Count, EndKind, InstanceName, JobSpec, JobState, LostPolicy};
 
 use crate::common::{World, id, replace_after, seconds, spec};
@@ -157,5 +158,41 @@ fn a_different_task_is_rolled_out_whatever_its_version_number() {
         }
         world.advance(seconds(30));
         assert_eq!((world.running_bodies().as_str(), world.state()), ("xx", JobState::Placed), "{version}");
+    }
+}
+
+#[test]
+fn a_per_node_task_on_a_standby_worker_is_updated_only_when_the_worker_is_ready() {
+    let mut world = World::new(&["a", "b"], spec(Count::PerNode));
+    world.worker("a").status = NodeStatus::Standby;
+    world.report(&id("a"));
+    apply(&mut world, "2");
+    world.advance(seconds(3_600));
+    assert_eq!((world.running_bodies().as_str(), world.state()), ("12", JobState::Updating));
+    world.ready("a");
+    world.advance(seconds(15));
+    assert_eq!((world.running_bodies().as_str(), world.state()), ("22", JobState::Placed));
+}
+
+#[test]
+fn a_new_stop_after_replaces_the_running_tasks_and_is_not_assumed_for_those_on_lost_workers() {
+    for fails_over in [false, true] {
+        let mut world = World::new(&["a", "b", "c"], spec(Count::Exactly(3)));
+        world.end_of(0, EndKind::Succeeded);
+        let lost = world.at(1).unwrap();
+        world.lose(lost.as_str());
+        let on_lost = LostPolicy::StopAfter(seconds(5));
+        world.spec = JobSpec { on_lost, ..world.spec.clone() }.after(&world.spec);
+        if fails_over {
+            world.take_over()
+        } else {
+            world.submit()
+        }
+        world.advance(seconds(300));
+        let attempts = |world: &World| [0, 1, 2].map(|index| world.record(index).attempt.0);
+        assert_eq!(attempts(&world), [1, 1, 2]);
+        world.back(lost.as_str());
+        world.advance(seconds(15));
+        assert_eq!((attempts(&world), world.state()), ([1, 2, 2], JobState::Placed));
     }
 }

@@ -102,6 +102,7 @@ pub struct Jobs(Arc<Inner>);
 
 struct Inner {
     metadata: MetadataHandle,
+    view: watch::Receiver<Arc<ClusterView>>,
     forgotten: mpsc::Sender<phalanx_base::NodeId>,
 }
 
@@ -132,8 +133,9 @@ impl Jobs {
         passports: Arc<KnownPassports>,
     ) -> (Self, Supervising) {
         let (forgotten, forgets) = mpsc::channel(FORGOTTEN_MAX);
+        let view = around.view.clone();
         let supervising = Supervising::new(metadata.clone(), around, passports, forgets);
-        (Self(Arc::new(Inner { metadata, forgotten })), supervising)
+        (Self(Arc::new(Inner { metadata, view, forgotten })), supervising)
     }
 
     /// A job of a class, with the usual policies: change what should be otherwise, then [`apply`](Self::apply) it. Among these, what runs
@@ -261,9 +263,13 @@ impl Jobs {
 
     /// The state of a job, including that of its rolling update.
     pub async fn state(&self, job: &Job) -> JobState {
-        match job.is_being_removed {
-            true => JobState::Removing,
-            false => JobState::of(&job.spec, &job.instances, self.update_state(job).await.as_ref()),
+        if job.is_being_removed {
+            return JobState::Removing;
+        }
+        match JobState::of(&job.spec, &job.instances, self.update_state(job).await.as_ref()) {
+            ended @ (JobState::Complete | JobState::Failed | JobState::Stopped) => ended,
+            _ if !self.0.view.borrow().majority => JobState::Unknown,
+            state => state,
         }
     }
 

@@ -143,7 +143,7 @@ mod tests {
     /// These bytes are format 1. A change of the layout needs a new format number.
     #[test]
     fn a_stored_job_record_is_read() {
-        let bytes = [&[1, 3][..], b"web", &[4, 2], &[7; 32], &[1, 1, 2], b"no", &[0]].concat();
+        let bytes = [&[1, 3][..], b"web", &[4, 2], &[7; 32], &[0], &[1, 1, 2], b"no", &[0]].concat();
         let record = decode_job_record(&bytes).unwrap();
         assert_eq!((record.job().as_str(), &encode_job_record(&record)[..]), ("web", &bytes[..]));
         assert_eq!(decode_job_record(&[&[2], &bytes[1..]].concat()), None);

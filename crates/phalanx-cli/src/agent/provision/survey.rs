@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use futures_util::{StreamExt, stream};
-use phalanx::{Control, Count, InstanceState, Job, NodeId, NodeStatus, NodeSummary};
+use phalanx::{Control, Count, InstanceRecord, InstanceState, Job, NodeId, NodeStatus, NodeSummary};
 use phalanx_data::SetName;
 use phalanx_operator::forms::leaving::{DrainKind, is_per_node, stores_replicas};
 
@@ -24,7 +24,11 @@ pub(super) async fn survey(control: &Control, prefix: &str) -> Option<(Seen, Vec
         .nodes
         .iter()
         .filter(|node| is_ours(&node.node, prefix) && node.status != NodeStatus::NotConnected);
-    let ours: Vec<_> = ours.map(|node| seen_worker(control, node, per_node_jobs)).collect();
+    let retrying: BTreeSet<&NodeId> = jobs.iter().flat_map(pending).filter_map(failed_on).collect();
+    let ours: Vec<_> =
+        ours.map(|node| seen_worker(control, node, per_node_jobs, retrying.contains(&node.node))).collect();
+    let ready = nodes.nodes.iter().filter(|node| node.status == NodeStatus::Ready);
+    let ready: BTreeSet<&NodeId> = ready.map(|node| &node.node).collect();
     let workers = stream::iter(ours).buffer_unordered(QUERIES_MAX).collect().await;
     let missing = control.missing().into_iter().filter(|worker| is_ours(&worker.node, prefix));
     // The classes of a missing worker may be unknown.
@@ -32,14 +36,20 @@ pub(super) async fn survey(control: &Control, prefix: &str) -> Option<(Seen, Vec
     let seen = Seen {
         workers,
         missing: missing.collect(),
-        waiting: jobs.iter().map(waiting).sum(),
+        waiting: jobs.iter().map(|job| waiting(job, &ready)).sum(),
         has_sets: !control.data_sets().list().is_empty(),
     };
     Some((seen, nodes.nodes))
 }
 
-async fn seen_worker(control: &Control, node: &NodeSummary, per_node_jobs: usize) -> (NodeId, SeenWorker) {
+async fn seen_worker(
+    control: &Control,
+    node: &NodeSummary,
+    per_node_jobs: usize,
+    awaits_restart: bool,
+) -> (NodeId, SeenWorker) {
     let is_idle = match node.tasks as usize {
+        _ if awaits_restart && node.status == NodeStatus::Ready => false,
         0 => true,
         tasks if tasks > per_node_jobs => false,
         _ => {
@@ -48,7 +58,11 @@ async fn seen_worker(control: &Control, node: &NodeSummary, per_node_jobs: usize
         }
     };
     let is_drained = DrainKind::of(&node.labels) == Some(DrainKind::ScaleDown);
-    (node.node.clone(), SeenWorker { is_idle, is_drained, has_data: stores_replicas(&node.classes) })
+    let is_cordoned = node.status != NodeStatus::Ready && !is_drained;
+    (
+        node.node.clone(),
+        SeenWorker { is_idle, is_cordoned, is_drained, has_data: stores_replicas(&node.classes) },
+    )
 }
 
 /// A set that needs this worker: too few others qualify for the replicas that it, or a worker already being drained, holds. Draining the
@@ -72,17 +86,25 @@ pub(super) fn pinning_set(
     })
 }
 
-/// How many instances of a job wait for a worker. One that fails wherever it runs does not, nor one that is to be on each node.
-fn waiting(job: &Job) -> usize {
-    let Count::Exactly(count) = job.spec.count else { return 0 };
-    if job.spec.stopped || job.is_being_removed {
-        return 0;
-    }
-    let has_place = |state| matches!(state, InstanceState::Pending);
-    let waits = job.instances.iter().filter(|instance| {
-        has_place(instance.state) && (instance.failures == 0 || instance.waits_for().is_some())
-    });
-    waits.count() + (count as usize).saturating_sub(job.instances.len())
+/// The count of a job that may need more workers. A per-node job never does.
+fn demand(job: &Job) -> Option<u32> {
+    job.desired().filter(|count| *count > 0 && !job.is_being_removed)
+}
+
+fn pending(job: &Job) -> impl Iterator<Item = &InstanceRecord> {
+    job.instances.iter().filter(|instance| instance.state == InstanceState::Pending && demand(job).is_some())
+}
+
+/// The worker on which a pending instance has failed, if it only waits for the end of its backoff.
+fn failed_on(instance: &InstanceRecord) -> Option<&NodeId> {
+    let is_backing_off = instance.failures > 0 && instance.waits_for().is_none();
+    instance.last_run().filter(|_| is_backing_off)?.node.as_ref()
+}
+
+/// How many instances of a job wait for a worker. One that has failed does not, as long as its last worker is `ready`.
+fn waiting(job: &Job, ready: &BTreeSet<&NodeId>) -> usize {
+    let waits = pending(job).filter(|instance| failed_on(instance).is_none_or(|node| !ready.contains(node)));
+    waits.count() + (demand(job).unwrap_or(0) as usize).saturating_sub(job.instances.len())
 }
 
 pub(super) fn is_ours(worker: &NodeId, prefix: &str) -> bool {

@@ -73,7 +73,7 @@ pub(super) async fn report(
         Format::Table => say!("{} is at version {}", spec.name, spec.version),
     }
     if let Some(patience) = wait.wait {
-        until_settled(client, &spec.name, Duration::from(patience), format).await?;
+        until_settled(client, spec, Duration::from(patience), format).await?;
     }
     Ok(())
 }

@@ -77,6 +77,9 @@ impl Difference {
         let after = new.after(now);
         let change = match after.task_version == now.task_version {
             _ if JobSpec { version: now.version, ..after.clone() } == *now => Change::Nothing,
+            true if !after.stopped && after.on_lost.stop_after() != now.on_lost.stop_after() => {
+                Change::Replace
+            }
             true => Change::Update,
             false if now.stopped => Change::Start,
             false => Change::Replace,

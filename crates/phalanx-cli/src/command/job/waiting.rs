@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use futures_util::future::ready;
 use futures_util::{StreamExt, stream};
-use phalanx::{CallOptions, Count, InstanceRecord, InstanceState, JobName, JobState, Jobs, RestartWhen, Tag};
+use phalanx::{
+    CallOptions, Count, InstanceRecord, InstanceState, JobName, JobSpec, JobState, Jobs, RestartWhen, Tag,
+};
 use phalanx_operator::forms::{ASKED_AT_ONCE_MAX, reason};
 use phalanx_operator::{AskError, Client, FailureKind, JobDetails};
 use serde_json::json;
@@ -40,7 +42,7 @@ fn is_settled(details: &JobDetails) -> bool {
     let live = details.instances.iter().filter(|record| record.state.is_live()).count();
     match spec.count {
         _ if spec.stopped => live == 0,
-        _ if matches!(details.status.as_str(), "updating" | "paused") => false,
+        _ if matches!(details.status.as_str(), "updating" | "paused" | "unknown") => false,
         // The list of instances is incomplete, but the node has counted all of them.
         _ if details.more > 0 => matches!(details.status.as_str(), "placed" | "complete"),
         Count::Exactly(count) => done == count as usize && live <= count as usize,
@@ -72,23 +74,43 @@ async fn unwell(client: &Client, details: &JobDetails) -> Result<usize, Failure>
     Ok(answers.filter(|is_well| ready(!is_well)).count().await)
 }
 
+/// How the job was changed since `applied`, if it no longer runs that task.
+fn superseded(applied: &JobSpec, details: &JobDetails) -> Option<&'static str> {
+    let spec = &details.spec;
+    match (applied.stopped, spec.stopped) {
+        _ if details.status == "removing" => Some("removed"),
+        (false, true) => Some("stopped"),
+        (true, false) => Some("started"),
+        (false, false) if (&applied.class, &applied.body) != (&spec.class, &spec.body) => {
+            Some("given another task")
+        }
+        _ => None,
+    }
+}
+
 /// An instance that has failed for good.
 fn given_up(details: &JobDetails) -> Option<&InstanceRecord> {
     let spec = &details.spec;
     details.instances.iter().find(|record| !spec.stopped && record.is_wanted(spec) && record.has_failed(spec))
 }
 
-/// Looks at a job until it is as it is to be, and says meanwhile how far it is.
+/// Polls a job until it runs as `applied` specifies. Fails if another change supersedes that.
 pub(super) async fn until_settled(
     client: &mut Client,
-    name: &JobName,
+    applied: &JobSpec,
     patience: Duration,
     format: Format,
 ) -> Result<(), Failure> {
+    let name = &applied.name;
     let (mut said, mut seen) = (String::new(), Vec::new());
     let watching = async {
         loop {
             let details = client.job(name.clone()).await?;
+            if let Some(change) = superseded(applied, &details) {
+                return Err(Failure::failed(format!(
+                    "job {name} was {change} by another command while this one waited"
+                )));
+            }
             let unwell = if is_settled(&details) { unwell(client, &details).await? } else { 0 };
             let why = match unwell {
                 0 => reason(client, &details).await?,

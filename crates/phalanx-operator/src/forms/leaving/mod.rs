@@ -95,6 +95,7 @@ impl<L: Listener> Leaving<L> {
     /// [`Trouble`] unless the worker may be removed. `force` does not override replicas.
     pub async fn drain(&mut self, deadline: Duration, force: Option<Duration>) -> Result<(), Trouble> {
         let mut clearance = self.wait_for_clearance(Instant::now() + deadline).await?;
+        let grace_max = force.filter(|_| clearance.obstacle.is_some()).unwrap_or(Duration::MAX);
         if let Some(grace) = force.filter(|_| !clearance.work.is_empty()) {
             self.look().await?;
             if clearance.per_node.is_empty() {
@@ -106,7 +107,7 @@ impl<L: Listener> Leaving<L> {
             clearance = self.clearance().await?;
         }
         if clearance.obstacle.is_none() || force.is_some() {
-            self.stop_per_node(&clearance.per_node).await?;
+            self.stop_per_node(&clearance.per_node, grace_max).await?;
             self.stop_and_wait(Duration::ZERO).await?;
             self.account().await?;
         }
@@ -235,8 +236,8 @@ impl<L: Listener> Leaving<L> {
         }
     }
 
-    /// Stops the tasks of per-node jobs, each with the grace period of its job.
-    async fn stop_per_node(&mut self, tasks: &[TaskInfo]) -> Result<(), Trouble> {
+    /// Stops the tasks of per-node jobs, each with the grace period of its job, but at most `grace_max`.
+    async fn stop_per_node(&mut self, tasks: &[TaskInfo], grace_max: Duration) -> Result<(), Trouble> {
         if tasks.is_empty() {
             return Ok(());
         }
@@ -246,7 +247,9 @@ impl<L: Listener> Leaving<L> {
             let name: JobName = task.instance.as_ref()?.job().parse().ok()?;
             Some(jobs.get(&name)?.spec.stop_grace)
         };
-        let graces = tasks.iter().map(|task| (task.task.clone(), grace(task).unwrap_or(JobSpec::STOP_GRACE)));
+        let graces = tasks
+            .iter()
+            .map(|task| (task.task.clone(), grace(task).unwrap_or(JobSpec::STOP_GRACE).min(grace_max)));
         self.stop_each(graces.collect()).await
     }
 

@@ -27,6 +27,8 @@ pub(super) struct Machine {
     pub(super) has_data: bool,
     /// Whether an operator has given it up since it was last connected.
     pub(super) is_forgotten: bool,
+    /// Whether an operator has made its worker refuse tasks.
+    pub(super) is_cordoned: bool,
     /// Whether its last drain was not begun, because its replicas could not move.
     pub(super) is_pinned: bool,
     /// Delays the next attempt to drain or stop it.
@@ -41,6 +43,7 @@ impl Machine {
             state,
             has_data,
             is_forgotten: false,
+            is_cordoned: false,
             is_pinned: false,
             backoff: Backoff::default(),
             error: None,

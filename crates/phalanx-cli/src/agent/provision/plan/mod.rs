@@ -54,8 +54,10 @@ pub(super) struct Seen {
 
 #[derive(Debug, Clone, Copy)]
 pub(super) struct SeenWorker {
-    /// Whether it runs no task but those of per-node jobs.
+    /// Whether it runs no task but those of per-node jobs, and no task that failed there is about to restart.
     pub(super) is_idle: bool,
+    /// Whether an operator has made it refuse tasks.
+    pub(super) is_cordoned: bool,
     /// Whether a provisioner has drained it.
     pub(super) is_drained: bool,
     /// Whether it can store replicas.
@@ -194,7 +196,7 @@ impl Plan {
         self.update(now, seen);
         let mut orders = self.tend(now, seen);
         let is_unused = |since: Instant| now.saturating_duration_since(since) >= USED_WITHIN;
-        let has_unused = self.machines.values().filter_map(Machine::idle_since).any(is_unused);
+        let has_unused = self.usable().filter_map(Machine::idle_since).any(is_unused);
         self.helpless = if has_unused { seen.waiting } else { self.helpless.min(seen.waiting) };
         let needed = seen.waiting - self.helpless;
         orders.extend(self.scale_up(now, needed, new_name));
@@ -206,6 +208,11 @@ impl Plan {
 
     fn count(&self, is_counted: impl Fn(State) -> bool) -> usize {
         self.machines.values().filter(|machine| is_counted(machine.state)).count()
+    }
+
+    /// The machines that an operator has not excluded from new tasks.
+    fn usable(&self) -> impl Iterator<Item = &Machine> {
+        self.machines.values().filter(|machine| !machine.is_cordoned)
     }
 
     /// The machines that take tasks, or are about to.
@@ -225,6 +232,7 @@ impl Plan {
             let worker = seen.workers.get(name);
             if let Some(worker) = worker {
                 (machine.has_data, machine.is_forgotten) = (worker.has_data, false);
+                machine.is_cordoned = worker.is_cordoned;
                 match machine.state {
                     State::Starting { .. } => (self.start_backoff, self.start_error) = Default::default(),
                     State::Lost { .. } => machine.error = None,
@@ -292,8 +300,9 @@ impl Plan {
 
     fn scale_up(&mut self, now: Instant, needed: usize, mut new_name: impl FnMut() -> NodeId) -> Vec<Order> {
         // Each worker that is starting or idle takes one of the waiting instances.
-        let free = self
-            .count(|state| matches!(state, State::Starting { .. } | State::Serving { idle_since: Some(_) }));
+        let is_free =
+            |state| matches!(state, State::Starting { .. } | State::Serving { idle_since: Some(_) });
+        let free = self.usable().filter(|machine| is_free(machine.state)).count();
         let mut wanted = needed.saturating_sub(free).max(self.limits.min.saturating_sub(self.available()));
         if wanted == 0 && self.count(|state| matches!(state, State::Starting { .. })) == 0 {
             self.start_error = None;

@@ -58,7 +58,12 @@ impl World {
                 assert!(self.machines.len() <= self.plan.limits.max, "{:?}", self.machines);
             }
             for worker in self.seen.workers.values_mut() {
-                if self.takes_work && worker.is_idle && !worker.is_drained && self.seen.waiting > 0 {
+                if self.takes_work
+                    && worker.is_idle
+                    && !worker.is_drained
+                    && !worker.is_cordoned
+                    && self.seen.waiting > 0
+                {
                     (worker.is_idle, self.seen.waiting) = (false, self.seen.waiting - 1);
                 }
             }
@@ -69,7 +74,12 @@ impl World {
         match order {
             Order::Start(worker) => {
                 self.machines.insert(worker.clone());
-                let seen = SeenWorker { is_idle: true, is_drained: false, has_data: self.has_data };
+                let seen = SeenWorker {
+                    is_idle: true,
+                    is_cordoned: false,
+                    is_drained: false,
+                    has_data: self.has_data,
+                };
                 self.seen.workers.extend(self.connects.then_some((worker, seen)));
             }
             Order::Drain(worker) => {
@@ -275,4 +285,15 @@ fn a_machine_that_another_control_node_started_is_taken_over() {
     assert_eq!((world.started, world.stops), (0, 0));
     world.run(2 * MINUTE);
     assert_eq!(world.machines, [worker(1)].into());
+}
+
+#[test]
+fn a_worker_that_an_operator_has_drained_does_not_count_as_capacity() {
+    let mut world = World::new(0, 2);
+    world.seen.waiting = 1;
+    world.run(MINUTE);
+    let drained = world.seen.workers.get_mut(&worker(1)).unwrap();
+    (drained.is_idle, drained.is_cordoned, world.seen.waiting) = (true, true, 1);
+    world.run(2 * MINUTE);
+    assert_eq!((world.started, world.seen.waiting), (2, 0));
 }

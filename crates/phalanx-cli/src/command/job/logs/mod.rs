@@ -61,7 +61,12 @@ impl Logs {
         if details.more > 0 {
             say!("phalanx: {} of its tasks are too many for this command, and are left out", details.more);
         }
-        let mut printer = Printer { format: self.format.output, raw: self.raw, lines: BTreeMap::new() };
+        let mut printer = Printer {
+            format: self.format.output,
+            raw: self.raw,
+            lines: BTreeMap::new(),
+            unreadable: BTreeSet::new(),
+        };
         let mut tails = Tails::new(kind, self.follow);
         let worker = |node: &NodeId| calls.worker(node);
         if self.follow {
@@ -74,15 +79,22 @@ impl Logs {
         }
         for (record, attempt) in attempts {
             // One at a time, so that the output of each attempt follows its heading.
-            if let Some(tail) = history.open(record, attempt, &calls).await {
-                tails.read(tail, worker);
-                printer.print_all(&mut tails).await?;
+            match history.open(record, attempt, &calls).await {
+                Some(tail) => tails.read(tail, worker),
+                None => drop(printer.unreadable.insert(record.instance.to_string())),
             }
+            printer.print_all(&mut tails).await?;
         }
         if !self.failed {
             tails.look(&details, worker);
         }
-        printer.print_all(&mut tails).await
+        printer.print_all(&mut tails).await?;
+        match printer.unreadable.len() {
+            0 => Ok(()),
+            count => Err(Failure::failed(format!(
+                "the output is incomplete: {count} of the instances have unreadable logs"
+            ))),
+        }
     }
 }
 
@@ -194,11 +206,16 @@ struct Printer {
     raw: RawArguments,
     /// What each task has written of a line that is not at its end, with the task's instance.
     lines: BTreeMap<(NodeId, TaskId), (String, Lines)>,
+    /// The instances with a log that could not be read. Each is reported once.
+    unreadable: BTreeSet<String>,
 }
 
 impl Printer {
     fn print(&mut self, said: Said) -> Result<(), Failure> {
         let Said { instance, node, task, told } = said;
+        if matches!(told, Told::Failed(_)) && !self.unreadable.insert(instance.clone()) {
+            return Ok(());
+        }
         if self.format == Format::Json {
             let mut form = json!({"instance": instance, "task": shown(&node, &task)});
             match &told {
