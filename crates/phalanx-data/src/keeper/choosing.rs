@@ -136,6 +136,11 @@ impl<'k> Choice<'k> {
         Some(chosen)
     }
 
+    /// The number of the set's replicas on a worker.
+    pub(super) fn share(&self, worker: &NodeId) -> usize {
+        self.index(worker).map_or(0, |index| self.candidates[index].share)
+    }
+
     /// Candidates are sorted by name.
     fn index(&self, worker: &NodeId) -> Option<usize> {
         self.candidates.binary_search_by(|it| it.worker.node.cmp(worker)).ok()

@@ -1,5 +1,6 @@
 //! Moves replicas of healthy shards to satisfy the selector and the spread, and to give new workers their share.
 
+use std::cmp::Reverse;
 use std::time::{Duration, Instant};
 
 use phalanx_base::NodeId;
@@ -56,7 +57,10 @@ impl Keeper {
             return None;
         }
         let (bytes, mut present) = (self.fullest(of).taken(), places.present.clone());
-        for worker in &places.present {
+        // Relieving the busiest worker first avoids a second move to even out the shares.
+        let mut holders: Vec<&NodeId> = places.present.iter().collect();
+        holders.sort_by_key(|worker| Reverse(choice.share(worker)));
+        for worker in holders {
             present.remove(worker);
             let better = choice.better(worker, &present, &places.present, bytes);
             present.insert(better.unwrap_or_else(|| worker.clone()));

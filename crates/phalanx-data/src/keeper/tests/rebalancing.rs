@@ -35,9 +35,14 @@ fn replicas_spread_when_other_zones_appear() {
     [0, 3, 6].into_iter().for_each(|number| cluster.add(number));
     cluster.settle();
     (0..200).for_each(|entry| cluster.write(entry));
-    [1, 2].into_iter().for_each(|number| cluster.add(number));
+    let before = cluster.parts.clone();
+    [1, 2, 5].into_iter().for_each(|number| cluster.add(number));
     cluster.rebalance();
     cluster.check(200);
+    // One move changes the replica set when it starts, and when each of the two former replicas is gone.
+    let moved_once =
+        |(after, before): (&Orders, &Orders)| after.places.number.count <= before.places.number.count + 3;
+    assert!(cluster.parts.iter().zip(&before).all(moved_once));
 }
 
 #[test]
