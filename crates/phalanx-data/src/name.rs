@@ -70,6 +70,18 @@ fn check_length(name: &str, length_max: usize) -> Result<(), DataNameError> {
     }
 }
 
+/// Accepts the usual object names in one pass, which matters for long lists: printable ASCII, and no step that is empty or starts with a dot.
+fn is_plain(mut name: &[u8]) -> bool {
+    let mut previous = b'/';
+    while let [byte @ b' '..=b'~', rest @ ..] = name {
+        if previous == b'/' && matches!(byte, b'/' | b'.') {
+            return false;
+        }
+        (previous, name) = (*byte, rest);
+    }
+    name.is_empty() && previous != b'/'
+}
+
 impl SetName {
     /// The greatest length in bytes.
     pub const LENGTH_MAX: usize = 64;
@@ -106,6 +118,9 @@ impl ObjectName {
     /// [`DataNameError`] says what is wrong and where.
     pub fn new(name: &str) -> Result<Self, DataNameError> {
         check_length(name, Self::LENGTH_MAX)?;
+        if is_plain(name.as_bytes()) {
+            return Ok(Self(name.into()));
+        }
         if let Some(found) = name.char_indices().find(|(_, c)| c.is_control()) {
             return Err(forbidden(name, found, "an object's name has no control characters"));
         }

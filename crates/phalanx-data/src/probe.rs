@@ -57,16 +57,11 @@ impl Probe {
 
     /// The worker's answer.
     pub(crate) fn answer(self, depot: &Depot, of: &PartOf) -> Result<Found, DepotError> {
-        let status = |part| {
-            let of = PartOf { set: of.set.clone(), part };
-            let state = depot.replica_state(&of)?;
-            depot.shard(&of).map(|(orders, size)| ReplicaStatus { state, orders, size })
+        let parts = match self {
+            Self::Shard => vec![of.part],
+            Self::Set => Part::all().collect(),
         };
-        let statuses = match self {
-            Self::Shard => vec![status(of.part)?],
-            Self::Set => Part::all().map(status).collect::<Result<_, _>>()?,
-        };
-        Ok(encode(&statuses))
+        Ok(encode(&depot.statuses(&of.set, &parts)?))
     }
 
     /// Decodes the answer to [`request`](Self::request). Returns `None` for a worker before 0.1.13.

@@ -91,6 +91,11 @@ pub(crate) fn print_json_while_read(value: &Value) -> Result<(), Failure> {
     end_if_gone(write_out(&json_line(value)))
 }
 
+/// Writes lines of serialized JSON at once, as [`print_while_read`] does.
+pub(crate) fn print_json_lines_while_read(lines: String) -> Result<(), Failure> {
+    end_if_gone(write_out(&visible::json(lines)))
+}
+
 /// A JSON value over several lines, fit for a terminal.
 pub(crate) fn json_text(value: &Value) -> String {
     visible::json(format!("{value:#}"))

@@ -19,6 +19,18 @@ fn is_hidden(letter: char) -> bool {
     letter.is_control() || turns_order || ends_line
 }
 
+/// Whether a text has only printable ASCII and line ends. Checking bytes is much faster than decoding characters.
+fn is_plain(text: &str, line_ends: bool) -> bool {
+    let mut rest = text.as_bytes();
+    while let [byte, tail @ ..] = rest {
+        if !(matches!(byte, b' '..=b'~') || line_ends && *byte == b'\n') {
+            return false;
+        }
+        rest = tail;
+    }
+    true
+}
+
 fn show(letters: impl Iterator<Item = char>, stays: impl Fn(char) -> bool) -> String {
     let mut shown = String::new();
     for letter in letters {
@@ -34,7 +46,7 @@ fn show(letters: impl Iterator<Item = char>, stays: impl Fn(char) -> bool) -> St
 /// A text of one or more lines, which may have tabs.
 pub(crate) fn text(text: &str) -> Cow<'_, str> {
     let stays = |letter| matches!(letter, '\n' | '\t');
-    if !text.chars().any(|letter| is_hidden(letter) && !stays(letter)) {
+    if is_plain(text, true) || !text.chars().any(|letter| is_hidden(letter) && !stays(letter)) {
         return text.into();
     }
     show(text.replace("\r\n", "\n").chars(), stays).into()
@@ -42,7 +54,11 @@ pub(crate) fn text(text: &str) -> Cow<'_, str> {
 
 /// A text that is to stay one line.
 pub(crate) fn line(text: &str) -> Cow<'_, str> {
-    if text.chars().any(is_hidden) { show(text.chars(), |_| false).into() } else { text.into() }
+    if !is_plain(text, false) && text.chars().any(is_hidden) {
+        show(text.chars(), |_| false).into()
+    } else {
+        text.into()
+    }
 }
 
 /// Bytes that are text for the most part, and are to stay one line.
@@ -95,7 +111,7 @@ fn colour_length(text: &str) -> Option<usize> {
 /// JSON without any character that a terminal obeys, but for the ends of its lines. It means the same.
 pub(super) fn json(json: String) -> String {
     let is_hidden = |letter| is_hidden(letter) && letter != '\n';
-    if !json.chars().any(is_hidden) {
+    if is_plain(&json, true) || !json.chars().any(is_hidden) {
         return json;
     }
     let mut shown = String::with_capacity(json.len());
@@ -112,7 +128,7 @@ pub(super) fn json(json: String) -> String {
 
 /// How many columns a text takes that is shown on one line.
 pub(super) fn width(shown: &str) -> usize {
-    shown.width()
+    if is_plain(shown, false) { shown.len() } else { shown.width() }
 }
 
 /// A text that takes no more columns than that when it is shown on one line. No letter is cut in two.

@@ -14,11 +14,11 @@ use super::survey::{Replica, Surveyor};
 use super::{DataError, DataSet, Refusal};
 use crate::entry::Entry;
 use crate::name::ObjectName;
-use crate::part::Part;
+use crate::part::{PARTS, Part};
 use crate::places::ReplicaState;
 
-/// The size of each shard's first page. Many callers want only the start of a list.
-const FIRST_PAGE_NAMES: u32 = 32;
+/// The fewest names in a page.
+const PAGE_NAMES_MIN: u32 = 16;
 
 /// The timeout of each attempt to fetch pages. The first is short, so that a worker that freezes in mid-list costs little: the survey
 /// before the next attempt does without it.
@@ -73,13 +73,22 @@ impl DataSet {
             cursors: Part::all().map(|part| (part, after.cloned())).collect(),
             fetched: VecDeque::new(),
             ready: 0,
-            page_names: FIRST_PAGE_NAMES,
+            page_names: PAGE_NAMES_MAX,
             silent: Vec::new(),
         })
     }
 }
 
 impl Listing {
+    /// Fetches smaller pages, for a caller that will read only about `count` objects.
+    #[must_use]
+    pub fn expecting(mut self, count: usize) -> Self {
+        // Twice a shard's share, since names are not spread evenly.
+        let share = u32::try_from(count / usize::from(PARTS) * 2).unwrap_or(u32::MAX);
+        self.page_names = share.clamp(PAGE_NAMES_MIN, PAGE_NAMES_MAX);
+        self
+    }
+
     /// The next object, or `None` at the end of a complete list.
     ///
     /// # Errors
@@ -124,7 +133,6 @@ impl Listing {
         self.ready = self.ready.saturating_sub(skipped);
         for cursor in self.cursors.values_mut().filter(|cursor| cursor.as_ref() < Some(name)) {
             *cursor = Some(name.clone());
-            self.page_names = FIRST_PAGE_NAMES;
         }
     }
 
@@ -139,7 +147,6 @@ impl Listing {
                 return;
             }
             self.fetch(self.running_low()).await;
-            self.page_names = PAGE_NAMES_MAX;
         }
     }
 

@@ -24,7 +24,7 @@ pub use listing::{Listing, ObjectInfo};
 pub use near::{Whereabouts, object_of};
 pub use reading::Reading;
 pub use sending::DataProgress;
-pub(crate) use survey::{ShardView, Surveyor};
+pub(crate) use survey::{Replica, ShardView, Surveyor};
 pub use writing::Kept;
 
 use crate::cluster::{Cluster, KnownSet};

@@ -172,16 +172,6 @@ impl Depot {
         })
     }
 
-    /// The orders and the size of one replica; defaults if it is unknown.
-    pub(crate) fn shard(&self, of: &PartOf) -> Result<(Orders, Size), DepotError> {
-        self.read(|transaction| {
-            let key = (of.set.as_str(), of.part.number());
-            let orders = transaction.open_table(COPIES)?.get(key)?.map(|orders| decoded(orders.value()));
-            let size = transaction.open_table(SIZES)?.get(key)?.map(|size| Size::from(size.value()));
-            Ok((orders.transpose()?.unwrap_or_default(), size.unwrap_or_default()))
-        })
-    }
-
     /// Every copy that is here, with its orders.
     ///
     /// # Errors

@@ -8,11 +8,13 @@ use std::sync::{MutexGuard, PoisonError};
 use redb::ReadTransaction;
 
 use super::reading::shard;
-use super::tables::{COPIES, FACTS, FILL_MARKS, FILLED, optional};
-use super::writing::Changing;
-use super::{Depot, DepotError, Outcome};
-use crate::part::{PARTS, PartOf};
+use super::tables::{COPIES, FACTS, FILL_MARKS, FILLED, SIZES, optional};
+use super::writing::{Changing, decoded};
+use super::{Depot, DepotError, Outcome, Size};
+use crate::name::SetName;
+use crate::part::{PARTS, Part, PartOf};
 use crate::places::ReplicaState;
+use crate::probe::ReplicaStatus;
 
 /// The number of fills in progress that are remembered: all shards of 1,000 sets.
 const FILLS_MAX: usize = 1_000 * PARTS as usize;
@@ -54,11 +56,41 @@ impl Depot {
     /// # Errors
     /// [`DepotError`] if the index cannot be read.
     pub fn replica_state(&self, of: &PartOf) -> Result<ReplicaState, DepotError> {
-        Ok(match self.read(|transaction| is_filled(transaction, of))? {
+        Ok(self.state(of, self.read(|transaction| is_filled(transaction, of))?))
+    }
+
+    fn state(&self, of: &PartOf, is_filled: bool) -> ReplicaState {
+        match is_filled {
             false => ReplicaState::Filling,
             true if self.states().confirmed.contains(of) => ReplicaState::InSync,
             true => ReplicaState::Restarted,
-        })
+        }
+    }
+
+    /// The status of these shards of a set, from one transaction.
+    pub(crate) fn statuses(&self, set: &SetName, parts: &[Part]) -> Result<Vec<ReplicaStatus>, DepotError> {
+        let rows = self.read(|transaction| {
+            let (copies, sizes) = (transaction.open_table(COPIES)?, transaction.open_table(SIZES)?);
+            let (marks, unmarked) = (optional(transaction, FILLED)?, unmarked_is_filled(transaction)?);
+            let row = |part: &Part| {
+                let key = (set.as_str(), part.number());
+                let mark = marks.as_ref().map(|marks| marks.get(key)).transpose()?.flatten();
+                let orders = copies.get(key)?.map(|orders| decoded(orders.value())).transpose()?;
+                let size = sizes.get(key)?.map(|size| Size::from(size.value()));
+                Ok((
+                    mark.map_or(unmarked, |mark| mark.value()),
+                    orders.unwrap_or_default(),
+                    size.unwrap_or_default(),
+                ))
+            };
+            parts.iter().map(row).collect::<Outcome<Vec<_>>>()
+        })?;
+        let status = |(part, (is_filled, orders, size)): (&Part, _)| ReplicaStatus {
+            state: self.state(&PartOf { set: set.clone(), part: *part }, is_filled),
+            orders,
+            size,
+        };
+        Ok(parts.iter().zip(rows).map(status).collect())
     }
 
     /// The next shards that have a mark or orders, and the state of all shards that have neither.

@@ -10,7 +10,7 @@ use phalanx_jobs::{AnyError, CallOptions};
 use super::RecordSet;
 use super::asking::{Asking, Copy};
 use super::engine::{Engine, Records, RecordsQuery};
-use crate::client::{DataError, Refusal, ShardView, Surveyor};
+use crate::client::{DataError, Refusal, Replica, ShardView, Surveyor};
 use crate::cluster::options;
 use crate::part::Part;
 use crate::places::ReplicaState;
@@ -104,11 +104,42 @@ impl<E: Engine> RecordSet<E> {
 /// The replicas that may answer for a shard. An empty one never does. A filling one does only if no replica of a quorum has more.
 fn candidates(view: &ShardView) -> BTreeMap<NodeId, Copy> {
     let most = view.replicas.iter().map(|replica| replica.size.entries).max();
-    let replicas = view.replicas.iter().filter(|replica| {
+    let replicas = view.replicas.iter().filter(|replica: &&Replica| {
         let is_fullest = view.shortfall.is_none() && Some(replica.size.entries) == most;
         replica.size.entries > 0 && (replica.state != ReplicaState::Filling || is_fullest)
     });
     replicas
         .map(|replica| (replica.worker.clone(), Copy { size: replica.size, is_present: replica.is_present }))
         .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::depot::Size;
+    use crate::places::ReplicaState::{Filling, InSync};
+    use crate::stamp::Stamp;
+
+    fn chosen(replicas: &[(&str, ReplicaState, u64)], has_quorum: bool) -> Vec<String> {
+        let replica = |&(worker, state, entries): &(&str, ReplicaState, u64)| Replica {
+            worker: worker.parse().unwrap(),
+            state,
+            size: Size { entries, ..Size::default() },
+            is_present: true,
+        };
+        let view = ShardView {
+            part: Part::try_from(0).unwrap(),
+            replicas: replicas.iter().map(replica).collect(),
+            shortfall: (!has_quorum).then(Vec::new),
+            floor: Stamp::ZERO,
+        };
+        candidates(&view).keys().map(ToString::to_string).collect()
+    }
+
+    #[test]
+    fn an_empty_or_half_filled_replica_never_answers() {
+        assert_eq!(chosen(&[("a", InSync, 0), ("b", Filling, 4), ("c", InSync, 9)], true), ["c"]);
+        assert_eq!(chosen(&[("a", Filling, 4), ("b", InSync, 2)], false), ["b"]);
+        assert!(chosen(&[("a", Filling, 4)], false).is_empty());
+    }
 }

@@ -109,7 +109,7 @@ async fn list(asked: Asked) -> Result<Response, Trouble> {
         true => place.path,
         false => format!("{}/", place.path),
     };
-    let mut listing = calls.data(place.set).list_after(&prefix, start.as_ref()).await?;
+    let mut listing = calls.data(place.set).list_after(&prefix, start.as_ref()).await?.expecting(limit);
     let mut rows = Rows::default();
     while rows.rows.len() <= limit
         && let Some(object) = listing.try_next().await?

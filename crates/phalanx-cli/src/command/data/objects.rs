@@ -2,18 +2,22 @@
 
 use clap::Args;
 use futures_util::{StreamExt, stream};
-use phalanx_data::{Entry, What};
+use phalanx_data::{Entry, ObjectInfo, What};
 use serde_json::json;
 
 use super::connect;
 use super::place::Place;
 use crate::exit::Failure;
 use crate::output::{
-    Format, FormatArguments, Table, json as forms, print, print_json, print_json_while_read, print_table,
+    Format, FormatArguments, Table, json as forms, print, print_json, print_json_lines_while_read,
+    print_table,
 };
 use crate::size::Size;
 use crate::target::Target;
 use phalanx_operator::forms::data as form;
+
+/// How many bytes of a list are written at one time.
+const OUTPUT_BATCH_BYTES: usize = 64 << 10;
 
 /// How many objects are removed at one time.
 const REMOVED_AT_ONCE: usize = 32;
@@ -37,17 +41,24 @@ impl List {
         let (_, set) = connect(&self.target, place).await?;
         let mut listing = set.list(&place.path).await?;
         let mut table = Table::new(&["NAME", "SIZE", "WRITTEN"]).keeps(&["NAME"]);
+        let mut lines = String::new();
         while let Some(object) = listing.next().await {
             match self.format.output {
-                Format::Json => print_json_while_read(&form::object(&object.name, &object.entry))?,
+                Format::Json => {
+                    lines += &json_line(&object);
+                    if lines.len() >= OUTPUT_BATCH_BYTES {
+                        print_json_lines_while_read(std::mem::take(&mut lines))?;
+                    }
+                }
                 Format::Table => {
                     let (size, written) = columns(&object.entry);
                     table.row([object.name.to_string(), size, written]);
                 }
             }
         }
-        if self.format.output == Format::Table {
-            print_table(&table)?;
+        match self.format.output {
+            Format::Json => print_json_lines_while_read(lines)?,
+            Format::Table => print_table(&table)?,
         }
         Ok(listing.check_complete()?)
     }
@@ -72,6 +83,16 @@ impl List {
             }
         }
     }
+}
+
+/// [`form::object`] as a line. Building a JSON value for each object would take longer than listing it.
+fn json_line(ObjectInfo { name, entry, .. }: &ObjectInfo) -> String {
+    let What::Object { bytes, digest } = entry.what else {
+        return format!("{}\n", form::object(name, entry));
+    };
+    let (name, written) =
+        (serde_json::to_string(name.as_str()).unwrap_or_default(), forms::time(entry.stamp.ms));
+    format!("{{\"blake3\":\"{digest}\",\"bytes\":{bytes},\"name\":{name},\"written\":\"{written}\"}}\n")
 }
 
 /// The size of an object, and when it was written.

@@ -59,10 +59,12 @@ fn uploads_may_exceed_the_buffer_with_or_without_a_length() {
 #[test]
 fn a_delimiter_lists_one_level_at_any_page_size() {
     let place = Place::new();
-    let (_agent, site) = with_set(&place);
-    for name in ["d/a", "d/a.txt", "d/a/1", "d/a/2/3", "d/a/%F4%8F%BF%BFx", "d/b/1", "d/c", "e"] {
+    let (agent, site) = with_set(&place);
+    for name in ["q/%22%5C", "d/a", "d/a.txt", "d/a/1", "d/a/2/3", "d/a/%F4%8F%BF%BFx", "d/b/1", "d/c", "e"] {
         site.ask_with("PUT", &format!("v1/data?name=s/{name}"), &[], "x").with(200);
     }
+    let printed = agent.ask(&["data", "ls", "s/q/", "-o", "json"]).json();
+    assert_eq!(site.get("v1/data?place=s/q").with(200)[0], printed);
     for limit in [1, 2, 100] {
         let (mut next, mut keys) = (Some(format!("?place=s/d&delimiter=/&limit={limit}")), Vec::new());
         while let Some(query) = next {
