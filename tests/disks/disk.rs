@@ -53,6 +53,10 @@ impl Disk {
         fs::remove_file(self.folder.join("fill")).unwrap();
     }
 
+    pub(crate) fn has(&self, file: &str) -> bool {
+        self.folder.join(file).exists()
+    }
+
     /// Whether these words are in a file.
     pub(crate) fn contains(&self, file: &str, words: &str) -> bool {
         let bytes = fs::read(self.folder.join(file)).unwrap_or_default();

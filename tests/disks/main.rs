@@ -4,6 +4,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a scenario that cannot go on has failed")]
 
+mod data;
 mod disk;
 mod programs;
 
@@ -46,9 +47,13 @@ struct Stage {
 
 impl Stage {
     fn new() -> Self {
+        Self::with_disk("4m")
+    }
+
+    fn with_disk(size: &str) -> Self {
         let folder = tempfile::tempdir().unwrap();
         write_secret(folder.path(), "secret", &["secret", "generate"]);
-        let disk = Disk::mount(&folder.path().join("disk"), "4m");
+        let disk = Disk::mount(&folder.path().join("disk"), size);
         Self { folder, disk, agent: None }
     }
 

@@ -7,8 +7,11 @@
 #[allow(dead_code, reason = "the tests of commands need more of it")]
 mod agents;
 mod commands;
+mod damage;
+mod files;
 mod ledger;
 mod near;
+mod policies;
 mod stage;
 
 use std::time::Duration;

@@ -290,6 +290,7 @@ impl phalanx_jobs::Shelf for Tasks {
         let health = self.0.health();
         counts.data_store_unavailable = !health.is_available;
         counts.data_index_lost = health.is_index_lost;
+        counts.data_store_full = health.is_full;
         counts.data_quarantined = health.quarantined;
         counts.data_damage_found = health.damage_found;
     }

@@ -13,7 +13,7 @@ use super::index_file::{self, IndexFile};
 use super::objects::sync_folder;
 use super::page_checksums::{Backend, Mode, Pages, checksum_path};
 use super::size::Size;
-use super::tables::{FACTS, FILE_BYTES, FILES, FILL_MARKS, FORMAT, SIZES, Tables, optional};
+use super::tables::{FACTS, FILE_BYTES, FILES, FILL_MARKS, FORMAT, FREED_BYTES, SIZES, Tables, optional};
 use super::{Depot, DepotError, Outcome, refused};
 
 /// How much of the index stays in memory. The page cache holds more of it.
@@ -39,6 +39,8 @@ pub(super) struct Index {
     /// Whether a page failed its checksum, or the database panicked.
     suspect: Arc<AtomicBool>,
     is_open: AtomicBool,
+    /// Replaces [`CACHE_BYTES`].
+    pub(super) cache_bytes: Option<usize>,
 }
 
 impl Index {
@@ -138,7 +140,11 @@ impl Depot {
             close(database.take());
             *database = Some(match &self.index.given {
                 Some(open_file) => self.open_given(open_file)?,
-                None => self.open_in_folder()?,
+                None => match self.open_in_folder() {
+                    // Recovery after a crash commits.
+                    Err(error) if error.is_full() && self.make_emergency_room() => self.open_in_folder(),
+                    opened => opened,
+                }?,
             });
             self.index.suspect.store(false, SeqCst);
             self.index.openings.fetch_add(1, SeqCst);
@@ -202,7 +208,8 @@ impl Depot {
         self.load(mode == Mode::Check, || {
             let pages = Pages::open(&self.index_path(), mode, self.index.suspect.clone())?;
             let mut builder = Database::builder();
-            builder.set_cache_size(CACHE_BYTES).set_check_integrity_on_open(mode == Mode::Check);
+            builder.set_cache_size(self.index.cache_bytes.unwrap_or(CACHE_BYTES));
+            builder.set_check_integrity_on_open(mode == Mode::Check);
             let database = builder.create_with_backend(Backend(pages.clone()))?;
             if mode == Mode::Check {
                 pages.recompute()?;
@@ -267,9 +274,14 @@ impl Depot {
         for sizes in transaction.open_table(SIZES)?.iter()? {
             used += Size::from(sizes?.1.value()).taken();
         }
-        let stored = transaction.open_table(FACTS)?.get(FILE_BYTES)?.filter(|_| !recount);
-        let file_bytes = match stored.and_then(|stored| stored.value().try_into().ok()) {
-            Some(stored) => u64::from_le_bytes(stored),
+        let facts = transaction.open_table(FACTS)?;
+        let total = |name: &str| -> Outcome<Option<u64>> {
+            Ok(facts.get(name)?.and_then(|stored| stored.value().try_into().ok()).map(u64::from_le_bytes))
+        };
+        // If it is unknown, assume enough for one compaction when space is short.
+        self.usage.freed.store(total(FREED_BYTES)?.unwrap_or_else(|| self.index_bytes() / 8), SeqCst);
+        let file_bytes = match total(FILE_BYTES)?.filter(|_| !recount) {
+            Some(stored) => stored,
             None => {
                 let files = transaction.open_table(FILES)?;
                 files.iter()?.map(|file| file.map(|file| file.1.value())).sum::<Result<u64, _>>()?

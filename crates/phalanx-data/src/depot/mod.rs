@@ -93,6 +93,7 @@ pub struct Depot {
 pub(crate) struct Health {
     pub(crate) is_available: bool,
     pub(crate) is_index_lost: bool,
+    pub(crate) is_full: bool,
     pub(crate) quarantined: u64,
     /// Damaged objects found since the process started.
     pub(crate) damage_found: u64,
@@ -193,6 +194,7 @@ impl Depot {
         Health {
             is_available: self.index.is_available(),
             is_index_lost: self.is_lost.load(SeqCst),
+            is_full: self.usage.is_full.load(SeqCst),
             quarantined: self.quarantined.load(SeqCst),
             damage_found: self.damage_found.load(SeqCst),
         }

@@ -5,7 +5,10 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 
+use redb::ReadableTableMetadata;
+
 use super::index::guarded;
+use super::tables::FORMER;
 use super::{Depot, DepotError, private, refused};
 
 /// The size of an index that is not counted: even an empty one takes about this much.
@@ -27,8 +30,8 @@ pub(super) struct Usage {
     pub(super) file_bytes: AtomicU64,
     /// The bytes deleted from the index since its last compaction.
     pub(super) freed: AtomicU64,
-    /// Until the first compaction it is unknown what earlier processes freed.
-    has_compacted: AtomicBool,
+    /// Whether nearly all space is taken, and not by former versions.
+    pub(super) is_full: AtomicBool,
     /// The bytes of files that a lost index referred to. A refill replaces them in place.
     orphaned: AtomicU64,
 }
@@ -116,19 +119,33 @@ impl Depot {
         self.objects.are_there && fs::remove_file(self.reserve_path()).is_ok()
     }
 
+    /// Frees space after the file system has refused a write. Returns whether there was any.
+    pub(super) fn make_emergency_room(&self) -> bool {
+        self.release_reserve() | self.objects.drop_interrupted()
+    }
+
+    /// Updates whether the store is reported as full.
+    pub(crate) fn measure_fullness(&self) -> Result<(), DepotError> {
+        let (taken, capacity) = self.room();
+        let is_short = capacity.saturating_sub(taken) < (capacity / 20).max(INDEX_BASE_BYTES);
+        let has_no_former =
+            |transaction: &redb::ReadTransaction| Ok(transaction.open_table(FORMER)?.is_empty()?);
+        self.usage.is_full.store(is_short && self.read(has_no_former)?, SeqCst);
+        Ok(())
+    }
+
     /// Compacts the index if half of it was freed, or a sixteenth when space is short. Returns whether it did.
     pub(super) fn compact(&self, is_short: bool) -> bool {
         let (bytes, freed) = (allocated(&self.index_path()), self.usage.freed.load(SeqCst));
         let is_useful = match is_short {
-            true => freed >= bytes / 16 || !self.usage.has_compacted.load(SeqCst),
+            true => freed >= bytes / 16,
             false => freed >= (bytes / 2).max(4 * INDEX_BASE_BYTES),
         };
         if !self.objects.are_there || bytes <= INDEX_BASE_BYTES || !is_useful {
             return false;
         }
-        self.usage.freed.store(0, SeqCst);
-        self.usage.has_compacted.store(true, SeqCst);
         let compacted = self.index.exclusively(|database| {
+            self.usage.freed.store(0, SeqCst);
             guarded(|| Ok(database.as_mut().ok_or(redb::Error::DatabaseClosed)?.compact()?))
         });
         self.unsaved_commits.fetch_add(1, SeqCst);

@@ -55,6 +55,8 @@ pub(super) const FILLED: TableDefinition<'_, CopyKey, bool> = TableDefinition::n
 
 /// The fact that holds the sum of [`FILES`].
 pub(super) const FILE_BYTES: &str = "file-bytes";
+/// The fact that holds the bytes deleted from the index since its last compaction.
+pub(super) const FREED_BYTES: &str = "freed-bytes";
 /// The fact that says that this index has had [`FILLED`] since its creation.
 pub(super) const FILL_MARKS: &str = "fill-marks";
 

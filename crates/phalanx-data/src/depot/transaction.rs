@@ -5,7 +5,7 @@ use std::sync::{MutexGuard, PoisonError};
 
 use redb::{Database, ReadableTable, ReadableTableMetadata};
 
-use super::tables::{FILE_BYTES, Tables};
+use super::tables::{FILE_BYTES, FREED_BYTES, Tables};
 use super::writing::Changing;
 use super::{Depot, DepotError, Outcome};
 
@@ -38,9 +38,7 @@ impl Depot {
         let attempt =
             || self.with_index(|database| self.commit(database, (now_ms, self.limit(placed)), false, change));
         let (changed, gone) = match attempt() {
-            Err(error) if error.is_full() && self.release_reserve() | self.objects.drop_interrupted() => {
-                attempt()
-            }
+            Err(error) if error.is_full() && self.make_emergency_room() => attempt(),
             outcome => outcome,
         }?;
         self.remove_files(&gone);
@@ -67,15 +65,18 @@ impl Depot {
             Changing { tables: &mut tables, now_ms, used, file_bytes, freed: 0, bytes_max, gone: Vec::new() };
         let changed = change(&mut changing)?;
         let Changing { used, file_bytes, freed, gone, .. } = changing;
-        if tables.facts.get(FILE_BYTES)?.is_none_or(|stored| stored.value() != file_bytes.to_le_bytes()) {
-            tables.facts.insert(FILE_BYTES, file_bytes.to_le_bytes().as_slice())?;
+        let freed = self.usage.freed.load(SeqCst).saturating_add(freed);
+        for (fact, total) in [(FILE_BYTES, file_bytes.to_le_bytes()), (FREED_BYTES, freed.to_le_bytes())] {
+            if tables.facts.get(fact)?.is_none_or(|stored| stored.value() != total) {
+                tables.facts.insert(fact, total.as_slice())?;
+            }
         }
         let quarantined = tables.damaged.len()?;
         drop(tables);
         transaction.commit()?;
         self.usage.used.store(used, SeqCst);
         self.usage.file_bytes.store(file_bytes, SeqCst);
-        self.usage.freed.fetch_add(freed, SeqCst);
+        self.usage.freed.store(freed, SeqCst);
         self.quarantined.store(quarantined, SeqCst);
         match saves_allocator {
             true => self.unsaved_commits.store(0, SeqCst),

@@ -71,6 +71,7 @@ fn run(depot: &Depot, clock: &Clock, stopped: &Receiver<()>) {
         depot.compact_if_useful();
         let outcomes = [
             depot.checkpoint_if_idle(commits).map(|now| commits = now),
+            depot.measure_fullness(),
             depot.sweep(|| stopped.try_recv() == Err(TryRecvError::Disconnected)),
             scrub.step(depot, clock()),
         ];

@@ -111,12 +111,24 @@ pub(super) async fn give(
     name: ObjectName,
     entry: Entry,
 ) -> Result<CopyTaskEnd, CopyError> {
-    let store = depot.clone();
-    let opened = cx.blocking(move || store.open_object(&of, &name, &entry)).await;
-    let mut file = opened.map_err(|error| CopyError::Disk(error.to_string()))??.ok_or(CopyError::Gone)?;
+    let open = || {
+        let (store, of, name) = (depot.clone(), of.clone(), name.clone());
+        async move {
+            let opened = cx.blocking(move || store.open_object(&of, &name, &entry)).await;
+            opened.map_err(|error| CopyError::Disk(error.to_string()))??.ok_or(CopyError::Gone)
+        }
+    };
+    // Each fetch closes the file. An idle task would otherwise keep the space of a removed object.
+    let mut opened = Some(open().await?);
     loop {
         match heard(cx).await? {
-            Heard::Wanted(wanted) => file = send(cx, depot, file, wanted).await?,
+            Heard::Wanted(wanted) => {
+                let file = match opened.take() {
+                    Some(file) => file,
+                    None => open().await?,
+                };
+                send(cx, depot, file, wanted).await?;
+            }
             Heard::Command(command, reply) => {
                 reply.send(Ok(CopySoFar { bytes: 0, digest: crate::ObjectDigest::of(&[]) })).await;
                 if command == CopyCommand::Done {
@@ -134,7 +146,7 @@ async fn send(
     store: &Arc<Depot>,
     mut file: ObjectFile,
     mut wanted: OutgoingTransfer,
-) -> Result<ObjectFile, CopyError> {
+) -> Result<(), CopyError> {
     let mut from: u64 = postcard::from_bytes(wanted.note()).unwrap_or_default();
     loop {
         let depot = store.clone();
@@ -142,14 +154,15 @@ async fn send(
         (file, piece) = with(cx, file, move |file| depot.read_chunk(file, from)).await?;
         match piece {
             Ok(piece) if piece.is_empty() => {
+                drop(file);
                 // A reader that has not got all of it asks again.
                 let _ = wanted.finish().await;
-                return Ok(file);
+                return Ok(());
             }
             Ok(piece) => {
                 from += piece.len() as u64;
                 if wanted.send(piece).await.is_err() {
-                    return Ok(file);
+                    return Ok(());
                 }
             }
             Err(error) => {

@@ -168,6 +168,8 @@ pub struct WorkerCounts {
     pub data_store_unavailable: bool,
     /// Whether its data store has lost an index, and no operator has acknowledged that.
     pub data_index_lost: bool,
+    /// Whether its data store has less than 5% of its capacity left.
+    pub data_store_full: bool,
     /// Damaged objects in its data store that wait for repair.
     pub data_quarantined: u64,
     /// Damaged objects that its data store has found.

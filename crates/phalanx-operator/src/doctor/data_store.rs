@@ -2,7 +2,7 @@
 
 use super::{Facts, Finding, named};
 
-/// Damaged objects, lost indexes, and stores that cannot answer.
+/// Damaged objects, lost indexes, and stores that are full or cannot answer.
 pub(super) fn damage(facts: &Facts) -> Vec<Finding> {
     let finding = |metric: &str, code: &str, problem: &str, remedy: &str| {
         let nodes = facts.nodes_where(metric, &[], |value| value > 0.0);
@@ -21,6 +21,12 @@ pub(super) fn damage(facts: &Facts) -> Vec<Finding> {
         "The index of the data store was missing or damaged, and has been rebuilt",
         "Check the disk. Once `phalanx data show` reports complete sets, run `phalanx data scrub --acknowledge WORKER`.",
     );
+    let full = finding(
+        "phalanx_data_store_full",
+        "data-store-full",
+        "The data store is nearly full",
+        "Remove objects, raise `bytes-max`, free space on its disk, or start another worker with `[drivers.data]`.",
+    );
     let damaged = finding(
         "phalanx_data_damaged_objects",
         "data-damaged",
@@ -33,5 +39,5 @@ pub(super) fn damage(facts: &Facts) -> Vec<Finding> {
         "Damaged replicas of objects were found",
         "Check the disk. `phalanx data scrub` verifies all replicas now.",
     );
-    [unavailable, lost].into_iter().chain([damaged.or(found.map(Finding::past))]).flatten().collect()
+    [unavailable, lost, full, damaged.or(found.map(Finding::past))].into_iter().flatten().collect()
 }

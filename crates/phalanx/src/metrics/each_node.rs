@@ -45,6 +45,7 @@ pub(super) fn tell_work(told: &mut Families, counts: &WorkerCounts) {
     told.count(names::DATA_DAMAGED, &[], counts.data_quarantined);
     told.count(names::DATA_DAMAGE_FOUND, &[], counts.data_damage_found);
     told.count(names::DATA_INDEX_LOST, &[], counts.data_index_lost.into());
+    told.count(names::DATA_STORE_FULL, &[], counts.data_store_full.into());
     told.count(names::DATA_STORE_UNAVAILABLE, &[], counts.data_store_unavailable.into());
     for (direction, transfers) in [("in", counts.transfers_in), ("out", counts.transfers_out)] {
         told.count(names::TRANSFERS, &[direction, "done"], transfers.done);

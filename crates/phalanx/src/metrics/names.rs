@@ -142,6 +142,8 @@ definitions! {
         "Damaged replicas of objects that reads and scrubs have found on this node."
     DATA_INDEX_LOST "phalanx_data_index_lost" Gauge All []
         "1 from the loss of this node's data index until `data scrub --acknowledge`."
+    DATA_STORE_FULL "phalanx_data_store_full" Gauge All []
+        "1 while this node's data store has less than 5% of its capacity left."
     DATA_STORE_UNAVAILABLE "phalanx_data_store_unavailable" Gauge All []
         "1 while this node's data index is being checked, rebuilt or compacted, or cannot be opened."
     DATA_ENTRIES "phalanx_data_entries" Gauge Control ["set"]

@@ -14,7 +14,7 @@ fn shards() -> Vec<PartOf> {
 
 fn fill(depot: &Depot) -> Vec<Write> {
     let write = |number: u32| put(&format!("name-{number:04}"), 5, format!("body-{number:04}").as_bytes());
-    let writes: Vec<Write> = (0..200).map(write).collect();
+    let writes: Vec<Write> = (0..100).map(write).collect();
     depot.write(10, &me(), &writes).unwrap();
     depot.mark(&shards(), true).unwrap();
     writes
@@ -81,21 +81,32 @@ fn a_damaged_page_is_noticed_and_the_rest_of_the_index_is_salvaged() {
     };
     type Damage = fn(&[u8]) -> Vec<u8>;
     let cases: [(Damage, usize); 3] = [
-        (|index| replace(index, b"body-0077", b"body-0w77"), 199),
-        (|index| replace(index, b"name-0077", b"name-0w77"), 199),
+        (|index| replace(index, b"body-0077", b"body-0w77"), 99),
+        (|index| replace(index, b"name-0077", b"name-0w77"), 99),
         (zero_pages, 0),
     ];
-    for (damage, readable_min) in cases {
+    for ((damage, readable_min), is_running) in
+        cases.into_iter().flat_map(|case| [(case, false), (case, true)])
+    {
         let folder = TempDir::new().unwrap();
         let depot = open(&folder);
         let (writes, index) = (fill(&depot), depot.index_path());
         drop(depot);
+        let running = is_running.then(|| {
+            let mut depot = Depot::lock(folder.path().join("data"), config()).unwrap();
+            // A cached page would hide the damage.
+            depot.index.cache_bytes = Some(0);
+            depot.open_index().unwrap();
+            Arc::new(depot)
+        });
         fs::write(&index, damage(&fs::read(&index).unwrap())).unwrap();
-        let depot = open(&folder);
-        assert!((readable_min..200).contains(&readable(&depot, &writes)));
+        let depot = running.unwrap_or_else(|| open(&folder));
+        shards().iter().for_each(|of| drop(depot.verify(of, None, u64::MAX).unwrap()));
+        let count = readable(&depot, &writes);
+        assert!((readable_min..100).contains(&count), "{count} are readable; running: {is_running}");
         assert!(depot.health().is_index_lost);
         depot.write(10, &me(), &writes).unwrap();
-        assert_eq!((readable(&depot, &writes), depot.health().quarantined), (200, 0));
+        assert_eq!((readable(&depot, &writes), depot.health().quarantined), (100, 0));
     }
 }
 
@@ -109,7 +120,7 @@ fn stale_page_checksums_after_a_power_cut_cost_nothing() {
     drop(depot);
     fs::write(&checksums, stale).unwrap();
     let depot = open(&folder);
-    assert_eq!((readable(&depot, &writes), depot.health().is_index_lost), (200, false));
+    assert_eq!((readable(&depot, &writes), depot.health().is_index_lost), (100, false));
 }
 
 #[test]
