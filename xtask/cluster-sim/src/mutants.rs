@@ -216,6 +216,11 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         scenario: "data-damage",
     },
     Mutant {
+        name: "data-list-one-replica",
+        what: "a list takes the first replica's answer instead of a quorum's",
+        scenario: "data-damage",
+    },
+    Mutant {
         name: "data-filling-believed",
         what: "a filling replica counts for a read quorum",
         scenario: "data-damage",

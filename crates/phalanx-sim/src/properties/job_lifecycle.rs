@@ -55,13 +55,10 @@ impl Lifecycle {
                 self.successes.entry(place(instance)).and_modify(|success| *success = Success::Reported);
             }
             JobEntry::Began { worker, instance } => {
-                if self.successes.get(&place(instance)).is_some_and(|success| *success != Success::Unknowable)
-                {
-                    broken.push((
-                        name::SUCCESS_IS_FINAL,
-                        format!("{instance} begins on {worker} after a success"),
-                    ));
-                }
+                let known =
+                    self.successes.get(&place(instance)).filter(|known| **known != Success::Unknowable);
+                let what = |_| format!("{instance} begins on {worker} after a success");
+                broken.extend(known.map(what).map(|what| (name::SUCCESS_IS_FINAL, what)));
             }
             JobEntry::Updating { job, version, max_parallel } => {
                 let update =
