@@ -186,8 +186,13 @@ fn faults_of_nodes_and_their_work_are_found() {
     };
     assert_eq!(fault(short), is("job-short", &["web"]));
     assert!(found(short).words.contains("1 of 3 instances are running: no worker has the label gpu"));
-    assert_eq!(fault(|facts| facts.jobs[0].job.status = "failed".into()), is("job-failed", &["web"]));
-    assert_eq!(fault(|facts| facts.jobs[0].job.status = "paused".into()), is("job-update-paused", &["web"]));
+    for (status, code) in [("failed", "job-failed"), ("paused", "job-update-paused")] {
+        let stuck = |facts: &mut Facts| {
+            facts.jobs[0].job.status = status.into();
+            facts.jobs[0].waits = Some("instance [0] exited with code 1".into());
+        };
+        assert_eq!(fault(stuck), is(code, &["web"]));
+    }
     let blocked = |facts: &mut Facts| tell(facts, "w1", "phalanx_user_threads_spare", 2.0);
     assert_eq!(fault(blocked), is("handlers-block", &["w1"]));
     let short = |facts: &mut Facts| tell(facts, "c2", "phalanx_data_parts_short", 5.0);

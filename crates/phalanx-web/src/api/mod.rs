@@ -2,9 +2,9 @@
 
 mod cluster;
 mod data;
-mod download;
 mod data_health;
 mod discovery;
+mod download;
 mod events;
 mod explain;
 mod job_changes;
