@@ -92,9 +92,9 @@ fn large() -> Bytes {
     (0..700_000_u32).map(|at| (at % 251) as u8).collect()
 }
 
-fn server(folder: &TempDir, name: &str) -> DataServer {
+fn server(folder: &TempDir, name: &str, ahead_ms: u64) -> DataServer {
     let config = DepotConfig { cluster: CLUSTER_NAME.to_owned(), bytes_max: 1 << 30 };
-    DataServer::open(folder.path().join(name), config, || SystemWallClock.unix_ms()).unwrap()
+    DataServer::open(folder.path().join(name), config, move || SystemWallClock.unix_ms() + ahead_ms).unwrap()
 }
 
 /// A set with three replicas.
@@ -107,16 +107,20 @@ struct Fleet {
 
 impl Fleet {
     async fn start() -> Self {
+        Self::with(DataPolicy::new(3)).await
+    }
+
+    async fn with(policy: DataPolicy) -> Self {
         let (folder, mut cluster) = (tempfile::tempdir().unwrap(), Cluster::start(&["athens"], &[]).await);
         let names = ["ant", "bee", "cat"];
-        let workers = names.map(|name| Faulty(Arc::new(Mutex::new((Fault::None, server(&folder, name))))));
+        let workers = names.map(|name| Faulty(Arc::new(Mutex::new((Fault::None, server(&folder, name, 0))))));
         for (name, worker) in names.iter().zip(&workers) {
             let builder = cluster.worker_builder(name).job::<Copies>(worker.clone());
             cluster.adopt_worker(builder.start().await.unwrap());
         }
         cluster.formed().await;
         let (control, name) = (cluster.control("athens"), SetName::new("films").unwrap());
-        control.data_sets().create(&name, DataPolicy::new(3)).await.unwrap();
+        control.data_sets().create(&name, policy).await.unwrap();
         until("each shard has three replicas", async || {
             let parts = control.data_sets().status(&name).await;
             parts.is_ok_and(|parts| parts.iter().all(|part| part.whole_copies() == 3))
@@ -179,7 +183,7 @@ async fn a_replica_that_is_behind_or_empty_is_never_believed_alone() {
     }
 
     fleet.inject([Fault::Behind, Fault::None, Fault::Down]);
-    fleet.workers[0].0.lock().unwrap().1 = server(&fleet.folder, "emptied");
+    fleet.workers[0].0.lock().unwrap().1 = server(&fleet.folder, "emptied", 0);
     assert!(matches!(fleet.names().await, Err(DataError::Incomplete { .. })));
     assert!(matches!(set.get("never").await, Err(DataError::NotFoundYet { .. })));
     let last = set.open("changed").await.unwrap();
@@ -241,4 +245,55 @@ async fn a_frozen_worker_stalls_nothing() {
     let short = set.put_stream("short", Some(9), stream::iter([Ok(Bytes::from("cut"))])).await;
     assert!(matches!(short, Err(DataError::Input { .. })), "{short:?}");
     assert!(matches!(set.get("short").await, Err(DataError::NotFound(_))));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_older_version_never_replaces_a_damaged_one() {
+    let fleet = Fleet::start().await;
+    let set = &fleet.set;
+    fleet.put_everywhere("small", "old").await;
+    fleet.put_everywhere("large", "old").await;
+    fleet.inject([Fault::Behind, Fault::None, Fault::None]);
+    for (name, content) in [("small", Bytes::from("new")), ("large", large()), ("only", large())] {
+        set.put(name, content).await.unwrap();
+    }
+    let name = "small".parse().unwrap();
+    for (worker, directory) in fleet.workers[1..].iter().zip(["bee/objects", "cat/objects"]) {
+        let of = phalanx_data::PartOf::holding(set.name(), &name);
+        assert!(worker.0.lock().unwrap().1.depot().inject_damage(&of, &name, false).unwrap());
+        for files in std::fs::read_dir(fleet.folder.path().join(directory)).unwrap() {
+            std::fs::remove_dir_all(files.unwrap().path()).unwrap();
+        }
+    }
+    for last in [Fault::None, Fault::Down] {
+        fleet.inject([Fault::Behind, Fault::None, last]);
+        for name in ["small", "large", "only"] {
+            let error = set.get(name).await.unwrap_err();
+            assert!(matches!(error, DataError::Unreadable { .. }), "{error}");
+            assert!(error.to_string().contains("bee: the replica is damaged"), "{error}");
+        }
+    }
+    fleet.inject([Fault::None; 3]);
+    assert_eq!(set.get_version("large", phalanx_data::ObjectDigest::of(b"old")).await.unwrap(), "old");
+    set.put("large", large()).await.unwrap();
+    assert!(set.get("large").await.unwrap() == large());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_slow_writer_takes_the_time_of_the_workers_but_not_of_a_single_one() {
+    const AHEAD_MS: u64 = 40 * 60 * 1_000;
+    let mut policy = DataPolicy::new(3);
+    policy.keep_ms = Some(AHEAD_MS / 2);
+    let fleet = Fleet::with(policy).await;
+    let advance = |at: usize| {
+        fleet.workers[at].0.lock().unwrap().1 = server(&fleet.folder, &format!("ahead-{at}"), AHEAD_MS);
+    };
+    let before_ms = SystemWallClock.unix_ms();
+    advance(0);
+    assert!(fleet.set.put("first", "x").await.unwrap().entry.stamp.ms < before_ms + AHEAD_MS);
+    advance(1);
+    advance(2);
+    for (name, content) in [("small", Bytes::from("x")), ("small", Bytes::from("y")), ("large", large())] {
+        assert!(fleet.set.put(name, content).await.unwrap().entry.stamp.ms >= before_ms + AHEAD_MS);
+    }
 }

@@ -1,7 +1,8 @@
 //! Carries a replica's status inside a [`CopyQuestion::Read`], so that a read learns in one round trip whether to trust the answer.
 //!
 //! A probe asks for the version with a reserved digest, which no content has. Workers before 0.1.13 answer that there is no such version.
-//! Later ones answer with the status in place of the content, and thereby promise to verify bytes before they send them.
+//! Later ones answer with the status in place of the content, and thereby promise to verify bytes before they send them. The
+//! timestamp of the answer's entry is the worker's time.
 //!
 //! [`CopyQuestion::Read`]: crate::wire::CopyQuestion::Read
 
@@ -56,12 +57,12 @@ impl Probe {
     }
 
     /// The worker's answer.
-    pub(crate) fn answer(self, depot: &Depot, of: &PartOf) -> Result<Found, DepotError> {
+    pub(crate) fn answer(self, depot: &Depot, of: &PartOf, now_ms: u64) -> Result<Found, DepotError> {
         let parts = match self {
             Self::Shard => vec![of.part],
             Self::Set => Part::all().collect(),
         };
-        Ok(encode(&depot.statuses(&of.set, &parts)?))
+        Ok(encode(&depot.statuses(&of.set, &parts)?, now_ms))
     }
 
     /// Decodes the answer to [`request`](Self::request). Returns `None` for a worker before 0.1.13.
@@ -71,9 +72,12 @@ impl Probe {
     }
 }
 
-fn encode(statuses: &[ReplicaStatus]) -> Found {
+fn encode(statuses: &[ReplicaStatus], now_ms: u64) -> Found {
     let content = postcard::to_stdvec(statuses).expect("numbers and strings always encode");
-    Found { entry: Entry { stamp: Stamp::ZERO, what: What::Removed }, content: Some(content.into()) }
+    Found {
+        entry: Entry { stamp: Stamp { ms: now_ms, lot: 0 }, what: What::Removed },
+        content: Some(content.into()),
+    }
 }
 
 #[cfg(test)]
@@ -85,7 +89,8 @@ mod tests {
         let digests = [Probe::Shard, Probe::Set].map(|probe| *probe.digest().as_bytes());
         assert_eq!(digests, [[0; 32], [1; 32]]);
         let statuses = vec![ReplicaStatus::assumed(Size { entries: 7, ..Size::default() })];
-        let found = encode(&statuses);
+        let found = encode(&statuses, 5);
+        assert_eq!(found.entry.stamp.ms, 5);
         assert_eq!(found.content.as_deref(), Some(&[1, 2, 0, 0, 0, 0, 0, 0, 0, 7, 0, 0, 0, 0][..]));
         assert_eq!(Probe::decode(Some(&found)), Ok(Some(statuses)));
         assert_eq!(Probe::decode(None), Ok(None));

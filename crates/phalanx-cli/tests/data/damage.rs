@@ -53,6 +53,39 @@ fn damage_is_reported_never_served_and_repaired() {
         let scrubbed = control.ask(&["data", "scrub", "-o", "json"]);
         (scrubbed.code == 0 && scrubbed.json()[0]["objects"] == 1).then_some(())
     });
-    control.ask(&["data", "scrub", "--acknowledge", "bad"]).ends_with(0);
+    within(PATIENCE, "all replicas are filled", || {
+        (control.ask(&["data", "scrub", "--acknowledge", "bad"]).code == 0).then_some(())
+    });
     assert!(!doctor().contains("data-index-lost"));
+}
+
+#[test]
+fn the_last_files_of_a_set_are_kept_and_an_emptied_directory_is_reported() {
+    let place = Place::new();
+    let folder = place.path("disk");
+    let data = ["--drivers.data.folder", folder.to_str().unwrap(), "--drivers.data.bytes-max", "1GiB"];
+    let mut only = place.agent("only", &data);
+    only.wait_until_ready();
+    only.ask(&["data", "create", "films", "--copies", "1"]).ends_with(0);
+    fs::write(place.path("film"), vec![7; 100_000]).unwrap();
+    only.ask(&["data", "put", "films/a", "film"]).ends_with(0);
+    only.signal(rustix::process::Signal::TERM);
+    only.end();
+
+    fs::remove_file(folder.join("index.redb")).unwrap();
+    let only = place.agent("only", &data);
+    only.wait_until_ready();
+    for command in [&["data", "scrub"][..], &["data", "scrub", "--acknowledge", "only"]] {
+        let refused = only.ask(command).ends_with(1);
+        assert!(refused.err.contains("is unavailable"), "{refused:?}");
+    }
+    assert!(folder.join("index.lost").exists());
+
+    fs::rename(&folder, place.path("unmounted")).unwrap();
+    fs::create_dir(&folder).unwrap();
+    only.ask(&["data", "put", "films/b", "secret"]).ends_with(1);
+    within(PATIENCE, "doctor asks for a restart", || {
+        only.ask(&["doctor", "-o", "json"]).out.contains("unmounted, restart the agent").then_some(())
+    });
+    assert!(!folder.join("index.redb").exists());
 }

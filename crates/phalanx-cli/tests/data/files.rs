@@ -31,4 +31,13 @@ fn long_names_and_linked_directories_survive() {
     control.ask(&["data", "get", "-r", "s/", "out"]).ends_with(0);
     assert_eq!(fs::read_to_string(place.path("out").join(&long)).unwrap(), long);
     assert_eq!(fs::read_to_string(place.path("out/linked/x")).unwrap(), "x");
+
+    for name in ["s/linked".to_owned(), format!("s/{long}n")] {
+        control.ask(&["data", "put", &name, "real/x"]).ends_with(0);
+    }
+    let get = control.ask(&["data", "get", "-r", "s/", "out"]).ends_with(1);
+    for reported in ["s/linked was not copied", "nn was not copied", "2 of 4 listed objects"] {
+        assert!(get.err.contains(reported), "{get:?}");
+    }
+    control.ask(&["data", "get", "-r", "s/empty/", "out"]).ends_with(3);
 }

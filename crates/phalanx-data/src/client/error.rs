@@ -49,7 +49,9 @@ pub enum DataError {
     #[error(transparent)]
     Name(#[from] DataNameError),
     /// There is no such set.
-    #[error("there is no set {0}: make it with `phalanx data create {0}`")]
+    #[error(
+        "there is no set {0}: make it with `phalanx data create {0}`, unless `phalanx data adopt` lists it for recovery"
+    )]
     NoSet(SetName),
     /// It is not known where the set is.
     #[error("the cluster does not say where the set {set} is: {why}")]
@@ -78,8 +80,11 @@ pub enum DataError {
         /// The replicas that do not answer, or are still being filled.
         silent: Vec<Refusal>,
     },
-    /// The object exists, but no replica delivers its bytes intact.
-    #[error("cannot read the object {name} from any replica ({}); retry, or run `phalanx doctor`", Listed(.failures))]
+    /// The object exists, but no replica delivers the bytes of the wanted version intact.
+    #[error(
+        "cannot read the object {name} from any replica ({}); run `phalanx doctor`, and write the object again if no replica is intact",
+        Listed(.failures)
+    )]
     #[non_exhaustive]
     Unreadable {
         /// The object.

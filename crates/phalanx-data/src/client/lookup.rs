@@ -31,12 +31,14 @@ pub(super) struct ReplicaEntry {
     pub(super) entry: Option<Entry>,
     /// The bytes of a small object, if they match its digest.
     content: Option<Bytes>,
+    /// Whether the worker reports that the bytes of the entry are damaged or missing.
+    is_damaged: bool,
 }
 
 impl ReplicaEntry {
     fn can_serve(&self, entry: Entry) -> bool {
         let needs_content = entry.what != What::Removed && entry.is_small();
-        self.entry == Some(entry) && (self.content.is_some() || !needs_content)
+        self.entry == Some(entry) && !self.is_damaged && (self.content.is_some() || !needs_content)
     }
 }
 
@@ -109,12 +111,14 @@ impl DataSet {
             });
         };
         let Some(served) = replies.answers.values().find(|answer| answer.can_serve(entry)) else {
-            let damaged = replies.answers.iter().filter(|(_, answer)| answer.entry == Some(entry));
-            let damaged = damaged.map(|(worker, _)| Refusal::new(worker, &"the bytes do not match the hash"));
+            let unusable = replies.answers.iter().map(|(worker, answer)| match answer.entry == Some(entry) {
+                true => Refusal::new(worker, &"the replica is damaged"),
+                false => Refusal::new(worker, &"the replica lacks this version"),
+            });
             let failed = replies.failures.iter().map(|(worker, why)| Refusal::new(worker, why));
             return Err(DataError::Unreadable {
                 name: name.clone(),
-                failures: damaged.chain(failed).collect(),
+                failures: unusable.chain(failed).collect(),
             });
         };
         Ok(Located {
@@ -148,9 +152,15 @@ impl DataSet {
         digest: Option<ObjectDigest>,
     ) -> Result<ReplicaEntry, NoAnswer> {
         let names = vec![Probe::Shard.request(), (name.clone(), digest)];
-        let answer =
-            ask(self.cluster.as_ref(), &worker, CopyQuestion::Read { of: of.clone(), names }).await?;
-        let CopyAnswer::Read(found) = answer else { return Err(NoAnswer::Unexpected) };
+        let question = CopyQuestion::Read { of: of.clone(), names };
+        let found = match ask(self.cluster.as_ref(), &worker, question).await {
+            Ok(CopyAnswer::Read(found)) => found,
+            Ok(_) => return Err(NoAnswer::Unexpected),
+            Err(NoAnswer::Copy(error)) if error.is_damaged() => {
+                return self.damaged_entry(&worker, of, name, digest).await.ok_or(NoAnswer::Copy(error));
+            }
+            Err(error) => return Err(error),
+        };
         let [probe, found] = <[Option<Found>; 2]>::try_from(found).map_err(|_| NoAnswer::Unexpected)?;
         let status = Probe::decode(probe.as_ref())?.and_then(|mut statuses| statuses.pop());
         let entry = found.as_ref().map(|found| found.entry);
@@ -163,7 +173,38 @@ impl DataSet {
             status: status.unwrap_or_else(|| ReplicaStatus::assumed(Size::default())),
             entry,
             content: found.and_then(|found| found.content).filter(is_intact),
+            is_damaged: false,
         })
+    }
+
+    /// Finds out which version is damaged at a replica. Its entry still counts, or an older version elsewhere would pass for the newest.
+    async fn damaged_entry(
+        &self,
+        worker: &NodeId,
+        of: &PartOf,
+        name: &ObjectName,
+        digest: Option<ObjectDigest>,
+    ) -> Option<ReplicaEntry> {
+        let status = Probe::decode(self.probe(worker, of).await.ok()?.as_ref()).ok()??.pop()?;
+        let question = CopyQuestion::History { of: of.clone(), name: name.clone() };
+        let Ok(CopyAnswer::History(versions)) = ask(self.cluster.as_ref(), worker, question).await else {
+            return None;
+        };
+        let is_wanted = |version: &&Version| match digest {
+            Some(_) => version.entry.digest() == digest,
+            None => version.former_since_ms.is_none(),
+        };
+        let entry = versions.iter().find(is_wanted)?.entry;
+        Some(ReplicaEntry { status, verifies: true, entry: Some(entry), content: None, is_damaged: true })
+    }
+
+    /// A worker's answer to [`Probe::Shard`] alone; `None` from a worker before 0.1.13.
+    pub(super) async fn probe(&self, worker: &NodeId, of: &PartOf) -> Result<Option<Found>, NoAnswer> {
+        let question = CopyQuestion::Read { of: of.clone(), names: vec![Probe::Shard.request()] };
+        match ask(self.cluster.as_ref(), worker, question).await? {
+            CopyAnswer::Read(mut found) => Ok(found.pop().flatten()),
+            _ => Err(NoAnswer::Unexpected),
+        }
     }
 
     /// The entries of a name at the replicas that take writes, without waiting for more of them than a write does.

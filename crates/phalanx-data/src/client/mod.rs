@@ -12,6 +12,7 @@ mod source;
 mod streaming;
 mod survey;
 mod together;
+mod worker_clocks;
 mod writing;
 
 use std::sync::Arc;
@@ -32,6 +33,7 @@ use crate::name::{ObjectName, SetName};
 use crate::part::{Part, PartOf};
 use crate::places::Orders;
 use together::Together;
+use worker_clocks::WorkerClocks;
 
 /// How long a new set is waited for until it has workers.
 const PLACES_WITHIN: Duration = Duration::from_secs(10);
@@ -52,13 +54,14 @@ pub struct DataSet {
     set: SetName,
     tell: Option<sending::Tell>,
     together: Together,
+    clocks: WorkerClocks,
 }
 
 impl DataSet {
     /// The set of this name, whether it is there or not.
     #[must_use]
     pub fn new(cluster: Arc<dyn Cluster>, set: SetName) -> Self {
-        Self { cluster, set, tell: None, together: Together::default() }
+        Self { cluster, set, tell: None, together: Together::default(), clocks: WorkerClocks::default() }
     }
 
     /// Its name.

@@ -135,6 +135,14 @@ impl DataSet {
             sent.entry.stamp.ms = orders.floor.ms.saturating_add(1);
         }
         let needed = known.policy.needed();
+        // A slow clock must not cost an object more than a tenth of its retention. A smaller lag is left alone, so that the writes of
+        // one writer keep the order of its clock.
+        if let Some(keep_ms) = orders.keep_ms
+            && let Some(workers_ms) = self.workers_ms(&of, &orders, needed).await
+            && workers_ms.saturating_sub(sent.entry.stamp.ms) > keep_ms / 10
+        {
+            sent.entry.stamp.ms = workers_ms;
+        }
         Ok(Writing { of, orders, sent, needed, kept: BTreeSet::new(), refused: BTreeMap::new() })
     }
 }

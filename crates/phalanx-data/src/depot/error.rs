@@ -71,6 +71,12 @@ pub enum DepotError {
         /// The directory.
         path: PathBuf,
     },
+    /// The index file disappeared while the store was open.
+    #[error("{}: the data directory was emptied or unmounted: check the disk, and restart the agent", path.display())]
+    Vanished {
+        /// The directory.
+        path: PathBuf,
+    },
 }
 
 impl DepotError {

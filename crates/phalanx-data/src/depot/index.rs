@@ -39,6 +39,8 @@ pub(super) struct Index {
     /// Whether a page failed its checksum, or the database panicked.
     suspect: Arc<AtomicBool>,
     is_open: AtomicBool,
+    /// Whether the file disappeared while it was open. This lasts until the process ends.
+    has_vanished: AtomicBool,
     /// Replaces [`CACHE_BYTES`].
     pub(super) cache_bytes: Option<usize>,
 }
@@ -66,7 +68,7 @@ impl Index {
     }
 
     pub(super) fn is_available(&self) -> bool {
-        self.is_open.load(SeqCst) && !self.is_busy()
+        self.is_open.load(SeqCst) && !self.has_vanished.load(SeqCst) && !self.is_busy()
     }
 }
 
@@ -104,7 +106,24 @@ impl Depot {
         self.with_index(|database| read(&database.begin_read()?))
     }
 
+    /// Stops the store if its open index file is gone, because a write to that file would not survive a restart. No new index is
+    /// created: the directory may be the mount point of a missing disk.
+    pub(crate) fn detect_vanished_index(&self) {
+        // The lock excludes a rebuild, which renames the file.
+        let Ok(database) = self.index.database.try_read() else { return };
+        let is_gone = self.index.given.is_none()
+            && database.is_some()
+            && matches!(self.index_path().try_exists(), Ok(false));
+        if is_gone && !self.index.has_vanished.swap(true, SeqCst) {
+            let error = DepotError::Vanished { path: self.folder.clone() };
+            tracing::error!(%error, "the data store has stopped");
+        }
+    }
+
     pub(super) fn wait_for_index(&self) -> Result<(), DepotError> {
+        if self.index.has_vanished.load(SeqCst) {
+            return Err(DepotError::Vanished { path: self.folder.clone() });
+        }
         let count = self.index.exclusive_count();
         let waited = self.index.shared_again.wait_timeout_while(count, BUSY_WAIT, |count| *count > 0);
         match *waited.unwrap_or_else(PoisonError::into_inner).0 {

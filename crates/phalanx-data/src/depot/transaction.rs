@@ -18,6 +18,7 @@ type Change<'c, T> = &'c dyn Fn(&mut Changing<'_, '_>) -> Outcome<T>;
 impl Depot {
     /// The lock that a writer holds from placing its files until it has deleted the obsolete ones.
     pub(super) fn writer(&self) -> Result<MutexGuard<'_, ()>, DepotError> {
+        self.detect_vanished_index();
         self.wait_for_index()?;
         Ok(self.writer.lock().unwrap_or_else(PoisonError::into_inner))
     }

@@ -63,8 +63,9 @@ impl Drop for Background {
 fn run(depot: &Depot, clock: &Clock, stopped: &Receiver<()>) {
     let (mut scrub, mut commits) = (Scrub::load(depot), 0);
     while stopped.recv_timeout(TICK) == Err(RecvTimeoutError::Timeout) {
+        depot.detect_vanished_index();
         if !depot.health().is_available {
-            // Requests try to open the index again.
+            // Requests try to open a closed index again.
             continue;
         }
         depot.keep_reserve();

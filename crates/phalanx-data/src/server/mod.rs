@@ -97,7 +97,7 @@ impl From<DepotError> for CopyError {
         match error {
             // The store logs these once, not for each request.
             DepotError::ObjectDamaged { .. } => return Self::damaged(),
-            DepotError::Busy { .. } => {}
+            DepotError::Busy { .. } | DepotError::Vanished { .. } => {}
             _ => tracing::warn!(%error, "the data store cannot serve a request"),
         }
         Self::Disk(error.to_string())
@@ -189,12 +189,13 @@ fn read(
     depot: &Depot,
     of: &PartOf,
     names: &[(ObjectName, Option<ObjectDigest>)],
+    now_ms: u64,
 ) -> Result<Vec<Option<Found>>, DepotError> {
     let (mut found, mut left) = (Vec::new(), CONTENT_BYTES_MAX);
     for (name, digest) in names.iter().take(NAMES_MAX) {
         let one = match digest {
             Some(digest) => match Probe::of(*digest) {
-                Some(probe) => Some(probe.answer(depot, of)?),
+                Some(probe) => Some(probe.answer(depot, of, now_ms)?),
                 None => depot.version(of, name, *digest)?,
             },
             None => depot.get(of, name)?,
@@ -218,7 +219,7 @@ fn answer(
 ) -> Result<CopyAnswer, CopyError> {
     Ok(match question {
         CopyQuestion::Write { .. } => return Err(CopyError::Interrupted),
-        CopyQuestion::Read { of, names } => CopyAnswer::Read(read(depot, &of, &names)?),
+        CopyQuestion::Read { of, names } => CopyAnswer::Read(read(depot, &of, &names, now_ms)?),
         CopyQuestion::Piece { of, name, entry, from } => {
             let mut file = depot.open_object(&of, &name, &entry)?.ok_or(CopyError::Gone)?;
             CopyAnswer::Piece(depot.read_chunk(&mut file, from)?)

@@ -13,7 +13,7 @@ pub(super) fn damage(facts: &Facts) -> Vec<Finding> {
         "phalanx_data_store_unavailable",
         "data-store-unavailable",
         "The data store does not answer",
-        "Wait while its index is checked, rebuilt or compacted. If this lasts, read the worker's log and check its disk.",
+        "Wait while its index is checked, rebuilt or compacted. If this lasts, read the worker's log and check its disk. If its data directory was emptied or unmounted, restart the agent.",
     );
     let lost = finding(
         "phalanx_data_index_lost",

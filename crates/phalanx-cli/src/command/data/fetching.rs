@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use futures_util::{StreamExt, stream};
-use phalanx_data::{DataSet, Entry, ObjectDigest, Reading};
+use phalanx_data::{DataSet, Entry, ObjectDigest, ObjectInfo, Reading};
 use serde_json::json;
 
 use super::connect;
@@ -83,7 +83,7 @@ impl Get {
         let mut listing = set.list(&prefix).await?;
         let mut objects = Vec::new();
         while let Some(object) = listing.next().await {
-            objects.push(object.name);
+            objects.push(object);
         }
         // An incomplete list fails the command, but only after everything that is left has been saved.
         let completeness = listing.check_complete();
@@ -91,24 +91,39 @@ impl Get {
             completeness?;
             return Err(Failure::new(Exit::NotFound, format!("there is no object below {}", self.place)));
         }
-        let prefix = prefix.as_str();
-        let read = stream::iter(objects).map(|name| async move {
+        let (count, prefix) = (objects.len(), prefix.as_str());
+        let copies = stream::iter(objects).map(|object| async move {
             // A name is a path below a folder: it has no step that leads out of it.
-            let path = folder.join(name.as_str().strip_prefix(prefix).unwrap_or(name.as_str()));
-            if let Some(parent) = path.parent() {
-                std::fs::create_dir_all(parent)
-                    .map_err(|error| Failure::failed(format!("{}: {error}", parent.display())))?;
-            }
-            let entry = open(set, name.as_str(), None).await?.into_file(&path).await?;
-            Ok::<_, Failure>((name.to_string(), entry))
+            let name = object.name.to_string();
+            let path = folder.join(name.strip_prefix(prefix).unwrap_or(&name));
+            (name, copy(set, &object, &path).await)
         });
-        let read: Vec<_> = read.buffer_unordered(OBJECTS_AT_ONCE).collect().await;
-        let (count, failures) = (read.len(), read.iter().filter(|outcome| outcome.is_err()).count());
-        if failures > 0 {
-            say!("{failures} of {count} listed objects were not read");
+        let mut copies = copies.buffer_unordered(OBJECTS_AT_ONCE);
+        let (mut read, mut stale, mut exit) = (Vec::new(), 0, Exit::NotFound);
+        while let Some((name, outcome)) = copies.next().await {
+            match outcome {
+                Ok((entry, may_be_stale)) => {
+                    stale += usize::from(may_be_stale);
+                    read.push((name, entry));
+                }
+                Err(failure) => {
+                    say!("{}/{name} was not copied: {failure}", set.name());
+                    // An object that was removed since the list must not hide a worse failure.
+                    exit = if exit == Exit::NotFound { failure.exit() } else { exit };
+                }
+            }
         }
         completeness?;
-        let mut read = read.into_iter().collect::<Result<Vec<_>, _>>()?;
+        if stale > 0 {
+            let set = set.name();
+            return Err(Failure::failed(format!(
+                "{stale} of {count} listed objects may be stale: repeat the command once `phalanx data show {set}` reports a healthy set"
+            )));
+        }
+        if read.len() < count {
+            let message = format!("{} of {count} listed objects were not read", count - read.len());
+            return Err(Failure::new(exit, message));
+        }
         read.sort_by(|one, other| one.0.cmp(&other.0));
         self.report(&read)
     }
@@ -132,6 +147,22 @@ impl Get {
             }
         }
     }
+}
+
+/// Writes the listed version of an object, or a newer one, into a file. Also returns whether that version may be stale.
+async fn copy(set: &DataSet, listed: &ObjectInfo, path: &Path) -> Result<(Entry, bool), Failure> {
+    if let Some(parent) = path.parent() {
+        std::fs::create_dir_all(parent)
+            .map_err(|error| Failure::failed(format!("{}: {error}", parent.display())))?;
+    }
+    let reading = open(set, listed.name.as_str(), None).await?;
+    if *reading.entry() < listed.entry {
+        return Err(Failure::failed(
+            "the replicas that answer have only an older version than the listed one",
+        ));
+    }
+    let may_be_stale = reading.may_be_stale();
+    Ok((reading.into_file(path).await?, may_be_stale))
 }
 
 /// Begins to read an object, and warns if it may be stale.

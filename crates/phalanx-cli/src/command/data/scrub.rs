@@ -13,7 +13,7 @@ use crate::target::Target;
 #[derive(Debug, Args)]
 #[command(
     after_help = "Workers also scrub in the background, once a day. Damaged replicas are repaired from sound ones.
-Exits with 1 if a replica is damaged or could not be verified.
+Exits with 1 if a replica is damaged or could not be verified, or a set is unavailable.
 Examples: phalanx data scrub photos
           phalanx data scrub --acknowledge disk-2"
 )]
@@ -42,12 +42,16 @@ impl Scrub {
             Some(set) => vec![set.clone()],
             None => calls.data_sets().await?.into_iter().map(|(set, _)| set).collect(),
         };
-        let mut rows: Vec<Row> = Vec::new();
+        let (mut rows, mut unavailable) = (Vec::<Row>::new(), None);
         for set in sets {
             let workers = calls.data(set.clone()).scrub().await.map_err(Failure::failed)?;
             if workers.is_none() && self.set.is_some() {
                 let message = format!("there is no set {set}: `phalanx data ls` lists them");
                 return Err(Failure::new(Exit::NotFound, message));
+            }
+            // Replicas that have lost their entries have nothing to verify, and so report no damage.
+            if workers.is_some() && calls.data_set_health(&set).await?.unavailable().next().is_some() {
+                unavailable.get_or_insert_with(|| set.clone());
             }
             rows.extend(
                 workers.into_iter().flatten().map(|(worker, scrubbed)| (set.clone(), worker, scrubbed)),
@@ -61,6 +65,11 @@ impl Scrub {
         if damaged > 0 {
             return Err(Failure::failed(format!(
                 "damaged replicas: {damaged}; scrub again to confirm their repair, and check the disks"
+            )));
+        }
+        if let Some(set) = unavailable {
+            return Err(Failure::failed(format!(
+                "cannot verify all of {set}: the set is unavailable, so objects may be missing; see `phalanx data show {set}`"
             )));
         }
         match rows.iter().find_map(|(set, worker, scrubbed)| Some((set, worker, scrubbed.error.as_ref()?))) {

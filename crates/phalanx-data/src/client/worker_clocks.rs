@@ -1,0 +1,57 @@
+//! The workers' time, which keeps a writer with a slow clock from writing objects that expire at once.
+
+use std::future::ready;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use phalanx_base::NodeId;
+use tokio::sync::Mutex;
+use tokio::time::Instant;
+
+use super::DataSet;
+use super::quorum::gather;
+use crate::cluster::NoAnswer;
+use crate::part::{Part, PartOf};
+use crate::places::Orders;
+
+/// How long a sample is reused.
+const SAMPLE_LIFETIME: Duration = Duration::from_secs(10);
+
+#[derive(Clone, Copy)]
+struct Sample {
+    taken: Instant,
+    /// `None` if too few replicas answered.
+    workers_ms: Option<u64>,
+}
+
+/// The last sample of each shard. Concurrent writers share one request. Clones share the samples.
+#[derive(Clone, Default)]
+pub(super) struct WorkerClocks(Arc<OnceLock<Vec<Mutex<Option<Sample>>>>>);
+
+impl DataSet {
+    /// A time that the clocks of `needed` replicas have reached, so that a single fast clock does not count. Returns `None` if too few
+    /// replicas answer.
+    pub(super) async fn workers_ms(&self, of: &PartOf, orders: &Orders, needed: usize) -> Option<u64> {
+        let begun = Instant::now();
+        let samples = self.clocks.0.get_or_init(|| Part::all().map(|_| Mutex::default()).collect());
+        let mut last = samples.get(usize::from(of.part.number()))?.lock().await;
+        let is_current = |sample: &Sample| match sample.workers_ms {
+            Some(_) => sample.taken.elapsed() < SAMPLE_LIFETIME,
+            None => sample.taken > begun,
+        };
+        if let Some(sample) = last.filter(is_current) {
+            let elapsed_ms = u64::try_from(sample.taken.elapsed().as_millis()).unwrap_or_default();
+            return sample.workers_ms.map(|ms| ms.saturating_add(elapsed_ms));
+        }
+        // A worker before 0.1.13 reports no time. It refuses an expired write by its own clock.
+        let request = |worker: NodeId| async move {
+            Ok::<_, NoAnswer>(self.probe(&worker, of).await?.map_or(0, |found| found.entry.stamp.ms))
+        };
+        let present = orders.places.present.iter().cloned().collect();
+        let times =
+            gather(present, request, |replies| replies.answers.len() >= needed, ready(())).await.answers;
+        let workers_ms = times.values().copied().min().filter(|_| times.len() >= needed);
+        *last = Some(Sample { taken: Instant::now(), workers_ms });
+        workers_ms
+    }
+}
