@@ -54,7 +54,8 @@ pub struct ReplicaHealth {
 pub struct OrphanedSet {
     /// The set's name.
     pub set: SetName,
-    /// The replica count, retention and removal time that the workers know. The other settings have their defaults.
+    /// The size of the largest replica set, and the retention and removal time that the workers remember. The other settings have
+    /// their defaults. The configured replica count may have been higher, and the retention may be obsolete.
     pub policy: Policy,
     /// The number of objects, each counted once.
     pub objects: u64,
@@ -62,6 +63,10 @@ pub struct OrphanedSet {
     pub bytes: u64,
     /// Workers that belong to a replica set of this set and are unreachable.
     pub unreachable: BTreeSet<NodeId>,
+    /// Shards of which no reachable worker has a replica.
+    pub missing_shards: Vec<Part>,
+    /// Workers that hold objects of a removed set of the same name.
+    pub outdated: BTreeSet<NodeId>,
 }
 
 impl ReplicaHealth {

@@ -113,7 +113,7 @@ pub enum SetRequest {
     Adopt {
         /// The set.
         set: SetName,
-        /// Whether to adopt the set although some of its workers are unreachable.
+        /// Whether to adopt the set although workers or shards are missing, or workers hold a removed set of its name.
         force: bool,
     },
     /// Makes the unavailable shards of a set available with the data that is left.
@@ -133,6 +133,8 @@ pub enum SetReply {
     Orphans(Vec<OrphanedSet>),
     /// The shards that were changed.
     Shards(Vec<Part>),
+    /// The set as the workers described it; `None` if it needed no adoption.
+    Adopted(Option<OrphanedSet>),
 }
 
 fn encode<T: Serialize>(form: u8, value: &T) -> Bytes {

@@ -68,6 +68,7 @@ fn a_set_that_is_created_again_takes_writes_and_starts_empty() {
     control.ask(&["data", "create", "s", "--copies=1"]).ends_with(0);
     put(&place, &control, "s/old");
     control.ask(&["data", "rm", "s", "--set"]).ends_with(0);
+    assert!(control.ask(&["data", "adopt", "s"]).err.contains("it was removed"));
     control.ask(&["data", "create", "s", "--copies=1"]).ends_with(0);
     put(&place, &control, "s/new");
     control.ask(&["data", "get", "s/old"]).ends_with(3);
@@ -107,8 +108,45 @@ fn a_set_is_adopted_after_the_control_node_has_lost_its_directory() {
     assert_eq!((&orphan["set"], &orphan["objects"]), (&json!("s"), &json!(1)));
     assert!(control.ask(&["doctor"]).ends_with(1).out.contains("data-orphaned"));
     control.ask(&["data", "adopt", "other"]).ends_with(3);
-    control.ask(&["data", "adopt", "s"]).ends_with(0);
+    let warnings = control.ask(&["data", "adopt", "s"]).ends_with(0).err;
+    assert!(warnings.contains("--copies 1") && warnings.contains("--change --keep 30days"), "{warnings}");
     let shown = shown(&control, "healthy");
-    assert_eq!((&shown["copies"], &shown["keep_seconds"]), (&json!(1), &json!(30 * 86_400)));
+    assert_eq!((&shown["copies"], &shown["keep_seconds"]), (&json!(1), &Value::Null));
     assert_eq!(control.ask(&["data", "get", "s/kept"]).out, "s/kept");
+}
+
+#[test]
+fn acknowledged_changes_of_a_set_survive_a_crash() {
+    let place = Place::new();
+    let mut node = control(&place, "control");
+    for change in [
+        &["create", "s", "--keep=1h"][..],
+        &["create", "s", "--change", "--unset=keep"],
+        &["rm", "s", "--set"],
+    ] {
+        node.ask(&[&["data"], change].concat()).ends_with(0);
+        let sets = node.ask(&["data", "ls", "-o", "json"]).json();
+        drop(node);
+        node = control(&place, "control");
+        assert_eq!(node.ask(&["data", "ls", "-o", "json"]).json(), sets, "{change:?}");
+    }
+}
+
+#[test]
+fn empty_shards_are_found_after_the_control_node_is_rolled_back() {
+    let place = Place::new();
+    let (first, _old) = (control(&place, "control"), worker(&place, "a"));
+    first.ask(&["data", "create", "s", "--copies=1"]).ends_with(0);
+    shown(&first, "healthy");
+    // Repeating the command stores the replica sets too.
+    first.ask(&["data", "create", "s", "--copies=1"]).ends_with(0);
+    drop(first);
+    let store = place.path("control.data/node.redb");
+    let backup = fs::read(&store).unwrap();
+    let first = control(&place, "control");
+    let _new = worker(&place, "b");
+    first.ask(&["data", "move", "s", "--from", "a"]).ends_with(0);
+    drop(first);
+    fs::write(&store, backup).unwrap();
+    shown(&control(&place, "control"), "healthy");
 }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use phalanx_base::NodeId;
 
-use super::Keeper;
+use super::{Keeper, Shelf};
 use crate::cluster::KnownSet;
 use crate::health::{OrphanedSet, ReplicaHealth, SetHealth, ShardHealth};
 use crate::name::SetName;
@@ -31,6 +31,11 @@ impl Default for ReplicaStates {
 impl ReplicaStates {
     pub(super) fn of(&self, of: &PartOf) -> (ReplicaState, u64) {
         self.shards.get(of).copied().unwrap_or((self.others, 0))
+    }
+
+    /// Whether the worker names this shard as one of its filled replicas, even if that is empty.
+    pub(super) fn lists_filled(&self, of: &PartOf) -> bool {
+        self.shards.get(of).is_some_and(|(state, _)| *state != ReplicaState::Filling)
     }
 }
 
@@ -68,6 +73,16 @@ impl Keeper {
         ShardHealth { part: of.part, replicas: places.readers().map(replica).collect() }
     }
 
+    /// Whether a worker knows of a removal of the set that the policy lacks, so that two sets of one name are being merged.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_unrecorded_removal(&self, set: &SetName, policy: &Policy) -> bool {
+        Part::all().any(|part| {
+            let of = PartOf { set: set.clone(), part };
+            self.copies(&of).any(|(_, orders, _)| orders.floor > policy.floor)
+        })
+    }
+
     /// The sets with objects or records on the workers, other than the known ones.
     #[doc(hidden)]
     #[must_use]
@@ -78,9 +93,10 @@ impl Keeper {
         sets.into_iter().map(|set| self.orphan(set)).collect()
     }
 
-    fn orphan(&self, set: &SetName) -> OrphanedSet {
+    pub(super) fn orphan(&self, set: &SetName) -> OrphanedSet {
         let (mut policy, mut unreachable) = (Policy::new(1), BTreeSet::new());
         let (mut objects, mut bytes, mut retention) = (0, 0, BTreeSet::new());
+        let mut missing_shards = Vec::new();
         for part in Part::all() {
             let of = PartOf { set: set.clone(), part };
             let (orders, size) = (self.newest(&of, &Orders::default()), self.fullest(&of));
@@ -89,11 +105,19 @@ impl Keeper {
             policy.floor = policy.floor.max(orders.floor);
             retention.extend(self.copies(&of).map(|(_, orders, _)| orders.keep_ms));
             unreachable.extend(orders.places.readers().filter(|it| !self.shelves.contains_key(*it)).cloned());
+            let is_held = |shelf: &Shelf| shelf.copies.contains_key(&of) || shelf.states.lists_filled(&of);
+            missing_shards.extend((!self.shelves.values().any(is_held)).then_some(part));
             objects += size.objects;
             bytes += size.bytes;
         }
-        // If the replicas disagree, the longest retention deletes nothing by mistake.
+        // If the replicas disagree, the longest retention is the safest one to suggest.
         policy.keep_ms = retention.last().copied().flatten().filter(|_| !retention.contains(&None));
-        OrphanedSet { set: set.clone(), policy, objects, bytes, unreachable }
+        let missed_removal = |shelf: &Shelf| {
+            let mut replicas = shelf.copies.iter().filter(|(of, _)| of.set == *set);
+            replicas.any(|(_, (orders, size))| size.objects > 0 && orders.floor < policy.floor)
+        };
+        let outdated = self.shelves.iter().filter(|(_, shelf)| missed_removal(shelf));
+        let outdated = outdated.map(|(worker, _)| worker.clone()).collect();
+        OrphanedSet { set: set.clone(), policy, objects, bytes, unreachable, missing_shards, outdated }
     }
 }

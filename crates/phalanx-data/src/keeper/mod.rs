@@ -131,6 +131,8 @@ pub struct Keeper {
     looks: u64,
     /// Former copies that are gone, under these places.
     released: BTreeMap<(PartOf, NodeId), PlacesNumber>,
+    /// The replica sets that workers returned for a [`Step::Tell`]. Reports omit those of empty shards.
+    told: BTreeMap<PartOf, BTreeMap<NodeId, Places>>,
     /// For the [tally](Self::tally).
     before: tally::Before,
     /// The time until which earlier moves have used up the rebalancing rate.
@@ -147,6 +149,7 @@ impl Keeper {
         self.shelves.retain(|node, _| workers.contains_key(node));
         self.empty.retain(|(_, from, to), _| workers.contains_key(from) && workers.contains_key(to));
         self.released.retain(|(_, node), _| workers.contains_key(node));
+        self.told.values_mut().for_each(|told| told.retain(|node, _| workers.contains_key(node)));
         self.away.retain(|node, _| !workers.contains_key(node));
         self.workers = workers;
     }
@@ -174,6 +177,12 @@ impl Keeper {
         }
     }
 
+    /// Records the replica set that a worker returned for a [`Step::Tell`].
+    #[doc(hidden)]
+    pub fn handle_told(&mut self, of: &PartOf, worker: &NodeId, places: Places) {
+        self.told.entry(of.clone()).or_default().insert(worker.clone(), places);
+    }
+
     /// A former copy is gone.
     pub fn handle_released(&mut self, of: &PartOf, worker: &NodeId, number: PlacesNumber) {
         self.released.insert((of.clone(), worker.clone()), number);
@@ -186,6 +195,7 @@ impl Keeper {
     pub fn handle_let_go(&mut self, set: &SetName) {
         self.empty.retain(|(of, ..), _| of.set != *set);
         self.released.retain(|(of, _), _| of.set != *set);
+        self.told.retain(|of, _| of.set != *set);
         self.before.retain(|of, _| of.set != *set);
     }
 
@@ -213,6 +223,8 @@ impl Keeper {
             let behind =
                 self.copies(&of).filter(|(worker, known, _)| self.is_here(worker) && is_behind(known));
             steps.extend(behind.map(|(worker, ..)| Step::Tell { of: of.clone(), worker: worker.clone() }));
+            let unlisted = self.unlisted_holders(&of, &known.places).into_iter();
+            steps.extend(unlisted.map(|worker| Step::Tell { of: of.clone(), worker: worker.clone() }));
             let mut places = self.placed(now, &of, policy, &known, may_replace, &mut choice);
             if places == orders.places {
                 places = self.rebalanced(&of, policy, &places, &mut choice, &mut budget).unwrap_or(places);
@@ -234,7 +246,26 @@ impl Keeper {
         for (_, known, _) in self.copies(of) {
             newest.learn(known);
         }
+        for places in self.told.get(of).into_iter().flat_map(BTreeMap::values) {
+            if places.number > newest.places.number {
+                newest.places = places.clone();
+            }
+        }
         newest
+    }
+
+    /// Workers outside the replica set that have a filled replica of an empty, degraded shard, and were not asked yet.
+    ///
+    /// They may know a newer replica set than metadata that was rolled back.
+    fn unlisted_holders(&self, of: &PartOf, places: &Places) -> Vec<&NodeId> {
+        if places.present.iter().all(|worker| self.is_filled(of, worker)) || self.copies(of).next().is_some()
+        {
+            return Vec::new();
+        }
+        let was_asked = |worker: &NodeId| self.told.get(of).is_some_and(|told| told.contains_key(worker));
+        let holders = self.shelves.iter().filter(|(_, shelf)| shelf.states.lists_filled(of));
+        let holders = holders.map(|(worker, _)| worker);
+        holders.filter(|worker| places.readers().all(|it| it != *worker) && !was_asked(worker)).collect()
     }
 
     /// Every copy of a part that any worker has told of.

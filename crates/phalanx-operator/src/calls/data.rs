@@ -118,12 +118,16 @@ impl Calls {
         }
     }
 
-    /// Records an orphaned set. Without `force`, all its workers must be reachable.
+    /// Records an orphaned set without its retention, and returns it as the workers described it; `None` if the set was known.
+    /// Without `force`, no worker or shard may be missing, and no worker may hold a removed set of the same name.
     ///
     /// # Errors
     /// As [`orphaned_data_sets`](Self::orphaned_data_sets).
-    pub async fn adopt_data_set(&self, set: &SetName, force: bool) -> Result<(), Failure> {
-        acknowledged(set, self.request_about_data(SetRequest::Adopt { set: set.clone(), force }).await?)
+    pub async fn adopt_data_set(&self, set: &SetName, force: bool) -> Result<Option<OrphanedSet>, Failure> {
+        match self.request_about_data(SetRequest::Adopt { set: set.clone(), force }).await? {
+            SetReply::Adopted(orphan) => Ok(orphan),
+            reply => acknowledged(set, reply).and(Err(unexpected())),
+        }
     }
 
     /// Makes the unavailable shards of a set available with the data that is left, and returns them.
@@ -161,13 +165,42 @@ impl Calls {
     /// Acknowledges that a worker has lost its data index. The worker deletes the damaged index and the object files without an entry.
     ///
     /// # Errors
-    /// [`Failure`] if the worker is unreachable or has no data store.
+    /// [`Failure`] if the worker is unreachable or has no data store, and while these files may be the last copy of an object: a set is
+    /// unavailable or orphaned, or the worker is still filling.
     pub async fn acknowledge_lost_data_index(&self, worker: &NodeId) -> Result<(), Failure> {
         use phalanx_data::maintenance::{Request, request};
+        if let Some(reason) = self.reason_to_keep_lost_files(worker).await? {
+            let message = format!(
+                "acknowledging would delete files on {worker} that may be the last copy of an object: {reason}"
+            );
+            return Err(Failure::new(FailureKind::Refused, message));
+        }
         let cluster =
             Connected { calls: self.clone(), entropy: SystemEntropy::new(), known: Mutex::default() };
         let reply = request(&cluster, worker, Request::DiscardLost).await;
         reply.map(drop).map_err(|error| Failure::new(FailureKind::Refused, format!("{worker}: {error}")))
+    }
+
+    /// Checks every set, because a file without an index entry can belong to any of them.
+    async fn reason_to_keep_lost_files(&self, worker: &NodeId) -> Result<Option<String>, Failure> {
+        for (set, _) in self.data_sets().await? {
+            let health = self.data_set_health(&set).await?;
+            if health.unavailable().next().is_some() {
+                return Ok(Some(format!(
+                    "the set {set} is unavailable; bring its workers back, or save the files and run `phalanx data accept-loss {set}`"
+                )));
+            }
+            let mut replicas = health.shards.iter().flat_map(|shard| &shard.replicas);
+            if replicas.any(|replica| replica.worker == *worker && !replica.is_filled()) {
+                return Ok(Some(format!(
+                    "its replicas of {set} are still filling or do not answer; wait until `phalanx data show {set}` reports a healthy set"
+                )));
+            }
+        }
+        let orphan = self.orphaned_data_sets().await?.into_iter().next();
+        Ok(orphan.map(|OrphanedSet { set, .. }| {
+            format!("the set {set} is orphaned; run `phalanx data adopt {set}`")
+        }))
     }
 
     async fn ask_about_data(&self, question: SetQuestion) -> Result<SetAnswer, Failure> {
@@ -211,7 +244,9 @@ fn done(set: &SetName, answer: SetAnswer) -> Result<(), Failure> {
         SetAnswer::Done => Ok(()),
         SetAnswer::NoSet => Err(Failure::new(
             FailureKind::NotFound,
-            format!("there is no set {set}: `phalanx data ls` lists them"),
+            format!(
+                "there is no set {set}: `phalanx data ls` lists the sets, and `phalanx data adopt` those that only workers know"
+            ),
         )),
         SetAnswer::Refused(why) => Err(Failure::new(FailureKind::Refused, why)),
         _ => Err(unexpected()),

@@ -113,5 +113,7 @@ pub fn orphan(orphan: &OrphanedSet) -> Value {
         "objects": orphan.objects,
         "bytes": orphan.bytes,
         "unreachable": orphan.unreachable.iter().map(NodeId::as_str).collect::<Vec<_>>(),
+        "missing_shards": orphan.missing_shards.iter().map(|shard| shard.number()).collect::<Vec<_>>(),
+        "outdated": orphan.outdated.iter().map(NodeId::as_str).collect::<Vec<_>>(),
     })
 }

@@ -106,7 +106,7 @@ async fn write(cluster: Cluster, writes: Arc<Writes>, control: Control, mut rand
     policy.replace_after_ms = u64::try_from(REPLACE_AFTER.as_millis()).unwrap_or(u64::MAX);
     // One that is there stays as it is, and an operator may have changed it.
     while let Err(error) = control.data_sets().create(&name, policy.clone()).await
-        && !matches!(error, SetChangeError::Exists(_))
+        && !matches!(error, SetChangeError::Exists(_) | SetChangeError::NotDurable(_))
     {
         sleep(LOOK_INTERVAL).await;
     }

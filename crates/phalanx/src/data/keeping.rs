@@ -52,6 +52,8 @@ pub(crate) struct Keeping {
     mine: BTreeSet<SetName>,
     /// Sets whose new replica sets are being published.
     placing: BTreeSet<SetName>,
+    /// Sets that were logged as merged with a removed set of the same name.
+    merged: BTreeSet<SetName>,
     waiting: VecDeque<Work>,
     under_way: Vec<Work>,
     work: FuturesUnordered<BoxFuture<'static, Done>>,
@@ -76,6 +78,7 @@ impl Keeping {
             core: Keeper::default(),
             mine: BTreeSet::new(),
             placing: BTreeSet::new(),
+            merged: BTreeSet::new(),
             waiting: VecDeque::new(),
             under_way: Vec::new(),
             work: FuturesUnordered::new(),
@@ -195,6 +198,10 @@ impl Keeping {
                 self.has_changed = true;
                 self.core.handle_released(of, worker, orders.places.number);
             }
+            Ok(Outcome::Told(places)) => {
+                self.has_changed |= places.number > orders.places.number;
+                self.core.handle_told(of, worker, places);
+            }
             Ok(Outcome::Damaged) => self.has_changed = true,
             Ok(Outcome::Unchanged) => {}
             Err(NoAnswer::Copy(CopyError::Corrupt)) => tracing::warn!(
@@ -231,6 +238,13 @@ impl Keeping {
         let mut seen = BTreeMap::new();
         for set in self.mine.clone() {
             let Some(known) = self.around.known.set(&set) else { continue };
+            if self.core.has_unrecorded_removal(&set, &known.policy) && self.merged.insert(set.clone()) {
+                tracing::warn!(
+                    %set,
+                    "a worker knows of a removal of this set that this control node has no record of; \
+                     the set may mix objects from before and after that removal"
+                );
+            }
             let lot = self.around.entropy.bits64();
             let kept = (&set, &known.policy, known.parts.as_slice());
             let steps = match self.placing.contains(&set) {

@@ -33,7 +33,7 @@ pub(crate) use surroundings::Surroundings;
 /// How many sets a cluster has, removed ones among them.
 const SETS_MAX: usize = 1_000;
 
-/// Why a set was not changed. Nothing has changed.
+/// Why a change of a set failed. Nothing has changed, except with [`NotDurable`](Self::NotDurable).
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum SetChangeError {
@@ -64,6 +64,42 @@ pub enum SetChangeError {
         /// The unreachable workers.
         workers: Vec<NodeId>,
     },
+    /// The set cannot be adopted safely, because no reachable worker has a replica of some shards.
+    #[error(
+        "cannot adopt the set {set}: no reachable worker has a replica of {shards} of its shards. Start the \
+         missing workers, or adopt it with --force, which treats these shards as empty"
+    )]
+    ShardsMissing {
+        /// The set.
+        set: SetName,
+        /// The number of these shards.
+        shards: usize,
+    },
+    /// The set cannot be adopted safely, because some workers hold a removed set of the same name.
+    #[error(
+        "cannot adopt the set {set}: a set of this name was removed, and the workers {} still hold its \
+         objects. Adopt it with --force to delete these, or see \"Undo the removal of a set\" in \
+         docs/data.md to recover them",
+        workers.iter().map(NodeId::as_str).collect::<Vec<_>>().join(", ")
+    )]
+    RemovedSetHeld {
+        /// The set.
+        set: SetName,
+        /// The workers that missed the removal.
+        workers: Vec<NodeId>,
+    },
+    /// The set cannot be adopted, because the control nodes remember its removal.
+    #[error(
+        "cannot adopt the set {0}: it was removed, and this cluster erases it from every worker that connects. \
+         Stop any restored worker, and see \"Undo the removal of a set\" in docs/data.md"
+    )]
+    Removed(SetName),
+    /// The change is in effect, but this control node could not write it to its store.
+    #[error(
+        "the change of the set {0} is in effect, but a crash may undo it: the control node cannot write to its \
+         data directory. Check its disk and its log, and repeat the command"
+    )]
+    NotDurable(SetName),
 }
 
 impl From<SetError> for SetChangeError {
@@ -74,7 +110,7 @@ impl From<SetError> for SetChangeError {
 
 /// The sets of a cluster, by any control node. Cheap to clone.
 ///
-/// A change is written here and reaches the other control nodes a moment later.
+/// A change returns once this node's store has it, and reaches the other control nodes a moment later.
 #[derive(Clone)]
 pub struct DataSets(pub(crate) Arc<Surroundings>);
 
@@ -100,7 +136,7 @@ impl DataSets {
     /// Makes a set. One that is there with the same policy is left as it is. Dropping the future may leave it done or not.
     ///
     /// # Errors
-    /// [`SetChangeError`]; nothing has changed.
+    /// [`SetChangeError`].
     pub async fn create(&self, set: &SetName, policy: Policy) -> Result<(), SetChangeError> {
         self.write(set, policy, false).await
     }
@@ -120,7 +156,7 @@ impl DataSets {
         policy.floor = before.as_ref().map_or(Stamp::ZERO, |before| before.floor);
         policy.is_removed = false;
         match &before {
-            Some(before) if *before == policy => return Ok(()),
+            Some(before) if *before == policy => return self.persist(set).await,
             Some(before) if !before.is_removed && !may_change => {
                 return Err(SetChangeError::Exists(set.clone()));
             }
@@ -128,7 +164,17 @@ impl DataSets {
             Some(before) if before.is_removed => self.clear_places(set).await?,
             _ => {}
         }
-        Ok(self.0.write_policy(set, &policy).await?)
+        self.commit(set, &policy).await
+    }
+
+    async fn commit(&self, set: &SetName, policy: &Policy) -> Result<(), SetChangeError> {
+        self.0.write_policy(set, policy).await?;
+        self.persist(set).await
+    }
+
+    /// Waits for this node's store. A request that changes nothing needs this too: it may repeat one that was not stored.
+    async fn persist(&self, set: &SetName) -> Result<(), SetChangeError> {
+        self.0.metadata.store().await.then_some(()).ok_or_else(|| SetChangeError::NotDurable(set.clone()))
     }
 
     /// Lets a set that is created again start with new replica sets. The workers of the removed set may be gone.
@@ -143,12 +189,17 @@ impl DataSets {
     /// # Errors
     /// As [`create`](Self::create).
     pub async fn remove(&self, set: &SetName) -> Result<(), SetChangeError> {
-        let known = self.known(set).ok_or_else(|| SetChangeError::NotFound(set.clone()))?;
+        let Some(known) = self.known(set) else {
+            if self.0.known.set(set).is_some() {
+                self.persist(set).await?;
+            }
+            return Err(SetChangeError::NotFound(set.clone()));
+        };
         let ms = self.0.now_ms().max(removal::newest_ms(self.0.as_ref(), set, &known).await);
         let mut policy = known.policy.clone();
         policy.floor = Stamp { ms, lot: u64::MAX }.max(policy.floor);
         policy.is_removed = true;
-        Ok(self.0.write_policy(set, &policy).await?)
+        self.commit(set, &policy).await
     }
 
     /// Keeps a set on a worker no longer, or allows it again. New copies come first: [`status`](Self::status) says how far they are.
@@ -164,7 +215,7 @@ impl DataSets {
             policy.check()?;
             self.0.write_policy(set, &policy).await?;
         }
-        Ok(())
+        self.persist(set).await
     }
 
     /// How each part of a set is kept: its workers are asked.

@@ -31,7 +31,7 @@ impl Questions {
         let reply = match request {
             SetRequest::Health(set) => sets.health(&set).await.map(SetReply::Health),
             SetRequest::Orphans => Ok(SetReply::Orphans(sets.orphans().await)),
-            SetRequest::Adopt { set, force } => Ok(SetReply::Answer(done(sets.adopt(&set, force).await))),
+            SetRequest::Adopt { set, force } => sets.adopt(&set, force).await.map(SetReply::Adopted),
             SetRequest::AcceptLoss(set) => sets.accept_loss(&set).await.map(SetReply::Shards),
             _ => return None,
         };

@@ -18,24 +18,33 @@ impl DataSets {
         keeper.orphans(&self.0.known.list().into_iter().map(|(set, _)| set).collect())
     }
 
-    /// Records an orphaned set with the replica count and retention that its workers know. A known set is left as it is.
+    /// Records an orphaned set, and returns it as the workers described it. A known set is left as it is, and gives `None`.
+    ///
+    /// The set gets no retention, because the one that workers remember may be obsolete. Its replica count is that of its largest
+    /// replica set, which may be lower than the configured one was. Check both, and correct them with [`apply`](Self::apply).
     ///
     /// # Errors
-    /// [`SetChangeError::NotFound`] if no worker holds the set. [`SetChangeError::WorkersUnreachable`] unless `force` is set.
-    pub async fn adopt(&self, set: &SetName, force: bool) -> Result<(), SetChangeError> {
-        let orphan = self.orphans().await.into_iter().find(|orphan| orphan.set == *set);
-        let Some(OrphanedSet { policy, unreachable, .. }) = orphan else {
-            return self.known(set).map(drop).ok_or_else(|| SetChangeError::NotFound(set.clone()));
+    /// [`SetChangeError::NotFound`] if no worker holds the set, and [`SetChangeError::Removed`] if it is known as removed. Unless
+    /// `force` is set: [`SetChangeError::WorkersUnreachable`], [`SetChangeError::ShardsMissing`] and [`SetChangeError::RemovedSetHeld`].
+    pub async fn adopt(&self, set: &SetName, force: bool) -> Result<Option<OrphanedSet>, SetChangeError> {
+        let Some(orphan) = self.orphans().await.into_iter().find(|orphan| orphan.set == *set) else {
+            return match self.0.known.set(set) {
+                Some(known) if known.policy.is_removed => Err(SetChangeError::Removed(set.clone())),
+                Some(_) => self.persist(set).await.map(|()| None),
+                None => Err(SetChangeError::NotFound(set.clone())),
+            };
         };
-        if !unreachable.is_empty() && !force {
-            let workers = unreachable.into_iter().collect();
-            return Err(SetChangeError::WorkersUnreachable { set: set.clone(), workers });
+        if !force {
+            check_adoptable(&orphan)?;
         }
         if self.0.known.list().len() >= SETS_MAX {
             return Err(SetChangeError::TooMany);
         }
+        let mut policy = orphan.policy.clone();
+        policy.keep_ms = None;
         // The keeper learns the replica sets from the workers.
-        Ok(self.0.write_policy(set, &policy).await?)
+        self.commit(set, &policy).await?;
+        Ok(Some(orphan))
     }
 
     /// Makes the unavailable shards of a set available with the data that is left, and returns them.
@@ -65,6 +74,21 @@ impl DataSets {
         if !shards.is_empty() {
             tracing::warn!(%set, shards = shards.len(), "an operator accepted the loss of replicas");
         }
+        self.persist(set).await?;
         Ok(shards)
+    }
+}
+
+fn check_adoptable(orphan: &OrphanedSet) -> Result<(), SetChangeError> {
+    let set = orphan.set.clone();
+    // This comes first, because it is the only case in which `force` deletes objects.
+    if !orphan.outdated.is_empty() {
+        Err(SetChangeError::RemovedSetHeld { set, workers: orphan.outdated.iter().cloned().collect() })
+    } else if !orphan.unreachable.is_empty() {
+        Err(SetChangeError::WorkersUnreachable { set, workers: orphan.unreachable.iter().cloned().collect() })
+    } else if !orphan.missing_shards.is_empty() {
+        Err(SetChangeError::ShardsMissing { set, shards: orphan.missing_shards.len() })
+    } else {
+        Ok(())
     }
 }

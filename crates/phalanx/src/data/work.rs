@@ -32,7 +32,7 @@ pub(super) enum Action {
     Fill(Vec<NodeId>),
     /// Replace the quarantined objects, trying this worker first.
     Heal(NodeId),
-    /// Send the orders.
+    /// Send the orders, and learn the replica set that the worker knows.
     Tell,
     /// Verify the present replicas, and then delete this one.
     Release,
@@ -44,6 +44,8 @@ pub(super) enum Outcome {
     /// The replica was filled or healed with this many entries.
     Repaired(u64),
     Released,
+    /// The worker knows this replica set.
+    Told(Places),
     /// Verification found damage, so the former replica stays.
     Damaged,
     Unchanged,
@@ -77,7 +79,10 @@ impl Work {
                 // A request for the sums of no minute only delivers the orders.
                 let (of, orders) = (self.of.clone(), self.orders.clone());
                 let question = CopyQuestion::Sums { of, orders, minutes: (0, 0), step: 1 };
-                ask(around.as_ref(), &self.worker, question).await.map(|_| Outcome::Unchanged)
+                match ask(around.as_ref(), &self.worker, question).await? {
+                    CopyAnswer::Sums(_, known) => Ok(Outcome::Told(known.places)),
+                    _ => Err(NoAnswer::Unexpected),
+                }
             }
             Action::Release => self.release(around.as_ref()).await,
         }
@@ -172,6 +177,10 @@ impl Placement {
         }
         if !changed.is_empty() {
             around.write_places(set, &all).await?;
+            if !marked.is_empty() {
+                // After a crash, shards without a stored replica set would count as new and empty. A failed write is retried.
+                around.metadata.store().await;
+            }
         }
         Ok(changed)
     }

@@ -1,8 +1,10 @@
 //! The commands that recover a set after the control nodes or too many workers have lost their disks.
 
+use std::time::Duration;
+
 use clap::Args;
 use phalanx::NodeId;
-use phalanx_data::SetName;
+use phalanx_data::{OrphanedSet, SetName};
 use phalanx_operator::forms::data as form;
 use serde_json::json;
 
@@ -13,15 +15,15 @@ use crate::target::Target;
 
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Workers remember a set's replica count and --keep. Set --spread, --where, --rank and --replace-after \
-again with `phalanx data create SET --change`.
+    after_help = "An adopted set has as many replicas as its workers held, and no --keep. Check --copies, and set --keep, \
+--spread, --where, --rank and --replace-after again with `phalanx data create SET --change`.
 Examples: phalanx data adopt
           phalanx data adopt photos"
 )]
 pub(super) struct Adopt {
     /// The set to adopt; without it, list the sets that can be adopted
     set: Option<SetName>,
-    /// Adopt it although some of its workers are unreachable
+    /// Adopt it although workers or shards are missing, and delete what is left of a removed set of the same name
     #[arg(long, requires = "set")]
     force: bool,
     #[command(flatten)]
@@ -34,27 +36,61 @@ impl Adopt {
     pub(super) async fn run(self) -> Result<(), Failure> {
         let calls = self.target.calls().await?;
         if let Some(set) = self.set {
-            calls.adopt_data_set(&set, self.force).await?;
-            return crate::output::json::done(
-                self.format.output,
-                &json!({"set": set.as_str(), "adopted": true}),
-            );
+            let orphan = calls.adopt_data_set(&set, self.force).await?;
+            orphan.iter().for_each(warn_about);
+            let done =
+                json!({"set": set.as_str(), "adopted": true, "found": orphan.as_ref().map(form::orphan)});
+            return crate::output::json::done(self.format.output, &done);
         }
         let orphans = calls.orphaned_data_sets().await?;
         if matches!(self.format.output, Format::Json) {
             return print_json(&orphans.iter().map(form::orphan).collect());
         }
-        let mut table = Table::new(&["SET", "COPIES", "OBJECTS", "SIZE", "UNREACHABLE"]).keeps(&["SET"]);
+        let mut table =
+            Table::new(&["SET", "COPIES", "LAST KEEP", "OBJECTS", "SIZE", "MISSING SHARDS", "UNREACHABLE"])
+                .keeps(&["SET"]);
         for orphan in &orphans {
             table.row([
                 orphan.set.to_string(),
                 orphan.policy.copies.to_string(),
+                remembered_keep(orphan).unwrap_or_default(),
                 orphan.objects.to_string(),
                 Size(orphan.bytes).to_string(),
+                orphan.missing_shards.len().to_string(),
                 orphan.unreachable.iter().map(NodeId::as_str).collect::<Vec<_>>().join(", "),
             ]);
         }
         print_table(&table)
+    }
+}
+
+/// The retention that the workers remember, as an argument for `--keep`.
+fn remembered_keep(orphan: &OrphanedSet) -> Option<String> {
+    let keep = Duration::from_millis(orphan.policy.keep_ms?);
+    Some(humantime::format_duration(keep).to_string().replace(' ', ""))
+}
+
+/// Reports what an adoption could not restore.
+fn warn_about(orphan: &OrphanedSet) {
+    let (set, copies) = (&orphan.set, orphan.policy.copies);
+    say!(
+        "warning: {set} now has --copies {copies}, the most that its workers held. If it was configured with more, \
+         run `phalanx data create {set} --change --copies NUMBER`"
+    );
+    if let Some(keep) = remembered_keep(orphan) {
+        say!(
+            "warning: {set} now keeps objects forever. Its workers remember --keep {keep}; if that is still right, \
+             run `phalanx data create {set} --change --keep {keep}`"
+        );
+    }
+    if !orphan.missing_shards.is_empty() {
+        say!(
+            "warning: {} shards of {set} count as empty: lists omit their objects until their workers return",
+            orphan.missing_shards.len()
+        );
+    }
+    if !orphan.outdated.is_empty() {
+        say!("warning: the objects of the removed set that was also named {set} are being deleted");
     }
 }
 

@@ -68,6 +68,7 @@ impl Cluster {
                 let sum = entries.iter().map(|entry| u128::from(*entry) + 1).sum();
                 let size = Size {
                     entries: entries.len() as u64,
+                    objects: entries.len() as u64,
                     bytes: entries.len() as u64 * 1_000,
                     sum,
                     ..Size::default()
@@ -114,7 +115,10 @@ impl Cluster {
                 self.disk(to).filled.insert(of.clone());
             }
             Step::Heal { of, to, .. } => drop(self.disk(to).damaged.remove(of)),
-            Step::Tell { .. } => panic!("nothing is new of this set"),
+            Step::Tell { of, worker } => {
+                let known = self.disk(worker).copies.get(of).map(|copy| copy.0.places.clone());
+                self.keeper.handle_told(of, worker, known.unwrap_or_default());
+            }
             Step::Release { of, worker } => {
                 let number = self.parts[usize::from(of.part.number())].places.number;
                 self.workers.get_mut(worker).unwrap().1.copies.remove(of);

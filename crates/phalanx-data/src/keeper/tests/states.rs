@@ -98,3 +98,27 @@ fn a_former_replica_stays_until_the_others_are_healed() {
     assert_eq!(cluster.holders().len(), 2);
     assert!(cluster.disk(&damaged).damaged.is_empty());
 }
+
+#[test]
+fn an_orphaned_set_names_the_shards_that_no_worker_has() {
+    let mut cluster = Cluster::with_entries(3, Policy::new(1));
+    // Only the marks remain of empty shards.
+    cluster.workers.values_mut().for_each(|(_, disk)| drop(disk.copies.remove(&first())));
+    cluster.look();
+    assert_eq!(cluster.keeper.orphan(&set()).missing_shards, []);
+    let (_, (_, lost)) = cluster.workers.pop_first().unwrap();
+    cluster.look();
+    let expected: Vec<Part> = lost.filled.iter().map(|of| of.part).collect();
+    assert!(!expected.is_empty());
+    assert_eq!(cluster.keeper.orphan(&set()).missing_shards, expected);
+}
+
+#[test]
+fn an_orphaned_set_names_the_workers_that_missed_a_removal() {
+    let mut cluster = Cluster::with_entries(2, Policy::new(2));
+    assert!(cluster.keeper.orphan(&set()).outdated.is_empty());
+    let holders = cluster.holders();
+    cluster.disk(&holders[0]).copies.values_mut().for_each(|copy| copy.0.floor = Stamp { ms: 1, lot: 0 });
+    cluster.look();
+    assert_eq!(cluster.keeper.orphan(&set()).outdated, [holders[1].clone()].into());
+}

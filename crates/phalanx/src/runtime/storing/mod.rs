@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use phalanx_base::Spawn;
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -58,6 +59,22 @@ impl Storing {
     pub(crate) fn keep(&self, name: &'static str, value: impl Into<Bytes>) {
         let begins = self.backlog().put(name, value.into());
         self.write_if(begins);
+    }
+
+    /// As [`keep`](Self::keep). The future reports whether this value, or a later one of its name, has reached the store.
+    pub(crate) fn keep_confirmed(&self, name: &'static str, value: Bytes) -> BoxFuture<'static, bool> {
+        let (storing, errors) = (self.clone(), self.errors());
+        self.keep(name, value);
+        Box::pin(async move {
+            loop {
+                storing.attempted().await;
+                // If no write has failed, only a later value can be waiting.
+                let is_stored = !storing.is_behind(name);
+                if is_stored || storing.errors() != errors {
+                    return is_stored;
+                }
+            }
+        })
     }
 
     /// How many writes have failed since the start.

@@ -102,6 +102,19 @@ impl Bench {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_value_is_confirmed_only_if_the_store_has_it() {
+    let bench = bench();
+    let keep = |name, value: &'static str| bench.storing.keep_confirmed(name, value.into());
+    bench.store.set(Health::Full);
+    assert!(!keep("a", "long").await);
+    assert!(!keep("a", "long").await);
+    assert!(keep("b", "s").await);
+    bench.store.set(Health::Good);
+    assert!(keep("a", "long").await);
+    assert_eq!(bench.store.read("a").unwrap(), b"long");
+}
+
+#[tokio::test(start_paused = true)]
 async fn what_a_full_disk_has_refused_is_stored_when_it_has_room() {
     let mut bench = bench();
     bench.storing.keep("a", &b"first"[..]);

@@ -100,11 +100,6 @@ impl Keeper {
             tokio::select! {
                 biased;
                 input = self.input.recv() => match input {
-                    Some(Input::Store(stored)) => {
-                        self.keep();
-                        self.storing.attempted().await;
-                        let _ = stored.send(());
-                    }
                     Some(input) => self.handle(input),
                     None => return,
                 },
@@ -163,7 +158,11 @@ impl Keeper {
                 self.tell_knowledge();
                 let _ = reply.send(());
             }
-            Input::Store(_) => {}
+            Input::Store(reply) => {
+                // The caller waits for the disk, so that a slow one does not hold up this task.
+                let snapshot = self.snapshot();
+                drop(reply.send(self.storing.keep_confirmed(stored::METADATA, snapshot)));
+            }
             Input::Status(reply) => drop(reply.send(self.core.status())),
             Input::Value(key, reply) => {
                 let _ = reply.send(self.core.value(&key).map(|entry| entry.value.clone()));
@@ -207,10 +206,16 @@ impl Keeper {
 
     /// Stores what must outlive the stop of a whole cluster.
     fn keep(&mut self) {
+        let snapshot = self.snapshot();
+        self.storing.keep(stored::METADATA, snapshot);
+    }
+
+    /// Serializes the state for the store, and cancels the pending periodic write.
+    fn snapshot(&mut self) -> Bytes {
         self.store_at = None;
         let snapshot = self.core.snapshot(self.wall_clock.unix_ms());
         self.store_pause = store_pause(snapshot.len());
-        self.storing.keep(stored::METADATA, snapshot);
+        snapshot
     }
 
     fn tell_knowledge(&self) {

@@ -8,6 +8,7 @@ mod keeper;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use phalanx_base::{Boot, Lane, NodeId};
 use phalanx_jobs::wire::{Frame, Kind, Opening};
 use phalanx_jobs::{Carrier, LinkNumber, Stream};
@@ -30,7 +31,7 @@ enum Input {
     Ordered(Vec<Ordered>, oneshot::Sender<Result<(), WriteError>>),
     Value(Key, oneshot::Sender<Option<Bytes>>),
     Read(Table, oneshot::Sender<Vec<(Key, Bytes)>>),
-    Store(oneshot::Sender<()>),
+    Store(oneshot::Sender<BoxFuture<'static, bool>>),
     Status(oneshot::Sender<Status>),
     /// Nothing but that time has passed.
     Time(oneshot::Sender<()>),
@@ -124,12 +125,12 @@ impl MetadataHandle {
         answer.await.unwrap_or_default()
     }
 
-    /// Stores what has changed, as it is stored a moment later anyway: for a node that is about to stop.
-    pub(crate) async fn store(&self) {
+    /// Writes all changes to this node's store now instead of a moment later. Returns whether the store has them.
+    pub(crate) async fn store(&self) -> bool {
         let (reply, answer) = oneshot::channel();
         self.tell(Input::Store(reply)).await;
-        // A node that has stopped has nothing to store.
-        let _ = answer.await;
+        let Ok(stored) = answer.await else { return false };
+        stored.await
     }
 
     /// How much there is.
