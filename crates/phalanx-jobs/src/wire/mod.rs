@@ -17,6 +17,7 @@ mod location;
 mod message;
 mod news;
 mod opening;
+#[cfg(feature = "tokio")]
 mod relay;
 mod table;
 mod topics;
@@ -38,6 +39,7 @@ pub use location::{Hosting, Locate, Located};
 pub use message::Message;
 pub use news::{NEWS_BYTES_MAX, NEWS_NAME_BYTES_MAX, News, Published};
 pub use opening::{Chunk, FETCH_NOTE_BYTES_MAX, Opening, Receipt, TransferEnd, TransferId, TransferReply};
+#[cfg(feature = "tokio")]
 pub(crate) use relay::{RELAYS_SINCE, RelayHeader};
 pub use table::{Direction, FRAME_RULES, FrameRule, Kind, rule};
 pub use topics::{TOPICS_PIECE_BYTES_MAX, TOPICS_ROOM_BYTES, TopicsPiece, TopicsSays};
