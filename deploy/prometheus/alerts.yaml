@@ -1,4 +1,4 @@
-# Alerts for clusters of Phalanx. Name this file in `rule_files` of Prometheus. docs/metrics.md says how to scrape a cluster.
+# Alerts for clusters of Phalanx. Name this file in `rule_files` of Prometheus. docs/reference/metrics.md says how to scrape a cluster.
 #
 # Each scrape job is taken for one cluster.
 groups:

@@ -5,37 +5,41 @@
 mod front_page {}
 
 #[cfg(doctest)]
-#[doc = include_str!("../../docs/data.md")]
+#[doc = include_str!("../../docs/guides/data.md")]
 mod data {}
 
 #[cfg(all(doctest, target_os = "linux"))]
-#[doc = include_str!("../../docs/drivers.md")]
+#[doc = include_str!("../../docs/reference/drivers.md")]
 mod drivers {}
 
 #[cfg(doctest)]
-#[doc = include_str!("../../docs/getting-started.md")]
+#[doc = include_str!("../../docs/tutorials/getting-started.md")]
 mod getting_started {}
 
 #[cfg(doctest)]
-#[doc = include_str!("../../docs/job-classes.md")]
+#[doc = include_str!("../../docs/tutorials/library.md")]
+mod library {}
+
+#[cfg(doctest)]
+#[doc = include_str!("../../docs/guides/job-classes.md")]
 mod job_classes {}
 
 #[cfg(doctest)]
-#[doc = include_str!("../../docs/jobs.md")]
+#[doc = include_str!("../../docs/guides/jobs.md")]
 mod jobs {}
 
 #[cfg(doctest)]
-#[doc = include_str!("../../docs/secret.md")]
+#[doc = include_str!("../../docs/guides/secret.md")]
 mod secret {}
 
 #[cfg(doctest)]
-#[doc = include_str!("../../docs/testing.md")]
+#[doc = include_str!("../../docs/guides/testing.md")]
 mod testing {}
 
 #[cfg(doctest)]
-#[doc = include_str!("../../docs/topics.md")]
+#[doc = include_str!("../../docs/guides/topics.md")]
 mod topics {}
 
 #[cfg(doctest)]
-#[doc = include_str!("../../docs/tracing.md")]
+#[doc = include_str!("../../docs/guides/tracing.md")]
 mod tracing {}

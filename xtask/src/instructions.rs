@@ -17,7 +17,7 @@ const BENCHES: [(&str, &str, u64); 2] =
     [("phalanx-jobs", "cores", 2_000), ("phalanx-placement", "placement", 10)];
 
 /// Where the table is kept, so that its history shows the change.
-const TABLE: &str = "docs/benchmarks/instructions.md";
+const TABLE: &str = "docs/reference/benchmarks/instructions.md";
 
 /// Counts all subjects, prints the table, and writes it where `--write` is said.
 pub(crate) fn run(arguments: &[String]) -> Result<ExitCode, String> {

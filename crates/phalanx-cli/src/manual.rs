@@ -86,12 +86,12 @@ fn leaves(command: &Clap, name: &str) -> Vec<String> {
 #[test]
 fn the_manual_lists_every_command() {
     let pages = pages();
-    let (_, manual) = pages.iter().find(|(name, _)| name == "docs/cli.md").unwrap();
+    let (_, manual) = pages.iter().find(|(name, _)| name == "docs/reference/cli.md").unwrap();
     let missing: Vec<String> = leaves(&Arguments::command(), "")
         .into_iter()
         .filter(|name| !manual.contains(&format!("`{name}`")) && !manual.contains(&format!("`{name} ")))
         .collect();
-    assert_eq!(missing, Vec::<String>::new(), "docs/cli.md has a table of them");
+    assert_eq!(missing, Vec::<String>::new(), "docs/reference/cli.md has a table of them");
 }
 
 #[test]

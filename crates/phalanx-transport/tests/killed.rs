@@ -19,7 +19,7 @@ use tokio::time::Instant;
 
 /// Tells this program to be the peer, with the secret as its value.
 const BE_THE_PEER: &str = "PHALANX_TEST_PEER_SECRET";
-/// Sooner than silence would have ended the link. `docs/transport.md` promises two seconds; the figures are printed, since how
+/// Sooner than silence would have ended the link. `docs/design/transport.md` promises two seconds; the figures are printed, since how
 /// fast it is says something about a loaded machine too.
 const LOST_WITHIN: Duration = Duration::from_secs(8);
 

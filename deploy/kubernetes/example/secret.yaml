@@ -1,5 +1,5 @@
 # How the two Secrets look. This file is an example: it is not applied along with the others, and the agents refuse these
-# values. `docs/deployment.md` makes real ones with `kubectl create secret`, so that they are in no file.
+# values. `docs/guides/deployment.md` makes real ones with `kubectl create secret`, so that they are in no file.
 #
 # The cluster's secret, for control nodes only: `phalanx secret generate`.
 apiVersion: v1

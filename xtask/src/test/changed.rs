@@ -68,7 +68,7 @@ mod tests {
     #[test]
     fn a_page_belongs_to_the_tests_that_read_it() {
         let workspace = workspace(vec![package(READS_PAGES, &[]), package("other", &[])]);
-        for page in ["README.md", "docs/cli.md"] {
+        for page in ["README.md", "docs/reference/cli.md"] {
             assert_eq!(holding(&workspace, &[page.to_owned()]), [READS_PAGES]);
         }
     }

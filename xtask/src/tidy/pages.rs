@@ -12,8 +12,11 @@ const FRONT_LINES_MAX: usize = 100;
 /// The most lines of a crate's README.
 const README_LINES_MAX: usize = 60;
 
-/// What has the table of pages.
+/// The project's front page.
 const FRONT: &str = "README.md";
+
+/// The page that must link to every page of the manual.
+const INDEX: &str = "docs/README.md";
 
 /// A page of the project.
 #[derive(Debug, PartialEq, Eq)]
@@ -175,25 +178,20 @@ fn commands(page: &Page, known: &Known) -> Vec<Violation> {
     found
 }
 
-/// Pages under `docs` that the front page does not name.
+/// Reports the pages of the manual that the index does not link to.
 fn missing(pages: &[Page]) -> Vec<Violation> {
-    let Some(front) = pages.iter().find(|page| page.path == FRONT) else { return Vec::new() };
-    let named: Vec<String> = front
-        .links()
-        .iter()
-        .map(|(_, link)| resolved(FRONT, link.split('#').next().unwrap_or(link)))
-        .collect();
-    let is_named = |path: &str| named.iter().any(|named| named == path || path == format!("{named}/{FRONT}"));
-    let of_docs = pages.iter().filter(|page| match page.path.split('/').collect::<Vec<_>>()[..] {
-        ["docs", _] => true,
-        ["docs", _, name] => name == FRONT,
+    let links = pages.iter().filter(|page| page.path == INDEX).flat_map(Page::links);
+    let linked: Vec<String> =
+        links.map(|(_, link)| resolved(INDEX, link.split('#').next().unwrap_or(link))).collect();
+    let is_linked = |path: &str| linked.iter().any(|link| link == path || path == format!("{link}/{FRONT}"));
+    let manual = pages.iter().filter(|page| match page.path.split('/').collect::<Vec<_>>()[..] {
+        ["docs", name] => name != FRONT,
+        ["docs", _, _] | ["docs", _, _, FRONT] => true,
         _ => false,
     });
-    of_docs
-        .filter(|page| !is_named(&page.path))
-        .map(|page| {
-            page.violation(1, format!("{FRONT} does not name this page: put it into the table of pages"))
-        })
+    manual
+        .filter(|page| !is_linked(&page.path))
+        .map(|page| page.violation(1, format!("{INDEX} does not link to this page: add it to the index")))
         .collect()
 }
 
@@ -220,8 +218,9 @@ mod tests {
         let pages = [
             page("README.md", front),
             page("docs/one.md", one),
-            page("docs/two/README.md", "[b](b.md)\n"),
-            page("docs/two/b.md", ""),
+            page("docs/README.md", "[one](one.md) [three](two/three)\n"),
+            page("docs/two/three/README.md", "[b](b.md)\n"),
+            page("docs/two/three/b.md", ""),
         ];
         assert_eq!(found(&pages), Vec::<String>::new());
     }

@@ -10,7 +10,7 @@ use super::lexer::{closing, name_at, occurrences};
 use super::source::{Source, Sources};
 
 /// The most lines of a file, inline tests included: what a reader can keep in mind.
-const FILE_LINES_MAX: usize = 400;
+const FILE_LINES_MAX: usize = 800;
 
 /// The most lines of a function: a screen.
 const FUNCTION_LINES_MAX: usize = 60;

@@ -47,7 +47,7 @@ fn tables() -> String {
 
 #[test]
 fn the_page_lists_the_keys_of_the_help() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/configuration.md");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/configuration.md");
     let page = std::fs::read_to_string(&path).unwrap();
     let (before, rest) = page.split_once(BEGIN).expect("the page has the place of the keys");
     let (present, after) = rest.split_once(END).expect("and its end");

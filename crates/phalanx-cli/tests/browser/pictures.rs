@@ -123,7 +123,7 @@ fn take(browser: &mut Browser, packer: &mut Browser, file: &Path) {
 }
 
 #[test]
-#[ignore = "it writes the pictures of docs/dashboard.md"]
+#[ignore = "it writes the pictures of docs/guides/dashboard.md"]
 fn the_pictures_of_the_manual_are_taken() {
     let place = Place::new();
     let city = City::found(&place);
@@ -133,7 +133,7 @@ fn the_pictures_of_the_manual_are_taken() {
     browser.open(&link);
     browser.reads("Latest events");
     city.controls[0].ask(&["node", "standby", "worker-5"]).ends_with(0);
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/dashboard");
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/guides/dashboard");
     fs::create_dir_all(&folder).unwrap();
     browser.evaluate("location.hash = '#/metrics'");
     within(SAMPLED, "the charts have a minute", || browser.text().contains("1 min").then_some(()));

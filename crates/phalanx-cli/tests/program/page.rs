@@ -46,17 +46,21 @@ pub(crate) fn project() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
 }
 
-/// Each page with its text, the front page first, and then the one with which users begin.
+/// Returns the path and text of each page: the README, the tutorials, then the others by file name.
 pub(crate) fn pages() -> Vec<(String, String)> {
-    let read = |name: &str| (name.to_owned(), fs::read_to_string(project().join(name)).unwrap());
-    let mut names: Vec<String> = fs::read_dir(project().join("docs"))
-        .unwrap()
-        .map(|entry| format!("docs/{}", entry.unwrap().file_name().into_string().unwrap()))
-        .filter(|name| name.ends_with(".md"))
-        .collect();
-    names.push("README.md".to_owned());
-    names.sort_by_key(|name| (name != "README.md", name != "docs/getting-started.md", name.clone()));
-    names.iter().map(|name| read(name)).collect()
+    let mut names = Vec::new();
+    for section in ["tutorials", "guides", "reference", "design"] {
+        for entry in fs::read_dir(project().join("docs").join(section)).unwrap() {
+            names.push((section, entry.unwrap().file_name().into_string().unwrap()));
+        }
+    }
+    names.retain(|(_, name)| name.ends_with(".md"));
+    names.sort_by_key(|(section, name)| (*section != "tutorials", name.clone()));
+    let paths = names.iter().map(|(section, name)| format!("docs/{section}/{name}"));
+    std::iter::once("README.md".to_owned())
+        .chain(paths)
+        .map(|path| (path.clone(), fs::read_to_string(project().join(path)).unwrap()))
+        .collect()
 }
 
 /// The parts of a page, in their order.

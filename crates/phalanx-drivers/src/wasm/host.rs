@@ -1,4 +1,4 @@
-//! The host functions: all that a guest can reach. What they are granted by, take and say stands in `docs/drivers.md`.
+//! The host functions: all that a guest can reach. What they are granted by, take and say stands in `docs/reference/drivers.md`.
 //!
 //! Each names bytes in the guest's own memory. Bytes that are not there end the guest; what is there and too large, too
 //! much or out of place is answered with a number below zero, and nothing has happened.

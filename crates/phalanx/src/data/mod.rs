@@ -79,7 +79,7 @@ pub enum SetChangeError {
     #[error(
         "cannot adopt the set {set}: a set of this name was removed, and the workers {} still hold its \
          objects. Adopt it with --force to delete these, or see \"Undo the removal of a set\" in \
-         docs/data.md to recover them",
+         docs/guides/data.md to recover them",
         workers.iter().map(NodeId::as_str).collect::<Vec<_>>().join(", ")
     )]
     RemovedSetHeld {
@@ -91,7 +91,7 @@ pub enum SetChangeError {
     /// The set cannot be adopted, because the control nodes remember its removal.
     #[error(
         "cannot adopt the set {0}: it was removed, and this cluster erases it from every worker that connects. \
-         Stop any restored worker, and see \"Undo the removal of a set\" in docs/data.md"
+         Stop any restored worker, and see \"Undo the removal of a set\" in docs/guides/data.md"
     )]
     Removed(SetName),
     /// The change is in effect, but this control node could not write it to its store.

@@ -1,4 +1,4 @@
-//! The one list of metrics: from it come what nodes tell, the reference in `docs/metrics.md` and the tests.
+//! The one list of metrics: from it come what nodes tell, the reference in `docs/reference/metrics.md` and the tests.
 //!
 //! A new metric is a line here, and one where it is told.
 

@@ -51,7 +51,7 @@ fn tables() -> String {
 
 #[test]
 fn the_page_lists_the_names() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/metrics.md");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/metrics.md");
     let page = std::fs::read_to_string(&path).unwrap();
     let (before, rest) = page.split_once(BEGIN).expect("the page has the place of the names");
     let (present, after) = rest.split_once(END).expect("and its end");

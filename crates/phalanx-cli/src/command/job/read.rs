@@ -213,7 +213,7 @@ mod tests {
 
     #[test]
     fn the_sample_of_the_manual_is_a_job() {
-        let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/jobs.md");
+        let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/guides/jobs.md");
         let page = std::fs::read_to_string(page).unwrap();
         let sample = page.split("```toml\n").find(|part| part.starts_with("name = ")).unwrap();
         let spec = read(sample.split("```").next().unwrap()).unwrap();
