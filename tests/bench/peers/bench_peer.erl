@@ -1,51 +1,52 @@
-%% Both ends of the Erlang peer. Orders and answers are lines, as those of the other peers.
+%% The client and server of the Erlang benchmark peer. Commands and results use the same line protocol as the other
+%% peers.
 -module(bench_peer).
 -export([serve/0, ask/1, echo/1, sink/1]).
 
 -define(MESSAGE_BYTES, 1048576).
 
-%% The end that answers.
+%% Starts the server, which runs until standard input closes.
 serve() ->
     spawn(fun() ->
         io:format("ready~n"),
-        input_ends()
+        await_eof()
     end).
 
-input_ends() ->
+await_eof() ->
     case io:get_line("") of
-        Line when is_list(Line) -> input_ends();
+        Line when is_list(Line) -> await_eof();
         _ -> halt(0)
     end.
 
 echo(Payload) -> Payload.
 
-%% Takes messages until somebody wants to know how many.
-sink(Taken) ->
+%% Counts messages until the sender requests the count.
+sink(Received) ->
     receive
-        {From, how_many} -> From ! {taken, Taken};
-        Payload when byte_size(Payload) =:= ?MESSAGE_BYTES -> sink(Taken + 1)
+        {From, get_count} -> From ! {received, Received};
+        Payload when byte_size(Payload) =:= ?MESSAGE_BYTES -> sink(Received + 1)
     end.
 
-%% The end that asks.
+%% Starts the client, which runs the commands on standard input.
 ask([Node]) ->
     true = net_kernel:connect_node(Node),
     spawn(fun() ->
         io:format("ready~n"),
-        orders(Node)
+        command_loop(Node)
     end).
 
-orders(Node) ->
+command_loop(Node) ->
     case io:get_line("") of
         Line when is_list(Line) ->
-            Words = string:lexemes(Line, " \n"),
-            try answer(Node, Words)
-            catch _:Why -> io:format("error ~0p~n", [Why])
+            Command = string:lexemes(Line, " \n"),
+            try run_command(Node, Command)
+            catch _:Reason -> io:format("error ~0p~n", [Reason])
             end,
-            orders(Node);
+            command_loop(Node);
         _ -> halt(0)
     end.
 
-answer(Node, ["calls", Concurrency, Bytes, Duration]) ->
+run_command(Node, ["calls", Concurrency, Bytes, Duration]) ->
     Payload = binary:copy(<<7>>, list_to_integer(Bytes)),
     Begin = now_us(),
     End = Begin + 1000 * list_to_integer(Duration),
@@ -53,13 +54,13 @@ answer(Node, ["calls", Concurrency, Bytes, Duration]) ->
     Lanes = [spawn_link(fun() -> Self ! {self(), lane(Node, Payload, End, [])} end)
              || _ <- lists:seq(1, list_to_integer(Concurrency))],
     Latencies = lists:append([receive {Lane, Times} -> Times end || Lane <- Lanes]),
-    tell(Latencies, 0, now_us() - Begin);
-answer(Node, ["bulk", Bytes]) ->
+    report(Latencies, 0, now_us() - Begin);
+run_command(Node, ["bulk", Bytes]) ->
     Begin = now_us(),
     Count = list_to_integer(Bytes) div ?MESSAGE_BYTES,
     send(Node, Count, infinity, Begin),
-    tell([], Count * ?MESSAGE_BYTES, now_us() - Begin);
-answer(Node, ["beside", Bytes, Rate, Duration]) ->
+    report([], Count * ?MESSAGE_BYTES, now_us() - Begin);
+run_command(Node, ["beside", Bytes, Rate, Duration]) ->
     Begin = now_us(),
     Self = self(),
     Count = list_to_integer(Bytes) div ?MESSAGE_BYTES,
@@ -78,7 +79,7 @@ answer(Node, ["beside", Bytes, Rate, Duration]) ->
     end || Number <- lists:seq(1, list_to_integer(Duration))],
     Latencies = [receive {Call, Time} -> Time end || Call <- Calls],
     Elapsed = receive {Sender, Time} -> Time end,
-    tell(Latencies, Count * ?MESSAGE_BYTES, Elapsed).
+    report(Latencies, Count * ?MESSAGE_BYTES, Elapsed).
 
 lane(Node, Payload, End, Times) ->
     Before = now_us(),
@@ -89,8 +90,8 @@ lane(Node, Payload, End, Times) ->
         false -> Times
     end.
 
-%% Sends so many messages, at most so many bytes a second, and waits until all are taken. Whoever sends more than the link takes is
-%% suspended by the runtime: nobody has to do more than this.
+%% Sends Count messages at no more than Rate bytes per second, and waits until all are received. The runtime suspends a
+%% sender that outpaces the connection, so no explicit backpressure is needed.
 send(Node, Count, Rate, Begin) ->
     Sink = spawn(Node, ?MODULE, sink, [0]),
     Payload = binary:copy(<<7>>, ?MESSAGE_BYTES),
@@ -98,8 +99,8 @@ send(Node, Count, Rate, Begin) ->
         wait_for(Begin, Sent * ?MESSAGE_BYTES, Rate),
         Sink ! Payload
     end || Sent <- lists:seq(0, Count - 1)],
-    Sink ! {self(), how_many},
-    Count = receive {taken, Taken} -> Taken end,
+    Sink ! {self(), get_count},
+    Count = receive {received, Received} -> Received end,
     ok.
 
 wait_for(_, _, infinity) -> ok;
@@ -113,12 +114,12 @@ wait_until(Due) ->
 
 now_us() -> erlang:monotonic_time(microsecond).
 
-tell(Latencies, Bytes, Elapsed) ->
+report(Latencies, Bytes, Elapsed) ->
     Sorted = list_to_tuple(lists:sort(Latencies)),
     Count = tuple_size(Sorted),
-    At = fun(Part) -> case Count of
+    At = fun(Percentile) -> case Count of
         0 -> 0;
-        _ -> element(min(Count, Count * Part div 100 + 1), Sorted)
+        _ -> element(min(Count, Count * Percentile div 100 + 1), Sorted)
     end end,
     io:format("calls=~w failed=0 bytes=~w seconds=~w p50_us=~w p99_us=~w max_us=~w~n",
               [Count, Bytes, Elapsed / 1000000, At(50), At(99), At(100)]).

@@ -1,9 +1,9 @@
-"""Many clients of Debian's python3-paho-mqtt in one process, steered by lines on the standard input.
+"""Runs many MQTT clients (Debian's python3-paho-mqtt) in one process, controlled by commands on standard input.
 
-    fleet.py PORT...           connects the subscribers, one port after the other, and says "ready"
-    publish COUNT              each publisher publishes so many messages of QoS 1 and 2, and waits until they are acknowledged
-    check                      says what each subscriber has got of what was acknowledged
-    publish-at PORT COUNT      the same by one new publisher there
+    fleet.py PORT...        connects the subscribers to the ports round-robin, then reports "ready"
+    publish COUNT           each publisher sends COUNT messages at QoS 1 and at QoS 2, and waits for acknowledgements
+    publish-at PORT COUNT   the same, with one new publisher on PORT
+    check                   reports how many acknowledged messages the subscribers missed or received twice
 """
 
 import json
@@ -15,30 +15,30 @@ import paho.mqtt.client as mqtt
 
 SUBSCRIBERS = 50
 PUBLISHERS = 40
-PATIENCE = 60
+TIMEOUT_SECONDS = 60
 
 
 class Subscriber:
     def __init__(self, number, port):
         self.port = port
-        self.got = {}
+        self.received = {}
         self.is_subscribed = threading.Event()
-        self.is_lost = False
+        self.is_disconnected = False
         self.client = mqtt.Client(f"subscriber-{number}", clean_session=True)
         self.client.on_connect = lambda client, *_: client.subscribe([("fleet/+/1", 1), ("fleet/+/2", 2)])
         self.client.on_subscribe = lambda *_: self.is_subscribed.set()
-        self.client.on_message = self.take
-        self.client.on_disconnect = self.lose
+        self.client.on_message = self.on_message
+        self.client.on_disconnect = self.on_disconnect
         self.client.connect("127.0.0.1", port)
         self.client.loop_start()
 
-    def take(self, _client, _data, message):
+    def on_message(self, _client, _data, message):
         payload = message.payload.decode()
-        self.got[payload] = self.got.get(payload, 0) + 1
+        self.received[payload] = self.received.get(payload, 0) + 1
 
-    def lose(self, *_):
-        # It stays away: what it would miss is no matter of this test.
-        self.is_lost = True
+    def on_disconnect(self, *_):
+        # Do not reconnect. This test does not cover messages sent to a disconnected subscriber.
+        self.is_disconnected = True
         self.client.disconnect()
 
 
@@ -52,51 +52,51 @@ def publish(port, name, count, acknowledged):
             payload = f"{name} {number} {qos}"
             sent.append((payload, client.publish(f"fleet/{name}/{qos}", payload, qos)))
     for payload, info in sent:
-        info.wait_for_publish(PATIENCE)
+        info.wait_for_publish(TIMEOUT_SECONDS)
         if info.is_published():
             acknowledged.append(payload)
     client.disconnect()
     client.loop_stop()
 
 
-def say(**words):
-    print(json.dumps(words), flush=True)
+def report(**fields):
+    print(json.dumps(fields), flush=True)
 
 
 def missing(subscriber, acknowledged):
-    return [payload for payload in acknowledged if payload not in subscriber.got]
+    return [payload for payload in acknowledged if payload not in subscriber.received]
 
 
 def main():
     ports = [int(port) for port in sys.argv[1:]]
     subscribers = [Subscriber(number, ports[number % len(ports)]) for number in range(SUBSCRIBERS)]
     for subscriber in subscribers:
-        assert subscriber.is_subscribed.wait(PATIENCE), f"no SUBACK from {subscriber.port}"
-    say(ready=len(subscribers))
+        assert subscriber.is_subscribed.wait(TIMEOUT_SECONDS), f"no SUBACK from {subscriber.port}"
+    report(ready=len(subscribers))
     acknowledged, rounds = [], 0
     for line in sys.stdin:
-        words = line.split()
+        command = line.split()
         rounds += 1
-        if words[0] == "publish":
+        if command[0] == "publish":
             names = [(ports[number % len(ports)], f"publisher-{rounds}-{number}") for number in range(PUBLISHERS)]
-            threads = [threading.Thread(target=publish, args=(port, name, int(words[1]), acknowledged)) for port, name in names]
+            threads = [threading.Thread(target=publish, args=(port, name, int(command[1]), acknowledged)) for port, name in names]
             for thread in threads:
                 thread.start()
             for thread in threads:
                 thread.join()
-            say(acknowledged=len(acknowledged))
-        elif words[0] == "publish-at":
+            report(acknowledged=len(acknowledged))
+        elif command[0] == "publish-at":
             before, begin = len(acknowledged), time.monotonic()
-            publish(int(words[1]), f"late-{rounds}", int(words[2]), acknowledged)
-            say(acknowledged=len(acknowledged) - before, seconds=time.monotonic() - begin)
-        elif words[0] == "check":
-            alive = [subscriber for subscriber in subscribers if not subscriber.is_lost]
-            deadline = time.monotonic() + PATIENCE
+            publish(int(command[1]), f"late-{rounds}", int(command[2]), acknowledged)
+            report(acknowledged=len(acknowledged) - before, seconds=time.monotonic() - begin)
+        elif command[0] == "check":
+            alive = [subscriber for subscriber in subscribers if not subscriber.is_disconnected]
+            deadline = time.monotonic() + TIMEOUT_SECONDS
             while any(missing(subscriber, acknowledged) for subscriber in alive) and time.monotonic() < deadline:
                 time.sleep(0.02)
-            lacking = sum(len(missing(subscriber, acknowledged)) for subscriber in alive)
-            twice = sum(1 for subscriber in alive for payload, count in subscriber.got.items() if payload.endswith(" 2") and count > 1)
-            say(subscribers=len(alive), lacking=lacking, twice=twice)
+            missed = sum(len(missing(subscriber, acknowledged)) for subscriber in alive)
+            duplicates = sum(1 for subscriber in alive for payload, count in subscriber.received.items() if payload.endswith(" 2") and count > 1)
+            report(subscribers=len(alive), lacking=missed, twice=duplicates)
 
 
 main()

@@ -1,4 +1,4 @@
-"""A member of a group, with Debian's python3-paho-mqtt and MQTT 5: prints each message, and acknowledges it then.
+"""A shared-subscription member (Debian's python3-paho-mqtt, MQTT 5) that prints each message, then acknowledges it.
 
     worker.py PORT ID SUBSCRIPTION
 """
