@@ -1,4 +1,4 @@
-# Control nodes find each other by the EndpointSlices of their Service, and may do nothing else.
+# Control nodes discover each other through the EndpointSlices of their Service. They need no other permission.
 apiVersion: v1
 kind: ServiceAccount
 metadata:

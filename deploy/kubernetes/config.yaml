@@ -1,4 +1,4 @@
-# What the agents are told. The secrets are not here, see example/secret.yaml; a node's name is that of its Pod.
+# Configuration of the agents. For the secrets, see example/secret.yaml. Each node is named after its Pod.
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -9,18 +9,18 @@ data:
     cluster = "media"
     role = "control"
     listen = "0.0.0.0:7000"
-    # By the API, which tells of changes at once; and by DNS, should the API not answer.
+    # The Kubernetes API reports changes immediately. DNS is the fallback if the API is unavailable.
     discover = [
         "phalanx://phalanx-control;discover=kubernetes",
         "phalanx://phalanx-control.phalanx;discover=kubernetes-dns",
     ]
-    # As many as the StatefulSet has replicas. A Pod that gave up is started anew.
+    # Must equal the replicas of the StatefulSet. An agent that misses the deadline exits and is restarted.
     expected-controls = 3
     form-deadline = "5m"
     probe = "0.0.0.0:7080"
   worker.toml: |
     cluster = "media"
     role = "worker"
-    # DNS needs no permission.
+    # DNS discovery needs no Kubernetes API permissions.
     discover = ["phalanx://phalanx-control.phalanx;discover=kubernetes-dns"]
     probe = "0.0.0.0:7080"

@@ -8,13 +8,13 @@ metadata:
     app.kubernetes.io/component: control
 spec:
   clusterIP: None
-  # Control nodes are ready when they have found each other, so they must be found before they are ready.
+  # Control nodes become ready only after they discover each other, so unready Pods must be discoverable.
   publishNotReadyAddresses: true
   selector:
     app.kubernetes.io/name: phalanx
     app.kubernetes.io/component: control
   ports:
-    # The name is what discovery looks for.
+    # Discovery looks up the port by this name.
     - name: phalanx
       port: 7000
       targetPort: phalanx
@@ -31,7 +31,7 @@ metadata:
 spec:
   serviceName: phalanx-control
   replicas: 3
-  # One after the other would wait for ever: the first one is ready when the others are there.
+  # Ordered startup would deadlock, because the first Pod is not ready until the others have started.
   podManagementPolicy: Parallel
   selector:
     matchLabels:
@@ -44,7 +44,7 @@ spec:
         app.kubernetes.io/component: control
     spec:
       serviceAccountName: phalanx-control
-      # A node that leaves hands over its workers, for a minute at most, and lets its tasks stop.
+      # On shutdown, a control node hands over its workers (up to a minute) and stops its own tasks.
       terminationGracePeriodSeconds: 120
       securityContext:
         runAsNonRoot: true
@@ -53,7 +53,7 @@ spec:
         fsGroup: 10001
         seccompProfile:
           type: RuntimeDefault
-      # On three machines, or the cluster is no safer than one of them.
+      # Use three different machines, so that the cluster survives the loss of one.
       affinity:
         podAntiAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:
@@ -81,8 +81,9 @@ spec:
                   fieldPath: metadata.name
             - name: PHALANX_SECRET_FILE
               value: /etc/phalanx-secret/secret
-            # Callers may run no program here. Should you allow some, they gain no privileges. It is not in the ConfigMap, which Pods
-            # of an earlier version read too while they are replaced.
+            # The process driver is disabled by default. If you enable it, this setting prevents programs from gaining
+            # privileges. It is not in the ConfigMap because Pods of an older version also read that during a rolling
+            # upgrade.
             - name: PHALANX_DRIVERS_PROCESS_NO_NEW_PRIVILEGES
               value: "true"
           ports:
@@ -131,7 +132,7 @@ spec:
         - name: config
           configMap:
             name: phalanx
-        # Mode 0400. With fsGroup the group may read it as well, which the program mentions and accepts.
+        # Mode 0400. fsGroup also makes the file group-readable, which the agent reports but accepts.
         - name: secret
           secret:
             secretName: phalanx
@@ -140,7 +141,7 @@ spec:
           emptyDir:
             medium: Memory
             sizeLimit: 1Mi
-  # Generation, roster and peers: so a node that restarts is known, and knows the others.
+  # Persists the node's generation, roster and peers, so that it can rejoin the cluster after a restart.
   volumeClaimTemplates:
     - metadata:
         name: data
@@ -150,7 +151,7 @@ spec:
           requests:
             storage: 256Mi
 ---
-# Two of three are a majority; a second one is not taken away before the first is back.
+# Evict one control node at a time, so that two of the three remain as a majority.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:

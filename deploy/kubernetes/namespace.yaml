@@ -1,4 +1,4 @@
-# Everything here is in this namespace. Its name stands in the addresses in config.yaml, too.
+# The namespace of all these resources. If you rename it, also change the discovery addresses in config.yaml.
 apiVersion: v1
 kind: Namespace
 metadata:

@@ -1,4 +1,4 @@
-# Workers have no state of their own and no names that last: when a Pod goes, another worker takes its place at once.
+# These workers have no persistent state or stable names. When a Pod is deleted, a new worker replaces it immediately.
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -19,7 +19,7 @@ spec:
         app.kubernetes.io/name: phalanx
         app.kubernetes.io/component: worker
     spec:
-      # It asks DNS, and the API for nothing.
+      # Workers use DNS discovery and never call the Kubernetes API.
       automountServiceAccountToken: false
       # Keep this at least 15 s above the longest stop-grace of your jobs (30 s by default).
       terminationGracePeriodSeconds: 60
@@ -47,11 +47,12 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.name
-            # What it has can never pose as a control node.
+            # Unlike the cluster secret, the worker credential cannot be used to impersonate a control node.
             - name: PHALANX_WORKER_CREDENTIAL_FILE
               value: /etc/phalanx-worker/credential
-            # Callers may run no program here. Should you allow some, they gain no privileges. It is not in the ConfigMap, which Pods
-            # of an earlier version read too while they are replaced.
+            # The process driver is disabled by default. If you enable it, this setting prevents programs from gaining
+            # privileges. It is not in the ConfigMap because Pods of an older version also read that during a rolling
+            # upgrade.
             - name: PHALANX_DRIVERS_PROCESS_NO_NEW_PRIVILEGES
               value: "true"
           ports:
@@ -97,7 +98,7 @@ spec:
         - name: config
           configMap:
             name: phalanx
-        # Mode 0400. With fsGroup the group may read it as well, which the program mentions and accepts.
+        # Mode 0400. fsGroup also makes the file group-readable, which the agent reports but accepts.
         - name: credential
           secret:
             secretName: phalanx-worker

@@ -1,6 +1,7 @@
-# Alerts for clusters of Phalanx. Name this file in `rule_files` of Prometheus. docs/reference/metrics.md says how to scrape a cluster.
+# Prometheus alerting rules for Phalanx. Add this file to `rule_files`. docs/reference/metrics.md explains how to scrape
+# a cluster.
 #
-# Each scrape job is taken for one cluster.
+# The rules assume one scrape job per cluster.
 groups:
   - name: phalanx
     rules:
@@ -10,8 +11,8 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "{{ $labels.instance }} sees no more than half of the control nodes."
-          remedy: "See `phalanx status` there, and the network between the control nodes. Remove those that will not come back by `phalanx remove`."
+          summary: "{{ $labels.instance }} cannot reach a majority of the control nodes."
+          remedy: "Run `phalanx status` on that node and check the network between the control nodes. Remove permanently lost control nodes with `phalanx remove`."
 
       - alert: PhalanxNotReady
         expr: phalanx_ready == 0
@@ -19,8 +20,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} does not serve."
-          remedy: "`phalanx status` there says why, and what to do."
+          summary: "{{ $labels.instance }} is not ready."
+          remedy: "Run `phalanx status` on that node to see the cause and the fix."
 
       - alert: PhalanxControlNodeDown
         expr: max by (job) (phalanx_members{liveness="down"}) > 0
@@ -28,8 +29,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $value }} control nodes of {{ $labels.job }} are down."
-          remedy: "`phalanx status` names them. Start them again, or remove them by `phalanx remove`."
+          summary: "Cluster {{ $labels.job }}: {{ $value }} control node(s) down."
+          remedy: "Run `phalanx status` to list them. Restart them, or remove them with `phalanx remove`."
 
       - alert: PhalanxWorkersMissing
         expr: >
@@ -39,8 +40,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $value }} workers of {{ $labels.job }} went without a word."
-          remedy: "`phalanx node ls` names them. Start them again, or forget them by `phalanx node forget`."
+          summary: "Cluster {{ $labels.job }}: {{ $value }} worker(s) disconnected unexpectedly and did not return."
+          remedy: "Run `phalanx node ls` to list them. Restart them, or remove them with `phalanx node forget`."
 
       - alert: PhalanxCallsUnknown
         expr: >
@@ -50,8 +51,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "More than one call of a hundred in {{ $labels.job }} ends without its caller knowing whether it ran."
-          remedy: "See which links end (phalanx_links_lost_total), and whether workers are killed."
+          summary: "Cluster {{ $labels.job }}: more than 1% of calls have an unknown outcome, so the caller cannot tell whether they ran."
+          remedy: "Check for lost connections (phalanx_links_lost_total) and for workers that crash or are killed."
 
       - alert: PhalanxJobShort
         expr: >
@@ -61,8 +62,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $value }} instances of the job {{ $labels.name }} run, fewer than it is to have."
-          remedy: "`phalanx job describe {{ $labels.name }}` says what it waits for."
+          summary: "Job {{ $labels.name }} has fewer instances than desired: {{ $value }} running or succeeded."
+          remedy: "Run `phalanx job describe {{ $labels.name }}` to see what the job is waiting for."
 
       - alert: PhalanxJobNeedsOperator
         expr: sum by (job, status) (phalanx_jobs{status=~"failed|paused"}) > 0
@@ -70,8 +71,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $value }} jobs of {{ $labels.job }} are {{ $labels.status }}."
-          remedy: "`phalanx job ls` gives the reason. Apply a corrected job file, or retry with `phalanx job start`."
+          summary: "Cluster {{ $labels.job }}: {{ $value }} job(s) {{ $labels.status }}."
+          remedy: "Run `phalanx job ls` to see the reason. Apply a corrected job file, or retry with `phalanx job start`."
 
       - alert: PhalanxDataUnavailable
         expr: sum by (job, set) (phalanx_data_shards_unavailable) > 0
@@ -79,8 +80,8 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "{{ $value }} shards of the set {{ $labels.set }} have no read quorum."
-          remedy: "`phalanx data show {{ $labels.set }}` names the unreachable workers. Bring them back."
+          summary: "Data set {{ $labels.set }}: {{ $value }} shard(s) without a read quorum."
+          remedy: "Run `phalanx data show {{ $labels.set }}` to list the unreachable workers, and bring them back online."
 
       - alert: PhalanxDataDamaged
         expr: phalanx_data_damaged_objects > 0 or phalanx_data_index_lost > 0 or phalanx_data_store_unavailable > 0
@@ -88,8 +89,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "The data store of {{ $labels.instance }} has unrepaired objects, has lost its index, or does not answer."
-          remedy: "`phalanx doctor` says which. Check the disk, and run `phalanx data scrub`."
+          summary: "The data store of {{ $labels.instance }} has unrepaired objects, has lost its index, or is unavailable."
+          remedy: "Run `phalanx doctor` to see which applies. Check the disk, then run `phalanx data scrub`."
 
       - alert: PhalanxDataShort
         expr: sum by (job, set) (phalanx_data_parts_short) > 0
@@ -97,16 +98,16 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $value }} parts of the set {{ $labels.set }} lack copies."
-          remedy: "`phalanx data show {{ $labels.set }}` has them. Bring the missing workers back, or start others with data."
+          summary: "Data set {{ $labels.set }}: {{ $value }} under-replicated shard(s)."
+          remedy: "Run `phalanx data show {{ $labels.set }}` for details. Bring the missing workers back online, or add workers that store data."
 
       - alert: PhalanxEventsLost
         expr: increase(phalanx_events_lost_total[10m]) > 0
         labels:
           severity: warning
         annotations:
-          summary: "Tasks on {{ $labels.instance }} told more events than there was room for."
-          remedy: "See how long handlers of events take (phalanx_event_handler_duration_seconds), or let the tasks tell less."
+          summary: "{{ $labels.instance }} dropped task events because its event buffer was full."
+          remedy: "Check for slow event handlers (phalanx_event_handler_duration_seconds), or make the tasks emit fewer events."
 
       - alert: PhalanxHandlersBlock
         expr: phalanx_user_threads_spare > 0
@@ -114,16 +115,16 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "Handlers block all threads for the user's code on {{ $labels.instance }}."
-          remedy: "Wrap what blocks in `cx.blocking`."
+          summary: "Handlers are blocking all application threads on {{ $labels.instance }}."
+          remedy: "Move blocking code in handlers into `cx.blocking`."
 
       - alert: PhalanxWrongSecret
         expr: increase(phalanx_handshakes_refused_total{reason="wrong_secret"}[10m]) > 0
         labels:
           severity: warning
         annotations:
-          summary: "A node with a wrong secret dials {{ $labels.instance }}."
-          remedy: "The log of that control node says where it comes from. Give it the secret of this cluster, or keep it out."
+          summary: "{{ $labels.instance }} rejected a connection from a node with the wrong cluster secret."
+          remedy: "Find the peer's address in the log of that control node. Give the peer this cluster's secret, or block it."
 
       - alert: PhalanxStoreErrors
         expr: increase(phalanx_store_errors_total[10m]) > 0
@@ -131,4 +132,4 @@ groups:
           severity: critical
         annotations:
           summary: "{{ $labels.instance }} cannot write to its store."
-          remedy: "`phalanx status` there says why: mostly the disk is full."
+          remedy: "Run `phalanx status` on that node to see the cause. The most common cause is a full disk."

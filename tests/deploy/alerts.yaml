@@ -1,10 +1,10 @@
-# What `promtool test rules` checks of deploy/prometheus/alerts.yaml: each alert fires for its reason, and not before.
+# `promtool test rules` cases for deploy/prometheus/alerts.yaml. Alerts must fire on their conditions, and no earlier.
 rule_files:
   - ../../deploy/prometheus/alerts.yaml
 evaluation_interval: 1m
 
 tests:
-  - name: a cluster that is well
+  - name: a healthy cluster
     interval: 1m
     input_series:
       - { series: 'phalanx_majority{job="p",instance="c1"}', values: 1x30 }
@@ -27,7 +27,7 @@ tests:
     promql_expr_test:
       - { expr: 'ALERTS', eval_time: 25m, exp_samples: [] }
 
-  - name: a cluster where everything goes wrong after ten minutes
+  - name: a cluster with failures after ten minutes
     interval: 1m
     input_series:
       - { series: 'phalanx_majority{job="p",instance="c1"}', values: 1x10 0x20 }

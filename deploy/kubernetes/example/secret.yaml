@@ -1,7 +1,8 @@
-# How the two Secrets look. This file is an example: it is not applied along with the others, and the agents refuse these
-# values. `docs/guides/deployment.md` makes real ones with `kubectl create secret`, so that they are in no file.
+# An example of the two Secrets. This file is not applied with the other manifests, and the agents reject its
+# placeholder values. `docs/guides/deployment.md` creates the real Secrets with `kubectl create secret`, which keeps
+# them out of manifests.
 #
-# The cluster's secret, for control nodes only: `phalanx secret generate`.
+# The cluster secret, for control nodes only: `phalanx secret generate`.
 apiVersion: v1
 kind: Secret
 metadata:
@@ -11,7 +12,7 @@ type: Opaque
 stringData:
   secret: replace-with-the-output-of-phalanx-secret-generate
 ---
-# What workers have instead: `phalanx secret generate --worker FILE-WITH-THE-SECRET`.
+# The worker credential, derived from the secret: `phalanx secret generate --worker FILE-WITH-THE-SECRET`.
 apiVersion: v1
 kind: Secret
 metadata:
