@@ -1,19 +1,20 @@
-//! For programs that replace a part of a node: the traits of an [`Environment`](crate::Environment), and every type that their methods
-//! name.
+//! Extension points for replacing components of a node: the traits of an [`Environment`](crate::Environment),
+//! and every type in their method signatures.
 //!
 //! | to replace | implement |
 //! |---|---|
-//! | the network | [`Network`], with [`UdpSocket`], and [`Tcp`] with [`TcpListener`] where links may go over TCP |
-//! | how names become addresses | [`Resolver`] |
-//! | how control nodes are found | [`Discover`] |
-//! | what outlives the process | [`Store`] |
+//! | the network | [`Network`] and [`UdpSocket`], plus [`Tcp`] and [`TcpListener`] for links over TCP |
+//! | name resolution | [`Resolver`] |
+//! | discovery of control nodes | [`Discover`] |
+//! | persistent storage | [`Store`] |
 //! | threads | [`Spawn`] |
-//! | randomness, the time of day | [`Entropy`], [`WallClock`] |
-//! | what a node says of its load | [`Meter`] |
-//! | who records the spans of calls | [`Tracer`], with [`Span`]: the builders take it by `tracer` |
+//! | randomness, the wall clock | [`Entropy`], [`WallClock`] |
+//! | load measurement | [`Meter`] |
+//! | tracing of calls | [`Tracer`] and [`Span`]; pass the tracer to the builder's `tracer` method |
 //!
-//! An [`Observer`] hears what workers decide. The traits of a job class are at the [root](crate): [`JobClass`](crate::JobClass),
-//! [`JobHandler`](crate::JobHandler) and [`EventHandler`](crate::EventHandler).
+//! An [`Observer`] is notified of workers' decisions. The traits for job classes are in the [crate
+//! root](crate): [`JobClass`](crate::JobClass), [`JobHandler`](crate::JobHandler) and
+//! [`EventHandler`](crate::EventHandler).
 
 pub use phalanx_base::{ClusterSeal, DnsName, Entropy, HostError, SEAL_BYTES, Spawn, Threads, Work};
 pub use phalanx_discovery::{

@@ -1,4 +1,5 @@
-//! What both builders collect, and the first steps of both starts: name, boot, socket.
+//! The builder settings and first startup steps that control nodes and workers share: choosing a name and a
+//! boot, and binding the socket.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -25,13 +26,14 @@ use crate::runtime::stored;
 use crate::runtime::stored_drain::StoredDrain;
 use crate::runtime::storing::Storing;
 
-/// What both builders offer, written once.
+/// Defines the methods that the control node and worker builders have in common.
 macro_rules! node_builder {
     ($builder:ident, $listen:literal) => {
         impl $builder {
-            /// The node's name, which no other node of the cluster has. Without one it gets a random one, which it keeps in its store;
-            /// the default store forgets, so that it is another node at each start, and the former one counts for majorities of
-            /// control nodes for a day. Give control nodes a name, or a [`FileStore`](crate::FileStore).
+            /// Sets the node's name, which must be unique in the cluster. By default the node picks a random
+            /// name and saves it in its store. The default store is in memory, so an unnamed node is a new
+            /// node at each start, and its former name still counts towards the majority of control nodes for
+            /// a day. Give control nodes a name or a [`FileStore`](crate::FileStore).
             pub fn id(mut self, id: &str) -> Self {
                 self.setup.set_id(id);
                 self
@@ -43,25 +45,27 @@ macro_rules! node_builder {
                 self
             }
 
-            /// How to find control nodes. May be called several times: what all strategies find is tried.
+            /// Adds a strategy for discovering control nodes. Can be called several times; the node tries the
+            /// addresses from all strategies.
             pub fn discover(mut self, strategy: impl phalanx_discovery::Discover) -> Self {
                 self.setup.discover(strategy);
                 self
             }
 
-            /// Where control nodes are: `"10.0.0.1:7000, 10.0.0.2"`, a socket, or a list. As [`discover`](Self::discover), with these addresses.
+            /// Adds fixed addresses of control nodes: a string such as `"10.0.0.1:7000, 10.0.0.2"`, a socket
+            /// address, or a list. This is a shorthand for [`discover`](Self::discover) with a static list.
             pub fn peers(mut self, peers: impl crate::IntoPeers) -> Self {
                 self.setup.peers(peers);
                 self
             }
 
-            /// What the node is labelled with.
+            /// Sets the node's labels.
             pub fn labels(mut self, labels: phalanx_base::Labels) -> Self {
                 self.setup.labels = labels;
                 self
             }
 
-            /// Adds a job class that the node runs.
+            /// Registers the handler for a job class that the node runs.
             pub fn job<C: phalanx_jobs::JobClass>(
                 mut self,
                 handler: impl phalanx_jobs::JobHandler<C>,
@@ -71,27 +75,29 @@ macro_rules! node_builder {
                 self
             }
 
-            /// Timing and caps.
+            /// Sets the node's timeouts and limits.
             pub fn config(mut self, config: crate::Config) -> Self {
                 self.setup.config = config;
                 self
             }
 
-            /// Records the spans of calls, such as the tracer of the crate `phalanx-telemetry` does for OpenTelemetry. Without one the node
-            /// passes traces on, and records none.
+            /// Sets the tracer that records the spans of calls, such as the OpenTelemetry tracer from
+            /// `phalanx-telemetry`. Without one, the node propagates traces but records no spans.
             pub fn tracer(mut self, tracer: impl phalanx_jobs::Tracer) -> Self {
                 self.setup.tracer = Some(std::sync::Arc::new(tracer));
                 self
             }
 
-            /// The node speaks no later version of the wire than this, as an older one does: for tests of mixed clusters.
+            /// Limits the node to wire versions up to `wire_max`, like an older release. For tests of
+            /// mixed-version clusters.
             #[doc(hidden)]
             pub fn speaking(mut self, wire_max: u16) -> Self {
                 self.setup.wire.max = wire_max;
                 self
             }
 
-            /// What the node takes from outside; the real world unless something else is given here.
+            /// Sets the node's network, clock, store and other external dependencies. The default is the real
+            /// environment.
             pub fn environment(mut self, environment: crate::Environment) -> Self {
                 self.setup.environment = Some(environment);
                 self
@@ -101,11 +107,11 @@ macro_rules! node_builder {
 }
 pub(crate) use node_builder;
 
-/// What a builder has been told. The first mistake is kept until `start`.
+/// The settings that a builder has collected. The first error is kept and returned by `start`.
 pub(crate) struct Setup {
     pub(crate) cluster: String,
     pub(crate) credential: Credential,
-    /// The invitation or the passport of a worker that has one.
+    /// The worker's invitation or certificate, if it has one.
     pub(crate) login: Option<Login>,
     pub(crate) id: Option<NodeId>,
     pub(crate) listen: String,
@@ -119,7 +125,7 @@ pub(crate) struct Setup {
     mistake: Option<StartError>,
 }
 
-/// A node that has a name, a boot and a socket, and does nothing yet.
+/// An idle node that has a name, a boot and a bound socket.
 pub(crate) struct Base {
     pub(crate) boot: Boot,
     pub(crate) endpoint: Endpoint,
@@ -129,15 +135,16 @@ pub(crate) struct Base {
     pub(crate) notices: NoticeBoard,
     pub(crate) storing: Storing,
     pub(crate) environment: Environment,
-    /// What it says of itself as a worker.
+    /// The identity that the node presents as a worker.
     pub(crate) identity: WorkerIdentity,
     pub(crate) jobs: JobHandlers,
     pub(crate) tracer: Option<Arc<dyn Tracer>>,
     pub(crate) strategies: Vec<DynDiscover>,
-    /// Tells other nodes the metrics of this one, once it has some.
+    /// Responds to other nodes' requests for this node's metrics, once they are available.
     pub(crate) metrics: MetricsAnswers,
     pub(crate) config: Config,
-    /// The cluster's name and id, and what tells its control nodes from strangers.
+    /// The cluster's name, followed by its ID and the seal that authenticates its control nodes'
+    /// announcements.
     pub(crate) cluster: String,
     pub(crate) cluster_id: ClusterId,
     pub(crate) seal: Arc<dyn ClusterSeal>,
@@ -165,7 +172,7 @@ impl Setup {
     pub(crate) fn set_id(&mut self, id: &str) {
         match NodeId::new(id) {
             Ok(id) if self.login.as_ref().is_some_and(|login| login.passport().name != id) => {
-                let words = format!("the invitation or passport is not for a worker that is called {id}");
+                let words = format!("the invitation or certificate was not issued to a worker named {id}");
                 self.mistake(StartError::Runtime(std::io::Error::other(words)));
             }
             Ok(id) => self.id = Some(id),
@@ -187,7 +194,7 @@ impl Setup {
         self.mistake.get_or_insert(error.into());
     }
 
-    /// Takes a name and a boot, and binds the socket.
+    /// Chooses the node's name and boot, and binds its socket.
     pub(crate) async fn prepare(self, role: Role) -> Result<Base, StartError> {
         if let Some(mistake) = self.mistake {
             return Err(mistake);
@@ -213,7 +220,7 @@ impl Setup {
         let cluster_id = ClusterId::derive(&self.cluster, &self.credential).map_err(BindError::from)?;
         let mut config = self.config.endpoint;
         if role == Role::Worker {
-            // A worker dials, and only over QUIC does it tell where its own socket is.
+            // Workers only dial out, and advertise their own address only over QUIC.
             (config.listen_tls, config.listen_websocket) = (false, false);
         }
         let local = LocalNode { cluster: self.cluster.clone(), boot: boot.clone(), role };
@@ -250,7 +257,7 @@ impl Setup {
     }
 }
 
-/// Lets a node with a durable store persist drains, and labels it if it has stored one.
+/// Enables persistent drains if the store is durable, and labels the node as drained if a drain is stored.
 fn restore_drain(
     environment: &Environment,
     storing: &Storing,
@@ -262,7 +269,7 @@ fn restore_drain(
     }
     let drain = StoredDrain::load(environment.store.as_ref(), storing.clone(), &identity.boot.node)?;
     if drain.is_drained() {
-        tracing::info!("this node is drained, and takes no task until `phalanx node ready`");
+        tracing::info!("this node is drained and accepts no tasks until you run `phalanx node ready`");
         // If the label does not fit, the node still starts in standby.
         DrainKind::Persistent.mark(&mut identity.labels);
     }
@@ -270,7 +277,7 @@ fn restore_drain(
     Ok(())
 }
 
-/// What an endpoint is made with.
+/// The parameters for binding an endpoint.
 struct Bind {
     wire: WireRange,
     config: EndpointConfig,
@@ -281,7 +288,8 @@ struct Bind {
 }
 
 impl Bind {
-    /// Binds where the framework's work runs: a socket belongs to the runtime that it is made on.
+    /// Binds the endpoint on the framework's runtime, because a socket belongs to the runtime that creates
+    /// it.
     async fn run(self, environment: Environment, links: SharedLinks) -> Result<Endpoint, StartError> {
         let (sender, endpoint) = oneshot::channel();
         let spawn = environment.spawn.clone();
@@ -292,16 +300,16 @@ impl Bind {
             if let (Ok(endpoint), Some(previous)) = (&bound, previous) {
                 endpoint.follow(previous);
             }
-            // A caller that has given the start up wants no endpoint.
+            // The caller may have cancelled the start.
             let _ = sender.send(bound);
         }));
-        let stopped = |_| StartError::Runtime(std::io::Error::other("its threads have stopped"));
+        let stopped = |_| StartError::Runtime(std::io::Error::other("the node's threads have stopped"));
         Ok(endpoint.await.map_err(stopped)??)
     }
 }
 
 impl Base {
-    /// What the strategies of this node take from outside.
+    /// Returns the context for this node's discovery strategies.
     pub(crate) fn discover_context(&self) -> DiscoverContext {
         let cluster = ClusterScope { id: self.cluster_id.to_string(), seal: self.seal.clone() };
         DiscoverContext::new(self.environment.resolver.clone(), self.environment.entropy.clone())
@@ -309,11 +317,13 @@ impl Base {
     }
 }
 
-/// The node's name, from the user, the store or chance; and a generation above the stored one, stored before it is used. With it comes
-/// the boot that this one follows, where the store knows one.
+/// Returns the node's new boot, and the generation of its previous boot if one is stored. The name is the
+/// given one, the stored one or a random one, in that order. The new generation is greater than the stored
+/// one, and is persisted before use.
 ///
-/// A node starts all the same where its store cannot be written now, as on a full disk. The clock lets its next boot be a later one; where
-/// the clock has gone back too, the peers refuse that boot, and tell it which one it must be above.
+/// The node starts even if the store cannot be written, for example on a full disk. The wall clock then makes
+/// the next generation greater. If the clock has also gone back, peers reject that boot and report the
+/// generation that it must exceed.
 async fn boot(
     given: Option<NodeId>,
     environment: &Environment,
@@ -335,7 +345,7 @@ async fn boot(
         Ok(store.read(name)?.and_then(|bytes| bytes.try_into().ok()).map(u64::from_le_bytes))
     };
     let last = number(stored::GENERATION)?;
-    // Versions before 0.1.3 have stored one number for both.
+    // Versions before 0.1.3 stored one number for both.
     let previous = number(stored::BOOT)?.or(last).map(Generation::from_u64);
     let random = (environment.entropy.bits64() & 0xffff) as u16;
     if let (true, Some(last)) = (planted!("same-generation"), last) {

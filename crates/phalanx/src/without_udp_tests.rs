@@ -1,4 +1,5 @@
-//! Whole clusters where UDP swallows everything: their links go over TCP, and all that links carry passes.
+//! Tests of clusters in which all UDP traffic is dropped. Links fall back to TCP, and all kinds of traffic
+//! still work.
 
 use std::io::{self, IoSliceMut};
 use std::net::SocketAddr;
@@ -16,10 +17,10 @@ use tokio::time::{sleep, timeout};
 
 use crate::{Config, Control, Environment, Nothing, Secret, StaticPeers, SystemEntropy, Worker};
 
-/// How long anything here may take on a busy machine.
+/// A timeout that is long enough for any step on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// The real network behind a wall that no datagram passes.
+/// The real network, except that all datagrams are dropped.
 #[derive(Debug)]
 struct WithoutUdp;
 
@@ -61,7 +62,8 @@ impl UdpSocket for Wall {
     }
 }
 
-/// Says back what it is asked, and tells how much was transferred into its tasks.
+/// A job class whose requests echo their input, and whose tasks report the number of bytes transferred to
+/// them.
 struct Gauge;
 
 impl JobClass for Gauge {
@@ -85,7 +87,7 @@ impl JobHandler<Gauge> for Gauger {
     }
 
     async fn task(&self, cx: TaskContext<Gauge>, expected: u64) -> Result<u64, String> {
-        let mut transfer = cx.transfer().await.ok_or("it was told to stop")?;
+        let mut transfer = cx.transfer().await.ok_or("the task was asked to stop")?;
         let mut bytes = 0;
         while let Some(chunk) = transfer.next().await {
             bytes += chunk.map_err(|error| error.to_string())?.len() as u64;
@@ -112,7 +114,8 @@ fn environment() -> Environment {
     Environment { network: Arc::new(WithoutUdp), ..Environment::real().unwrap() }
 }
 
-/// A cluster of two control nodes and a worker, which take links over one transport of those that are left.
+/// Checks requests, transfers and events in a cluster of two control nodes and a worker that accepts only the
+/// given TCP transport.
 async fn everything_passes_over(transport: TransportKind) {
     let mut config = Config::local();
     config.endpoint.listen_tls = transport == TransportKind::Tls;
@@ -132,22 +135,23 @@ async fn everything_passes_over(transport: TransportKind) {
             sleep(Duration::from_millis(20)).await;
         }
     };
-    timeout(PATIENCE, formed).await.expect("the control nodes form");
+    timeout(PATIENCE, formed).await.expect("the cluster should form");
     let worker = Worker::builder("walled", secret.worker_credential()).id("w").listen("127.0.0.1:0");
     let worker = worker.environment(environment()).job::<Gauge>(Gauger).config(config.clone());
     let peers = StaticPeers::new([first.local_addr(), second.local_addr()]);
     let worker = worker.discover(peers).start().await.unwrap();
-    timeout(PATIENCE, worker.wait_for(NodeStatus::Ready)).await.expect("the worker has an owner");
+    timeout(PATIENCE, worker.wait_for(NodeStatus::Ready)).await.expect("the worker should get an owner");
 
     for node in [&first, &second] {
         let handle = node.worker(worker.id());
         assert_eq!(handle.request::<Gauge>("over TCP".into()).await, Ok("over TCP".to_owned()));
         let task = handle.start::<Gauge>(5_000_000).await.unwrap();
         let bytes = vec![7_u8; 5_000_000];
-        let receipt = timeout(PATIENCE, task.send_bytes(bytes)).await.expect("a transfer ends").unwrap();
+        let receipt =
+            timeout(PATIENCE, task.send_bytes(bytes)).await.expect("the transfer should finish").unwrap();
         assert_eq!(receipt.bytes, 5_000_000);
-        assert_eq!(timeout(PATIENCE, task.output()).await.expect("a task ends"), Ok(5_000_000));
-        assert_eq!(timeout(PATIENCE, heard.recv()).await.expect("an event comes"), Some(5_000_000));
+        assert_eq!(timeout(PATIENCE, task.output()).await.expect("the task should finish"), Ok(5_000_000));
+        assert_eq!(timeout(PATIENCE, heard.recv()).await.expect("the event should arrive"), Some(5_000_000));
     }
     worker.shutdown().await;
     second.shutdown().await;

@@ -1,4 +1,4 @@
-//! A worker: it finds its control node by itself, or waits to be linked to, runs jobs, and asks for nothing else.
+//! The worker node. It finds its control node or waits for one to connect, and runs jobs.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -26,7 +26,7 @@ use crate::runtime::notice::Notice;
 use crate::setup::{Setup, node_builder};
 use crate::topics::{Remote, RemoteParts, WorkerTopics};
 
-/// Where a worker listens: it dials, so any free port will do.
+/// The default listen address. A worker dials out, so any free port will do.
 const LISTEN: &str = "0.0.0.0:0";
 
 /// A running worker. It stops when the last clone is dropped.
@@ -34,13 +34,13 @@ const LISTEN: &str = "0.0.0.0:0";
 pub struct Worker {
     pub(crate) node: Arc<Running>,
     pub(crate) log: EventLog,
-    /// Whether its builder was told how to find control nodes.
+    /// Whether the builder was given a strategy for discovering control nodes.
     pub(crate) has_strategy: bool,
     discovery: watch::Receiver<Arc<DiscoveryView>>,
     topics: WorkerTopics,
 }
 
-/// Makes a [`Worker`].
+/// A builder for a [`Worker`].
 #[must_use = "call start() to start the worker"]
 pub struct WorkerBuilder {
     setup: Setup,
@@ -48,16 +48,18 @@ pub struct WorkerBuilder {
 }
 
 impl Worker {
-    /// A worker of the cluster of this name, let in by this credential: the cluster's secret, or only a worker's part
-    /// of it.
+    /// Returns a builder for a worker in the named cluster. `credential` is the cluster's secret or a worker
+    /// credential derived from it.
     pub fn builder(cluster: impl Into<String>, credential: impl Into<Credential>) -> WorkerBuilder {
         WorkerBuilder { setup: Setup::new(cluster.into(), credential.into(), LISTEN), topics: Remote::new() }
     }
 
-    /// The worker that an invitation is for, which `phalanx invite worker` makes: with its name, in its cluster, and by its addresses.
+    /// Returns a builder for a worker that joins with an invitation from `phalanx invite worker`. The
+    /// invitation supplies the worker's name, the cluster and the control nodes' addresses.
     ///
-    /// It gets a passport for a key of its own, and keeps it in its store: give it a [`FileStore`](crate::FileStore), since an invitation
-    /// is good once. From then on no other worker comes by its name. A worker whose invitation is gone starts by
+    /// The worker exchanges the invitation for a certificate for its own key, and keeps that in its store.
+    /// Give it a [`FileStore`](crate::FileStore), because an invitation can be used only once. After that, no
+    /// other worker can join under its name. To start without the invitation later, use
     /// [`kept_login`](crate::kept_login).
     pub fn invited(login: &Login) -> WorkerBuilder {
         let mut setup = Setup::new(login.cluster().to_owned(), login.into(), LISTEN);
@@ -69,74 +71,75 @@ impl Worker {
         WorkerBuilder { setup, topics: Remote::new() }
     }
 
-    /// Its name.
+    /// Returns the worker's name.
     #[must_use]
     pub fn id(&self) -> &NodeId {
         &self.node.boot.node
     }
 
-    /// Its name and its boot.
+    /// Returns the worker's current boot: its name and generation.
     #[must_use]
     pub fn boot(&self) -> &Boot {
         &self.node.boot
     }
 
-    /// Where its socket is bound.
+    /// Returns the local address of the worker's socket.
     #[must_use]
     pub fn local_addr(&self) -> SocketAddr {
         self.node.endpoint.local_addr()
     }
 
-    /// How it is: `Connecting` while no control node hosts its proxy.
+    /// Returns the worker's status, which is `Connecting` while no control node hosts it.
     #[must_use]
     pub fn status(&self) -> NodeStatus {
         self.node.worker.view().borrow().status
     }
 
-    /// Which control node hosts its proxy.
+    /// Returns the control node that hosts the worker, if any.
     #[must_use]
     pub fn owner(&self) -> Option<NodeId> {
         self.node.worker.view().borrow().owner.clone()
     }
 
-    /// How it finds control nodes, with notice of every change.
+    /// Returns a receiver for the state of the worker's discovery of control nodes.
     #[must_use]
     pub fn discovery(&self) -> watch::Receiver<Arc<DiscoveryView>> {
         self.discovery.clone()
     }
 
-    /// What servers of metrics such as Prometheus want to know of this node.
+    /// Returns this node's metrics, for monitoring systems such as Prometheus.
     #[must_use]
     pub fn metrics(&self) -> NodeMetrics {
         NodeMetrics::of_worker(&self.node, self.discovery.clone())
     }
 
-    /// Where the part of the program that serves operators counts them, for [`metrics`](Self::metrics).
+    /// Returns the counters that an operator server updates for [`metrics`](Self::metrics).
     #[must_use]
     pub fn operator_counts(&self) -> Arc<OperatorCounts> {
         self.node.operator_counts.clone()
     }
 
-    /// What its programs publish and subscribe to, with the same types as [`Control::topics`](crate::Control::topics). Nothing of it runs before
-    /// the first use.
+    /// Returns a handle for publishing and subscribing, with the same types as
+    /// [`Control::topics`](crate::Control::topics). No background work starts until the first use.
     #[must_use]
     pub fn topics(&self) -> WorkerTopics {
         self.topics.clone()
     }
 
-    /// Waits until the worker is in a state, as it sees itself, or until it stops; its owner learns of it a moment later.
+    /// Waits until the worker has the given status or stops. Its owner learns of the status a moment later.
     /// Cancellation safe.
     pub async fn wait_for(&self, status: NodeStatus) {
-        // An error says that the worker has stopped.
+        // An error means that the worker has stopped.
         let _ = self.node.worker.view().wait_for(|view| view.status == status).await;
     }
 
-    /// Lets the worker take no new task; those that run go on, and requests are answered. The cluster sees it `Standby`.
+    /// Stops accepting new tasks. Running tasks continue, and requests are still served. The worker's status
+    /// becomes `Standby`.
     pub async fn standby(&self) {
         self.operate(Operation::Standby).await;
     }
 
-    /// Lets the worker take tasks again, after [`standby`](Self::standby) or [`stop_tasks`](Self::stop_tasks).
+    /// Resumes accepting tasks after [`standby`](Self::standby) or [`stop_tasks`](Self::stop_tasks).
     pub async fn take_tasks(&self) {
         self.operate(Operation::Ready).await;
     }
@@ -144,27 +147,28 @@ impl Worker {
     /// The former name of [`take_tasks`](Self::take_tasks).
     #[deprecated(
         since = "0.1.3",
-        note = "it does not wait until the worker is ready: it is called `take_tasks`"
+        note = "renamed to `take_tasks`, because it does not wait until the worker is ready"
     )]
     pub async fn ready(&self) {
         self.take_tasks().await;
     }
 
-    /// Lets the worker take no new task, and tells each that runs to stop; what has not ended after `grace` is ended. The
-    /// cluster sees it `Stopping`, then `Stopped`; it answers requests all the time. Returns when no task is left;
-    /// [`stop_progress`](Self::stop_progress) says meanwhile what is. Dropping the future lets the tasks stop all the same.
+    /// Stops accepting new tasks, asks all running tasks to stop, and kills those that remain after `grace`.
+    /// The worker's status becomes `Stopping`, then `Stopped`, and it keeps serving requests. Returns when no
+    /// task is left; [`stop_progress`](Self::stop_progress) lists the remaining ones until then. The tasks
+    /// stop even if the future is dropped.
     pub async fn stop_tasks(&self, grace: Duration) {
         self.node.stop_tasks(grace).await;
     }
 
     /// The former name of [`stop_tasks`](Self::stop_tasks).
-    #[deprecated(since = "0.1.3", note = "it does not stop the worker: it is called `stop_tasks`")]
+    #[deprecated(since = "0.1.3", note = "renamed to `stop_tasks`, because it does not stop the worker")]
     pub async fn stop(&self, grace: Duration) {
         self.stop_tasks(grace).await;
     }
 
-    /// How far the worker is with stopping: which tasks still run, whether each was told to stop, and when it is ended.
-    /// `None` when the worker has shut down. Cancellation safe.
+    /// Returns the progress of stopping the worker's tasks: which are still running, whether each was asked
+    /// to stop, and when it will be killed. Returns `None` if the worker has shut down. Cancellation safe.
     pub async fn stop_progress(&self) -> Option<StopProgress> {
         match self.node.worker.operate(Operation::Stopping).await {
             Some(OperationReply::Stopping(progress)) => Some(progress),
@@ -172,29 +176,32 @@ impl Worker {
         }
     }
 
-    /// Labels the worker anew, until it starts again. The cluster learns of it at once.
+    /// Replaces the worker's labels until it restarts. The cluster is notified immediately.
     pub async fn set_labels(&self, labels: Labels) {
         self.operate(Operation::SetLabels(labels)).await;
     }
 
     async fn operate(&self, operation: Operation) {
-        // A worker that has stopped has nothing to change.
+        // A stopped worker has nothing to change.
         let _ = self.node.worker.operate(operation).await;
     }
 
-    /// What happens from now on, as this worker sees it: its own status, and what control nodes publish to every node.
+    /// Subscribes to this worker's future events: changes of its own status, and news that control nodes
+    /// broadcast to every node.
     #[must_use]
     pub fn subscribe(&self) -> ClusterEvents {
         self.log.subscribe()
     }
 
-    /// What has happened since an event that had this number at this node, as far as it is kept; 0 for all that is kept.
+    /// Subscribes to events, starting with the retained ones after the event with this node's sequence number
+    /// `number`. Pass 0 for all retained events.
     #[must_use]
     pub fn subscribe_since(&self, number: u64) -> ClusterEvents {
         self.log.subscribe_since(number)
     }
 
-    /// What the people who run this worker should know of it now, with notice of every change; mostly nothing.
+    /// Returns a receiver for the conditions on this worker that need an operator's attention. The list is
+    /// usually empty.
     #[must_use]
     pub fn notices(&self) -> watch::Receiver<Arc<[Notice]>> {
         self.node.notices.read()
@@ -202,14 +209,15 @@ impl Worker {
 
     /// Waits until the worker has stopped. Cancellation safe.
     ///
-    /// It may stop by itself, with a line in the log, when a control node knows a later boot of it, as where its clock is behind and its
-    /// store forgets. Watch this, and start anew.
+    /// A worker stops by itself, and logs why, if a control node knows a later boot with its name. That can
+    /// happen when its clock is behind and its store is not durable. Watch for this and restart the worker.
     pub async fn stopped(&self) {
         self.node.spawn.stopped().await;
     }
 
-    /// The words with which a part of the framework has panicked, if one has: a fault of this library, to be reported. The node
-    /// ends then by itself, in order as far as it still can, and [`stopped`](Self::stopped) returns. Start it anew.
+    /// Returns the panic message if a framework task has panicked, which is a bug in this library; please
+    /// report it. The node then shuts down as gracefully as it can, and [`stopped`](Self::stopped) returns.
+    /// Restart the worker.
     #[must_use]
     pub fn panic(&self) -> Option<String> {
         self.node.spawn.panic().cloned()
@@ -221,18 +229,18 @@ impl Worker {
         let has_strategy = self.has_strategy;
         self.node.spawn.spawn(Box::pin(async move {
             panicked.await;
-            // A worker without a handle has ended.
+            // If all handles were dropped, the worker has already stopped.
             let Some(node) = node.upgrade() else { return };
             let worker = Self { node: node.clone(), log, discovery, has_strategy, topics };
             breakdown::end(node, worker.shutdown()).await;
         }));
     }
 
-    /// Tells the tasks to stop, waits until they have, and closes the links. A task of a job has the job's `stop_grace`, and any other
-    /// task ten seconds; then it is ended.
-    /// The cluster sees the worker `Stopping`, then `Stopped`. Supervisors start its tasks of jobs elsewhere: the worker waits until
-    /// they have heard how those have ended, for a few seconds at most. Call [`stop_tasks`](Self::stop_tasks) first to give all
-    /// tasks one deadline.
+    /// Asks all tasks to stop, waits for them, and closes the links. A job's task is killed after the job's
+    /// `stop_grace`, and any other task after ten seconds. The worker's status becomes `Stopping`, then
+    /// `Stopped`. Job supervisors restart its jobs' tasks elsewhere, and the worker waits up to a few seconds
+    /// for them to learn how those tasks ended. Call [`stop_tasks`](Self::stop_tasks) first to give all tasks
+    /// the same deadline.
     pub async fn shutdown(&self) {
         let me = &self.node.boot.node;
         let grace = self.node.begin_shutdown().await;
@@ -243,7 +251,7 @@ impl Worker {
 }
 
 impl Node {
-    /// Tells each task to stop within its own grace, and returns the longest grace.
+    /// Asks each task to stop within its own grace period, and returns the longest of these.
     pub(crate) async fn begin_shutdown(&self) -> Duration {
         let mut longest = SHUTDOWN_GRACE;
         let told = async { longest = self.worker.stop_tasks_gracefully(SHUTDOWN_GRACE).await };
@@ -254,11 +262,11 @@ impl Node {
 
 node_builder!(
     WorkerBuilder,
-    "Where to bind the socket: `0.0.0.0` and any free port unless something else is given here."
+    "Sets the address to bind the socket to. The default is `0.0.0.0` with any free port."
 );
 
 impl WorkerBuilder {
-    /// The topics of the worker, for the handlers of its jobs: as [`Worker::topics`], and here before it starts.
+    /// Returns the same handle as [`Worker::topics`] before the worker starts, for use in job handlers.
     ///
     /// ```no_run
     /// # use phalanx::{AnyError, Topic, Worker, WorkerCredential, job_class, request_fn};
@@ -282,10 +290,10 @@ impl WorkerBuilder {
         WorkerTopics::new(self.topics.clone())
     }
 
-    /// Starts the worker. It goes on looking for its control node for as long as it runs.
+    /// Starts the worker. It keeps looking for a control node for as long as it runs.
     ///
     /// # Errors
-    /// [`StartError`]; nothing of the worker remains.
+    /// Returns [`StartError`] if the worker cannot start. Nothing is left running.
     pub async fn start(self) -> Result<Worker, StartError> {
         let base = self.setup.prepare(Role::Worker).await?;
         let has_strategy = !base.strategies.is_empty();
@@ -348,7 +356,7 @@ impl WorkerBuilder {
     }
 }
 
-/// From now on the topics have a worker.
+/// Connects the topics handle to the started worker.
 fn start_topics(topics: Remote, node: &Node) -> WorkerTopics {
     topics.start(RemoteParts {
         me: node.boot.node.clone(),

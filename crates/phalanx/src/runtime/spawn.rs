@@ -1,6 +1,8 @@
-//! How work is started: the framework's on one thread, the user's on others; and how all work of a node is stopped.
+//! Spawns a node's tasks (the framework's on one thread, the user's on others) and stops them all on
+//! shutdown.
 //!
-//! A part of the framework that panics is missed by all others: the node is to end then, see [`breakdown`](crate::breakdown).
+//! The rest of the node cannot work without a framework task that has panicked, so the node shuts down. See
+//! [`breakdown`](crate::breakdown).
 
 use std::any::Any;
 use std::future::{Future, poll_fn};
@@ -21,19 +23,20 @@ use super::bulk_thread::BulkThread;
 use super::node_thread::NodeThread;
 use super::own_thread::OwnThread;
 
-/// Starts the framework's work on one thread, and the user's there too as long as it is quick; else on others: one a core,
-/// and up to 32 spare ones while handlers block all of these. Code that blocks, here or on the caller's own runtime, delays no
-/// heartbeat: a thread that the user's code holds up is relieved of the framework's work.
+/// A [`Spawn`] implementation that runs the framework's tasks on one thread. User code runs there too while
+/// it is quick, and otherwise on a pool with one thread per core, plus up to 32 spare threads while handlers
+/// block the whole pool. Blocking code, here or on the caller's own runtime, never delays heartbeats: if user
+/// code blocks the framework's thread, another thread takes over the framework's tasks.
 ///
-/// A link, its session and the callers that wait for either wake each other for each packet. On one thread that is a queue; between
-/// threads it is a call of the system and a lock, which cost a third of what a small call took. Transfers have another thread,
-/// once there is one: what encrypts and hashes them there holds up nothing else. So has what is published on topics, once a program or
-/// a client uses them.
+/// A link, its session and their callers wake each other for every packet. On one thread a wake-up is a queue
+/// push. Across threads it needs a system call and a lock, which accounted for a third of the time of a small
+/// call. Transfers and topics each get a separate thread on first use, so that work such as encryption and
+/// hashing delays nothing else.
 pub struct TokioSpawn {
     node: NodeThread,
-    /// Started when there is something to carry; `None` where that failed.
+    /// The thread for transfers, started on first use. `None` if it failed to start.
     bulk: OnceLock<Option<BulkThread>>,
-    /// Started when there is something to pass on; `None` where that failed.
+    /// The thread for topics, started on first use. `None` if it failed to start.
     topics: OnceLock<Option<OwnThread>>,
 }
 
@@ -41,7 +44,7 @@ impl TokioSpawn {
     /// Starts the threads.
     ///
     /// # Errors
-    /// When they cannot be started.
+    /// Returns an error if the threads cannot be started.
     pub fn new() -> std::io::Result<Self> {
         Ok(Self { node: NodeThread::start()?, bulk: OnceLock::new(), topics: OnceLock::new() })
     }
@@ -55,7 +58,7 @@ impl Spawn for TokioSpawn {
     fn spawn_bulk(&self, work: Work) {
         let start = || {
             let started = BulkThread::start();
-            started.inspect_err(|error| tracing::warn!(%error, "transfers have no thread of their own")).ok()
+            started.inspect_err(|error| tracing::warn!(%error, "cannot start the transfer thread; using the node's thread instead")).ok()
         };
         match self.bulk.get_or_init(start) {
             Some(bulk) => bulk.spawn(work),
@@ -66,7 +69,7 @@ impl Spawn for TokioSpawn {
     fn spawn_topics(&self, work: Work) {
         let start = || {
             let started = OwnThread::start("phalanx-topics", || ());
-            started.inspect_err(|error| tracing::warn!(%error, "topics have no thread of their own")).ok()
+            started.inspect_err(|error| tracing::warn!(%error, "cannot start the topics thread; using the node's thread instead")).ok()
         };
         match self.topics.get_or_init(start) {
             Some(topics) => topics.spawn(work),
@@ -91,13 +94,14 @@ impl Spawn for TokioSpawn {
     }
 }
 
-/// The work of one node: what is started through it stops with the node.
+/// A spawner whose tasks are cancelled when the node stops.
 pub(crate) struct NodeSpawn {
     inner: Arc<dyn Spawn>,
     life: Arc<Life>,
 }
 
-/// How long a node that stops waits for the user's code. What does not block ends at once; what does is left behind with its thread.
+/// How long a stopping node waits for user code. Non-blocking code ends at once; code that still blocks is
+/// abandoned with its thread.
 const BLOCKED_GRACE: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
@@ -105,31 +109,31 @@ struct Life {
     tracker: TaskTracker,
     user: TaskTracker,
     stop: CancellationToken,
-    /// As the token says, but without a lock.
+    /// Whether `stop` is cancelled, readable without a lock.
     is_stopping: AtomicBool,
-    /// What a part of the framework has said that has panicked.
+    /// The panic message of the first framework task that panicked.
     panicked: SetOnce<String>,
 }
 
-/// Whose work it is.
+/// The origin of a task, which determines the effect of a panic.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Of {
-    /// Missed by all others when it panics.
+    /// A framework task. Its panic shuts the node down.
     Framework,
-    /// What one peer has sent, and nothing else waits for.
+    /// A task that handles one peer's input. Nothing else depends on it.
     Peer,
     User,
 }
 
 impl Life {
-    /// A part of the framework has panicked.
+    /// Records and logs the panic of a framework task.
     fn break_down(&self, panic: &(dyn Any + Send)) {
         let words = panic.downcast_ref::<&str>().copied().map(str::to_owned);
         let words = words.or_else(|| panic.downcast_ref::<String>().cloned()).unwrap_or_default();
-        // Of several the first is most telling.
+        // The first panic is the most informative.
         if self.panicked.set(words.clone()).is_ok() && !self.is_stopping() {
             tracing::error!(
-                "a part of this node has panicked, so that the node ends: {words}; start it anew"
+                "the node is shutting down because an internal task panicked: {words}; restart it"
             );
         }
     }
@@ -159,40 +163,41 @@ impl NodeSpawn {
                 return;
             }
             let mut work = AssertUnwindSafe(work).catch_unwind();
-            // Most work ends when it is first polled, and need not listen for the stop.
+            // Most tasks finish on their first poll, and need not register for cancellation.
             let ended = match poll_fn(|cx| Poll::Ready(work.poll_unpin(cx))).await {
                 Poll::Ready(ended) => ended,
-                // It does not matter whether the work was cut short.
+                // A cancelled task counts as finished.
                 Poll::Pending => life.stop.run_until_cancelled(work).await.unwrap_or(Ok(())),
             };
             if let Err(panic) = ended {
                 if of == Of::Framework {
                     life.break_down(panic.as_ref());
                 }
-                // The threads see it too: a panic ends that piece there, and a simulator tells of it.
+                // Propagate the panic, so that the runtime ends the task and the simulator reports it.
                 resume_unwind(panic);
             }
         }))
     }
 
-    /// Resolves when a part of the framework has panicked, and says with which words.
+    /// Resolves to the panic message when a framework task panics.
     pub(crate) fn panicked(&self) -> impl Future<Output = String> + Send + 'static {
         let life = self.life.clone();
         async move { life.panicked.wait().await.clone() }
     }
 
-    /// The words of a part of the framework that has panicked, if one has.
+    /// Returns the panic message if a framework task has panicked.
     pub(crate) fn panic(&self) -> Option<&String> {
         self.life.panicked.get()
     }
 
-    /// For the work of the node's socket, which goes on until the last word has gone out, so that nothing here stops it.
+    /// Returns a spawner for the socket's tasks. Stopping the node does not cancel them, because they must
+    /// run until the last packet is sent.
     pub(crate) fn of_socket(&self) -> Arc<dyn Spawn> {
         Arc::new(SocketSpawn { inner: self.inner.clone(), life: self.life.clone() })
     }
 
-    /// Starts what deals with a stream of one peer. A panic there is a fault of ours, but one that a peer may cause at every node:
-    /// it ends what `on_panic` does, and not the node.
+    /// Spawns a task that handles one peer's stream. A panic in it is a bug, but a peer could trigger it on
+    /// every node, so it calls `on_panic` instead of shutting the node down.
     pub(crate) fn spawn_for_peer(&self, work: Work, on_panic: impl FnOnce() + Send + 'static) {
         let work = async move {
             if let Err(panic) = AssertUnwindSafe(work).catch_unwind().await {
@@ -203,20 +208,22 @@ impl NodeSpawn {
         self.inner.spawn(self.until_stopped(Of::Peer, Box::pin(work)));
     }
 
-    /// Starts the user's code, and says what it returns, unless the node stops first.
+    /// Spawns user code. The returned future resolves to its output, or to `None` if it panics or the node
+    /// stops first.
     pub(crate) fn spawn_for<F>(&self, code: F) -> impl Future<Output = Option<F::Output>> + Send + use<F>
     where
         F: Future<Output: Send + 'static> + Send + 'static,
     {
         let (sender, outcome) = oneshot::channel();
         self.spawn_user(Box::pin(async move {
-            // The caller need not wait for it.
+            // The caller may have dropped the future.
             let _ = sender.send(code.await);
         }));
         async move { outcome.await.ok() }
     }
 
-    /// Starts what writes to the node's store. The node stops when it has ended, so that the store is free then for the next start.
+    /// Spawns a write to the node's store. Shutdown waits for it, so that the store is free for the next
+    /// start.
     pub(crate) fn spawn_write(&self, work: impl FnOnce() + Send + 'static) {
         let under_way = self.life.tracker.token();
         self.inner.spawn_brief(Box::new(move || {
@@ -225,29 +232,31 @@ impl NodeSpawn {
         }));
     }
 
-    /// Ends all work, and waits until it has ended. What blocks of the user's runs to its end on its own.
+    /// Cancels all tasks and waits for them to end. User code that blocks for longer than [`BLOCKED_GRACE`]
+    /// is left running.
     pub(crate) async fn stop(&self) {
         self.life.stop();
         self.life.tracker.wait().await;
         if timeout(BLOCKED_GRACE, self.life.user.wait()).await.is_err() {
             tracing::warn!(
                 left = self.life.user.len(),
-                "handlers or other code block their threads: the node stops without them"
+                "handlers or other user code are blocking their threads; stopping the node without \
+                 waiting for them"
             );
         }
     }
 
-    /// Ends all work soon, without waiting for it.
+    /// Cancels all tasks without waiting for them to end.
     pub(crate) fn stop_soon(&self) {
         self.life.stop();
     }
 
-    /// Whether the node has been told to stop.
+    /// Returns whether the node has been asked to stop.
     pub(crate) fn is_stopping(&self) -> bool {
         self.life.is_stopping()
     }
 
-    /// Resolves when the node has been told to stop.
+    /// Resolves when the node is asked to stop.
     pub(crate) fn stopped(&self) -> impl Future<Output = ()> + Send + 'static {
         self.life.stop.clone().cancelled_owned()
     }
@@ -289,7 +298,7 @@ impl Spawn for NodeSpawn {
     }
 }
 
-/// Starts the work of a node's socket.
+/// A spawner for the tasks of a node's socket. It records their panics but never cancels them.
 struct SocketSpawn {
     inner: Arc<dyn Spawn>,
     life: Arc<Life>,
@@ -339,7 +348,6 @@ mod tests {
 
     use super::*;
 
-    /// Far more than anything here takes.
     const PATIENCE: Duration = Duration::from_secs(30);
 
     #[tokio::test]
@@ -359,21 +367,21 @@ mod tests {
     async fn a_part_of_the_framework_that_panics_is_noticed_and_the_users_is_not() {
         let spawn = NodeSpawn::new(Arc::new(TokioSpawn::new().unwrap()));
         assert_eq!(
-            timeout(PATIENCE, spawn.spawn_for(async { panic!("of a user") })).await.unwrap(),
+            timeout(PATIENCE, spawn.spawn_for(async { panic!("user panic") })).await.unwrap(),
             None::<()>
         );
         let (tell, told) = oneshot::channel();
-        spawn.spawn_for_peer(Box::pin(async { panic!("of a peer") }), move || tell.send(()).unwrap());
+        spawn.spawn_for_peer(Box::pin(async { panic!("peer panic") }), move || tell.send(()).unwrap());
         timeout(PATIENCE, told).await.unwrap().unwrap();
         assert_eq!(spawn.panic(), None);
         spawn.spawn(Box::pin(async {
             tokio::task::yield_now().await;
-            panic!("of {}", "ours");
+            panic!("framework {}", "panic");
         }));
-        assert_eq!(timeout(PATIENCE, spawn.panicked()).await.unwrap(), "of ours");
+        assert_eq!(timeout(PATIENCE, spawn.panicked()).await.unwrap(), "framework panic");
         for start in [
-            |spawn: &NodeSpawn| spawn.of_socket().spawn(Box::pin(async { panic!("at the socket") })),
-            |spawn: &NodeSpawn| spawn.spawn_brief(Box::new(|| panic!("on a disk"))),
+            |spawn: &NodeSpawn| spawn.of_socket().spawn(Box::pin(async { panic!("socket panic") })),
+            |spawn: &NodeSpawn| spawn.spawn_brief(Box::new(|| panic!("disk panic"))),
         ] {
             let spawn = NodeSpawn::new(Arc::new(TokioSpawn::new().unwrap()));
             start(&spawn);
@@ -381,7 +389,7 @@ mod tests {
         }
     }
 
-    /// As many as tokio has threads for what blocks, and more.
+    /// Blocks more threads than tokio's blocking pool has.
     #[tokio::test]
     async fn what_the_user_blocks_holds_up_no_write() {
         let spawn = NodeSpawn::new(Arc::new(TokioSpawn::new().unwrap()));

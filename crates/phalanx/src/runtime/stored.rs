@@ -1,9 +1,10 @@
-//! The names in the store.
+//! The names under which a node keeps values in its store.
 
 pub(crate) const NODE_ID: &str = "node-id";
-/// The next boot gets a number above this one.
+/// The generation that the next boot must exceed.
 pub(crate) const GENERATION: &str = "generation";
-/// The last boot of this node. The number above may be that of another node of its name.
+/// The generation of this node's last boot. [`GENERATION`] may instead come from another node with the same
+/// name.
 pub(crate) const BOOT: &str = "boot";
 pub(crate) const ROSTER: &str = "roster";
 pub(crate) const PEERS: &str = "peers";
@@ -11,9 +12,9 @@ pub(crate) const OWNER: &str = "owner";
 pub(crate) const SERVED: &str = "served";
 pub(crate) const METADATA: &str = "metadata";
 pub(crate) const HOSTED: &str = "hosted";
-/// The last words of topics.
+/// The retained messages of topics.
 pub(crate) const RETAINED: &str = "retained";
-/// The passport of a worker, with its key.
+/// A worker's certificate and private key.
 pub(crate) const LOGIN: &str = "login";
-/// The drain that outlasts a restart.
+/// The persistent drain, which survives a restart.
 pub(crate) const DRAIN: &str = "drain";

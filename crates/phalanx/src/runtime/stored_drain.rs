@@ -15,7 +15,8 @@ const FORMAT: u8 = 1;
 
 pub(crate) struct StoredDrain {
     storing: Storing,
-    /// The format and the node's name: a machine cloned from a drained one has another name, and is not drained.
+    /// The format byte and the node's name. A machine cloned from a drained one has a different name, so it
+    /// is not drained.
     value: Vec<u8>,
     is_drained: AtomicBool,
 }

@@ -1,14 +1,14 @@
-//! Counts what is rare, by a word for it.
+//! Counters for rare events, keyed by label.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// Counts by words.
+/// A set of counters keyed by label.
 #[derive(Debug, Default)]
 pub(crate) struct Tally(Mutex<BTreeMap<&'static str, u64>>);
 
 impl Tally {
-    /// These words are there from the start, so that the first count is seen as a change.
+    /// Creates counters for `labels` at zero, so that the first increment shows up as a change.
     pub(crate) fn new(words: &[&'static str]) -> Self {
         Self(Mutex::new(words.iter().map(|word| (*word, 0)).collect()))
     }

@@ -1,10 +1,10 @@
-//! Waiting for a moment that a state machine names, if it names one.
+//! Timers for the optional deadlines that state machines return.
 
 use std::pin::Pin;
 
 use tokio::time::{Instant, Sleep, sleep_until};
 
-/// Waits until then; for ever without a time.
+/// Sleeps until `at`, or forever if it is `None`.
 pub(crate) async fn until(at: Option<Instant>) {
     match at {
         Some(at) => sleep_until(at).await,
@@ -12,20 +12,20 @@ pub(crate) async fn until(at: Option<Instant>) {
     }
 }
 
-/// A timer that is kept from one wait to the next, for a loop with hundreds of thousands of turns in a second: to make one and to drop it
-/// takes a lock each.
+/// A reusable timer for loops with hundreds of thousands of iterations per second. Creating and dropping a
+/// timer each take a lock.
 pub(crate) struct Alarm(Pin<Box<Sleep>>);
 
 impl Alarm {
-    /// An alarm, which rings for the first time at once.
+    /// Creates an alarm whose initial deadline is now.
     pub(crate) fn new() -> Self {
         Self(Box::pin(sleep_until(Instant::now())))
     }
 
-    /// Waits until then, and sometimes not as long; for ever without a time. Cancellation safe.
+    /// Sleeps until `at`, or forever if it is `None`. May wake up early. Cancellation safe.
     pub(crate) async fn rings(&mut self, at: Option<Instant>) {
         let Some(at) = at else { return std::future::pending().await };
-        // That it rings once too early costs less than to set it each time.
+        // One early wake-up is cheaper than resetting the timer every time.
         if self.0.is_elapsed() || at < self.0.deadline() {
             self.0.as_mut().reset(at);
         }
@@ -44,7 +44,7 @@ mod tests {
         let (mut alarm, start) = (Alarm::new(), Instant::now());
         for (set, wanted) in [(3, 3), (9, 5), (6, 9), (30, 20)] {
             let at = |seconds| Some(start + Duration::from_secs(seconds));
-            // Set, and not waited for.
+            // Set the deadline without waiting for it.
             let _ = timeout(Duration::ZERO, alarm.rings(at(set))).await;
             let mut rings = 0;
             while Some(Instant::now()) < at(wanted) {

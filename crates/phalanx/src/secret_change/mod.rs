@@ -1,4 +1,4 @@
-//! Other secrets for a node that runs.
+//! Secret rotation on a running node.
 
 use phalanx_base::Role;
 use phalanx_transport::Credential;
@@ -9,17 +9,18 @@ use crate::peering::node::Node;
 use crate::runtime::notice::Notice;
 use crate::worker::Worker;
 
-/// Why a node goes on with the secrets that it has.
+/// The reason why a node rejected new secrets and kept its current ones.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum SecretChangeError {
-    /// They are of another cluster.
+    /// The new secrets belong to another cluster.
     #[error(
-        "these are secrets of another cluster: put the new secret above the present one, as `phalanx secret rotate` does, and copy all lines"
+        "these are secrets of another cluster; put the new secret above the current one, as `phalanx \
+         secret rotate` does, and copy all lines"
     )]
     OtherCluster,
-    /// They are not enough for the node's role.
-    #[error("they do not allow the role {role}: a control node needs the cluster's secret")]
+    /// The new credential is not sufficient for the node's role.
+    #[error("the credential does not allow the role {role}; a control node needs the cluster's secret")]
     #[non_exhaustive]
     Role {
         /// The node's role.
@@ -48,9 +49,11 @@ impl Node {
 }
 
 impl Control {
-    /// Takes other secrets of its cluster, such as [`Secrets::with_new`](crate::Secrets::with_new) and later
-    /// [`Secrets::without_older`](crate::Secrets::without_older) of them. Links stand; those that were proved by a secret that is not among these
-    /// are closed within a minute, some at a time, and made anew.
+    /// Replaces the node's secrets with others of the same cluster, such as those from
+    /// [`Secrets::with_new`](crate::Secrets::with_new) and later
+    /// [`Secrets::without_older`](crate::Secrets::without_older). Existing links stay open, except those
+    /// authenticated with a secret that is no longer listed. These are closed within a minute, a few at a
+    /// time, and reconnected.
     ///
     /// ```no_run
     /// # use phalanx::{Control, Secret, Secrets};
@@ -59,7 +62,7 @@ impl Control {
     /// for control in &controls {
     ///     control.change_secrets(&both)?;
     /// }
-    /// // Workers take theirs now; then the older one can go.
+    /// // Update the workers' credentials here, then remove the old secret.
     /// for control in &controls {
     ///     control.change_secrets(both.without_older())?;
     /// }
@@ -68,34 +71,36 @@ impl Control {
     /// ```
     ///
     /// # Errors
-    /// [`SecretChangeError`]; nothing has changed.
+    /// Returns [`SecretChangeError`] if the secrets are rejected. The node keeps its current secrets.
     pub fn change_secrets(&self, to: impl Into<Credential>) -> Result<(), SecretChangeError> {
         self.node.change_secrets(&to.into())
     }
 
-    /// How many secrets it lets in: two while the cluster changes its secret.
+    /// Returns the number of secrets that the node accepts: two during a secret rotation, otherwise one.
     #[must_use]
     pub fn secrets(&self) -> usize {
         self.node.endpoint.credential().secrets()
     }
 
-    /// Puts a [notice](Self::notices) up that the program has other secrets for the node and cannot read them, until
-    /// [`change_secrets`](Self::change_secrets).
+    /// Raises a [notice](Self::notices) that the application failed to read new secrets for this node. A
+    /// successful [`change_secrets`](Self::change_secrets) clears it.
     pub fn note_unread_secrets(&self, why: impl Into<String>) {
         self.node.note_unread_secrets(&self.handles.log, why.into());
     }
 }
 
 impl Worker {
-    /// Takes another credential of its cluster, such as that of [`Secrets::worker_credentials`](crate::Secrets::worker_credentials). Links stand.
+    /// Replaces the worker's credential with another of the same cluster, such as one from
+    /// [`Secrets::worker_credentials`](crate::Secrets::worker_credentials). Existing links stay open.
     ///
     /// # Errors
-    /// [`SecretChangeError`]; nothing has changed.
+    /// Returns [`SecretChangeError`] if the credential is rejected. The worker keeps its current one.
     pub fn change_credential(&self, to: impl Into<Credential>) -> Result<(), SecretChangeError> {
         self.node.change_secrets(&to.into())
     }
 
-    /// As [`Control::note_unread_secrets`].
+    /// Raises a notice that the application failed to read a new credential for this worker. See
+    /// [`Control::note_unread_secrets`].
     pub fn note_unread_credential(&self, why: impl Into<String>) {
         self.node.note_unread_secrets(&self.log, why.into());
     }

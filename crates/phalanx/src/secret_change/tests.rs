@@ -1,4 +1,4 @@
-//! A cluster of real nodes that gets another secret while it works.
+//! Tests of secret rotation in a running cluster of real nodes.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use tokio::time::{sleep, timeout};
 use super::*;
 use crate::{AnyError, Config, Topic, job_class, request_fn};
 
-/// How long anything here may take on a busy machine.
+/// A timeout that is long enough for any step on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(60);
 const NAMES: [&str; 3] = ["c1", "c2", "c3"];
 const HEAT: Topic<u32> = Topic::json("plant/+/heat");
@@ -49,7 +49,7 @@ async fn controls(secrets: &Secrets) -> Vec<Control> {
 async fn worker(name: &str, secrets: &Secrets, peers: &[Control]) -> Worker {
     let peers: Vec<_> = peers.iter().map(Control::local_addr).collect();
     let builder = Worker::builder("changing", secrets.worker_credentials()).id(name).listen("127.0.0.1:0");
-    // Slow enough that some are under way whenever a link ends.
+    // Slow enough that some calls are in flight whenever a link closes.
     let doubles = request_fn(async |number: u64| {
         sleep(Duration::from_millis(number % 40)).await;
         Ok(2 * number)
@@ -59,7 +59,7 @@ async fn worker(name: &str, secrets: &Secrets, peers: &[Control]) -> Worker {
     worker
 }
 
-/// Calls that go on until they are told to end. None of them may fail.
+/// Background tasks that make calls until they are stopped. No call may fail.
 struct Calls {
     stop: Arc<AtomicBool>,
     answered: Arc<AtomicU64>,
@@ -73,7 +73,7 @@ impl Calls {
             controls.iter().flat_map(|control| workers.iter().map(move |worker| (control, worker.id())));
         let call = |(control, worker): (&Control, &NodeId)| {
             let (stop, answered) = (stop.clone(), answered.clone());
-            let (handle, way) = (control.worker(worker), format!("{} asks {worker}", control.id()));
+            let (handle, way) = (control.worker(worker), format!("{} calls {worker}", control.id()));
             tokio::spawn(async move {
                 let mut number = 0;
                 while !stop.load(Ordering::Relaxed) {
@@ -88,11 +88,11 @@ impl Calls {
         Self { stop, answered, tasks }
     }
 
-    /// Waits until each caller has had many answers more.
+    /// Waits for another 20 responses per caller, on average.
     async fn go_on(&self) {
         let before = self.answered.load(Ordering::Relaxed);
         let enough = before + 20 * self.tasks.len() as u64;
-        until("calls go on", || self.answered.load(Ordering::Relaxed) >= enough).await;
+        until("the calls should make progress", || self.answered.load(Ordering::Relaxed) >= enough).await;
         assert!(self.tasks.iter().all(|task| !task.is_finished()), "a call has failed");
     }
 
@@ -134,18 +134,18 @@ async fn a_cluster_changes_its_secret_and_no_call_fails() {
         control.change_secrets(&new).unwrap();
         calls.go_on().await;
     }
-    until("links are made anew", || is_linked_by_present(&controls)).await;
+    until("the links should reconnect", || is_linked_by_present(&controls)).await;
     calls.go_on().await;
     calls.end().await;
     let ids: Vec<_> = controls.iter().map(Control::cluster_id).collect();
     assert!(ids.iter().all(|id| *id == ids[0]) && controls.iter().all(|control| control.secrets() == 1));
 }
 
-/// What one control node publishes reaches a subscriber at another one.
+/// Asserts that a message published on `from` reaches a subscriber on `to`.
 async fn hears(from: &Control, to: &Control, value: u32) {
     let mut heat = to.topics().subscribe(&HEAT).await.unwrap();
     from.topics().publish("plant/7/heat", &HEAT, &value).await.unwrap();
-    let message = timeout(PATIENCE, heat.next()).await.expect("the message comes").unwrap();
+    let message = timeout(PATIENCE, heat.next()).await.expect("the message should arrive").unwrap();
     assert_eq!(message.value().unwrap(), value, "{} to {}", from.id(), to.id());
 }
 
@@ -155,7 +155,8 @@ async fn nodes_that_start_in_the_middle_belong_to_the_cluster() {
     let both = old.with_new(Secret::random()).unwrap();
     let first = control("c1", &old, "127.0.0.1:0", &[]).await;
     let second = control("c2", &both, "127.0.0.1:0", &[first.local_addr()]).await;
-    // It finds the first one only, which knows nothing of the new secret, as a node of an earlier version.
+    // The third node discovers only the first, which does not know the new secret, like a node of an earlier
+    // version.
     let third = control("c3", &both, "127.0.0.1:0", &[first.local_addr()]).await;
     for control in [&first, &second, &third] {
         timeout(PATIENCE, control.wait_ready()).await.unwrap().unwrap();
@@ -163,7 +164,11 @@ async fn nodes_that_start_in_the_middle_belong_to_the_cluster() {
     hears(&first, &second, 1).await;
     hears(&third, &first, 2).await;
     let password = first.topics().mqtt_password("board");
-    assert_ne!(second.topics().mqtt_password("board"), password, "that of the new secret");
+    assert_ne!(
+        second.topics().mqtt_password("board"),
+        password,
+        "the password must be derived from the new secret"
+    );
     first.change_secrets(&both).unwrap();
     let new = both.without_older();
     for control in [&first, &second] {
@@ -193,10 +198,13 @@ async fn secrets_that_would_part_a_node_from_its_cluster_are_refused() {
     control.note_unread_secrets("line 2: a typing error");
     assert!(has(|notice| matches!(notice, Notice::SecretsUnread { .. })));
     control.change_secrets(&both).unwrap();
-    until("people are told", || has(|notice| matches!(notice, Notice::SecretChanges { .. }))).await;
+    until("the rotation notice should be raised", || {
+        has(|notice| matches!(notice, Notice::SecretChanges { .. }))
+    })
+    .await;
     assert!(!has(|notice| matches!(notice, Notice::SecretsUnread { .. })));
     control.change_secrets(both.without_older()).unwrap();
-    until("it is over", || notices.borrow().is_empty()).await;
+    until("the notices should be cleared", || notices.borrow().is_empty()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -219,12 +227,12 @@ async fn a_worker_with_a_passport_gets_one_by_the_new_secret_and_stays() {
         control.change_secrets(&both).unwrap();
     }
     let knows = || worker[0].node.endpoint.credential().present_public() == passports.control_public();
-    until("it has a passport by the new secret", knows).await;
+    until("the worker should get a certificate from the new secret", knows).await;
     calls.go_on().await;
     for control in &controls {
         control.change_secrets(both.without_older()).unwrap();
     }
-    until("links are made anew", || is_linked_by_present(&controls)).await;
+    until("the links should reconnect", || is_linked_by_present(&controls)).await;
     calls.go_on().await;
     calls.end().await;
 }

@@ -1,4 +1,5 @@
-//! What follows from membership: who owns whom, what is stored, and when this node begins to own.
+//! State derived from membership: worker ownership, the stored roster, and when this node starts to own
+//! workers.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,17 +21,18 @@ use crate::runtime::stored;
 use crate::runtime::storing::Storing;
 use crate::runtime::timer::until;
 
-/// How long a node that may serve waits for the shares of the others before it takes whole workers.
+/// How long after formation a node waits for the other control nodes to become active before it takes
+/// ownership of workers anyway.
 const SHARES_DEADLINE: Duration = Duration::from_secs(10);
 
-/// From when on it waits only for the shares of those that are there: where fewer control nodes are left than were expected once, a
-/// restart need not take longer.
+/// How long after formation a node stops waiting for control nodes that are not alive. This keeps restarts
+/// quick when the cluster has fewer control nodes than were originally expected.
 const SHARES_PAUSE: Duration = Duration::from_secs(2);
 
-/// How often a roster that changes is stored: often enough for a restart, seldom enough for a disk.
+/// The minimum interval between writes of the roster: recent enough for a restart, without loading the disk.
 const STORE_PAUSE: Duration = Duration::from_secs(1);
 
-/// Who owns whom, at one moment, as one control node sees it. Cheap to clone.
+/// A snapshot of which control node owns each worker, as one control node sees it. Cheap to clone.
 #[derive(Clone)]
 pub struct Ownership(Arc<PlacedOwners>);
 
@@ -43,28 +45,29 @@ impl Ownership {
         self.0.clone()
     }
 
-    /// The owners of all partitions.
+    /// Returns the owners of all ring partitions.
     #[must_use]
     pub fn placement(&self) -> &Placement {
         self.0.placement()
     }
 
-    /// Whether this node is about to leave, and owns nothing any more.
+    /// Returns whether this node is leaving the cluster and no longer owns any workers.
     pub(crate) fn is_leaving(&self) -> bool {
         self.0.is_leaving()
     }
 
-    /// The control node that should host a worker's proxy now: the first of owner and standbys that is alive.
+    /// Returns the control node that should host the worker now: the first of its owner and standbys that is
+    /// alive.
     #[must_use]
     pub fn acting_owner(&self, worker: &NodeId) -> Option<NodeId> {
         self.0.acting(worker).map(|acting| acting.node)
     }
 }
 
-/// Keeps the job layer told who owns whom. Placement is computed only when the roster has changed, and away from the
-/// threads that keep time, since it takes milliseconds. No node owns anything until the cluster has formed and the expected
-/// control nodes own their shares, or have had their time: else the first would take all workers, and give most of them away
-/// again.
+/// Keeps the job layer updated with worker ownership. Placement takes milliseconds to compute, so it is
+/// recomputed only when the roster changes, and off the timing-sensitive threads. No node owns workers until
+/// the cluster has formed and the expected control nodes are active or have timed out. Otherwise the first
+/// node would take all workers and then hand most of them over.
 pub(crate) async fn follow_owners(
     mut view: watch::Receiver<Arc<ClusterView>>,
     service: ControlService,
@@ -109,7 +112,7 @@ pub(crate) async fn follow_owners(
             changed = view.changed() => if changed.is_err() {
                 return;
             },
-            // Nothing more is told once the cluster has formed.
+            // Formation does not change once the cluster has formed.
             Ok(()) = formation.changed(), if !formed => {}
             () = sleep(next_look), if formed && !shared => {}
             () = sleep(SHARES_PAUSE), if agreed.is_none() => {}
@@ -117,15 +120,15 @@ pub(crate) async fn follow_owners(
     }
 }
 
-/// How many control nodes are there that own a share, or soon will. If fewer are there than were expected once, no node waits for
-/// the rest.
+/// Returns the number of live control nodes that are active or joining. Nodes do not wait for other expected
+/// control nodes beyond these.
 fn to_come(view: &ClusterView) -> usize {
     let comes = |state| matches!(state, RosterState::Joining | RosterState::Active);
     view.roster.entries().iter().filter(|entry| comes(entry.state) && view.is_alive(&entry.node)).count()
 }
 
-/// Which boots count as control nodes of the cluster, and who of them is alive. One that has left counts no more, so that the others take
-/// over what it wrote.
+/// Returns the boots of the cluster's control nodes, and the names of those that are alive. Nodes that have
+/// left are excluded, so that the others take over their records.
 pub(crate) fn control_nodes(view: &ClusterView) -> (Vec<Boot>, Vec<NodeId>) {
     let has_left = |node: &NodeId| {
         let entry = view.roster.entries().iter().find(|entry| entry.node == *node);
@@ -137,7 +140,7 @@ pub(crate) fn control_nodes(view: &ClusterView) -> (Vec<Boot>, Vec<NodeId>) {
     (known, live)
 }
 
-/// The mistake of a node that takes itself for twice as much as it is.
+/// Injects a bug: the node doubles its own weight in the roster.
 #[cfg(phalanx_planted)]
 fn counted_twice(roster: phalanx_base::RosterView, me: &NodeId) -> phalanx_base::RosterView {
     let mut entries = roster.entries().to_vec();
@@ -147,16 +150,17 @@ fn counted_twice(roster: phalanx_base::RosterView, me: &NodeId) -> phalanx_base:
     phalanx_base::RosterView::new(entries)
 }
 
-/// What was known of the cluster before the last stop. A damaged value counts as none: discovery finds the others again.
+/// Reads the roster that was stored before the last stop. A damaged value is treated as empty, because
+/// discovery finds the other nodes again.
 pub(crate) fn stored_roster(store: &dyn Store) -> Result<RosterSnapshot, StoreError> {
     let Some(bytes) = store.read(stored::ROSTER)? else { return Ok(RosterSnapshot::default()) };
     Ok(RosterSnapshot::decode(&bytes).unwrap_or_else(|error| {
-        tracing::warn!(%error, "the stored roster is not used");
+        tracing::warn!(%error, "cannot decode the stored roster; ignoring it");
         RosterSnapshot::default()
     }))
 }
 
-/// Stores the roster when it changes, so that a total restart finds its members.
+/// Persists the roster whenever it changes, so that the members find each other after a full cluster restart.
 pub(crate) async fn keep_roster(mut view: watch::Receiver<Arc<ClusterView>>, storing: Storing) {
     let mut kept = RosterSnapshot::default();
     loop {
@@ -172,12 +176,13 @@ pub(crate) async fn keep_roster(mut view: watch::Receiver<Arc<ClusterView>>, sto
     }
 }
 
-/// Whether this node was part of a cluster that served.
+/// Returns whether this node has been a member of a serving cluster before.
 pub(crate) fn served_before(store: &dyn Store) -> bool {
     matches!(store.read(stored::SERVED), Ok(Some(_)))
 }
 
-/// Follows who is there, and lets this node own its share once enough are. Ends when the cluster is formed.
+/// Tracks the live control nodes until the cluster has formed, then activates this node so that it owns its
+/// share of workers.
 pub(crate) async fn follow_formation(
     mut forming: Forming,
     mut view: watch::Receiver<Arc<ClusterView>>,
@@ -193,7 +198,7 @@ pub(crate) async fn follow_formation(
         if told.send_replace(formation) != formation
             && let Formation::GaveUp { .. } = formation
         {
-            tracing::warn!(%formation, "this node takes no workers");
+            tracing::warn!(%formation, "this node is not accepting workers");
         }
         if formation.is_formed() {
             break;
@@ -206,12 +211,12 @@ pub(crate) async fn follow_formation(
             () = until(forming.poll_timeout()) => {}
         }
     }
-    // A membership that has stopped needs no share.
+    // Activation fails only if membership has stopped.
     let _ = membership.activate().await;
     storing.keep(stored::SERVED, &b"1"[..]);
 }
 
-/// How many control nodes are alive, and whether one besides this one owns a share.
+/// Returns the number of live control nodes, and whether any other live control node is active.
 fn seen(view: &ClusterView) -> (usize, bool) {
     let me: &NodeId = &view.local.node;
     let alive = view.members.iter().filter(|member| member.liveness.is_alive()).count();

@@ -1,47 +1,49 @@
-//! Whether enough control nodes are there to begin: the first service of a cluster waits for those that it was told to
-//! expect, so that the first one does not take every worker and give most of them away again.
+//! Cluster formation. On its first start, a cluster waits for the expected number of control nodes, so that
+//! the first node does not take every worker and then hand most of them over.
 //!
-//! It only ever delays the *first* service. A node that meets a cluster that serves, or that served once itself, does not
-//! give up: nothing here can stop a cluster that runs.
+//! Formation delays only the *first* start of service, and can never stop a running cluster. A node that
+//! joins a serving cluster, or has served before, does not give up.
 //!
-//! This only decides. `cluster` tells it who is there, and does what follows.
+//! This module only makes decisions. `cluster` feeds it the live nodes and acts on the result.
 
 use std::fmt;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// How long a control node waits for the others at the first start of a cluster, unless it is told.
+/// The default time that a control node waits for the others on a cluster's first start.
 pub(crate) const FORM_DEADLINE: Duration = Duration::from_secs(60);
 
-/// How long it waits at most where the cluster was formed before: it owes service, with the nodes that are there.
+/// The maximum wait for a cluster that has formed before. After it, the node serves with the control nodes
+/// that are present.
 const REFORM_DEADLINE_MAX: Duration = Duration::from_secs(10);
 
-/// Whether the control nodes that a node was told to expect are there.
+/// Whether the expected number of control nodes has joined the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Formation {
-    /// Not yet; the node waits, and takes no workers.
+    /// The node is waiting for more control nodes, and accepts no workers.
     Forming {
-        /// How many are there, itself among them.
+        /// The number of live control nodes, including this one.
         seen: usize,
-        /// How many it was told to expect.
+        /// The expected number of control nodes.
         expected: usize,
-        /// When it gives up, or serves with the nodes that are there if it has done so before.
+        /// The time at which the node gives up or, if it has served before, starts to serve with the nodes
+        /// present.
         deadline: Instant,
     },
-    /// They are, or were: the cluster serves, and that does not change any more.
+    /// The cluster has formed and is serving. This state is final, even if nodes leave.
     Formed,
-    /// They did not come in time. The node takes no workers; should they come after all, it does.
+    /// The expected control nodes did not join in time. The node accepts no workers unless they join later.
     GaveUp {
-        /// How many are there, itself among them.
+        /// The number of live control nodes, including this one.
         seen: usize,
-        /// How many it was told to expect.
+        /// The expected number of control nodes.
         expected: usize,
     },
 }
 
 impl Formation {
-    /// Whether the node serves, or is about to.
+    /// Returns whether the cluster has formed, so that the node is serving or about to.
     #[must_use]
     pub fn is_formed(self) -> bool {
         matches!(self, Self::Formed)
@@ -60,14 +62,14 @@ impl fmt::Display for Formation {
             }
             Self::GaveUp { seen, expected } => write!(
                 f,
-                "gave up forming: only {seen} of {expected} expected control nodes came in time; start the others, \
-                 check that discovery finds them, or expect fewer"
+                "gave up forming: only {seen} of {expected} expected control nodes joined in time; \
+                 start the others, check that discovery finds them, or lower the expected number"
             ),
         }
     }
 }
 
-/// The state machine, without I/O or a clock.
+/// The formation state machine. It has no I/O or clock of its own.
 #[derive(Debug)]
 pub(crate) struct Forming {
     expected: usize,
@@ -85,7 +87,8 @@ enum State {
 }
 
 impl Forming {
-    /// `served_before`: this node has been part of the cluster while it served.
+    /// Creates the state machine. `served_before` is whether this node has been a member of a serving
+    /// cluster.
     pub(crate) fn new(now: Instant, expected: usize, patience: Duration, served_before: bool) -> Self {
         let patience = if served_before { patience.min(REFORM_DEADLINE_MAX) } else { patience };
         let expected = expected.max(1);
@@ -93,7 +96,7 @@ impl Forming {
         Self { expected, deadline: now + patience, served_before, seen: 1, state }
     }
 
-    /// How many are alive, itself among them, and whether one of the others serves.
+    /// Records the number of live control nodes, including this one, and whether another one is serving.
     pub(crate) fn handle_seen(&mut self, alive: usize, other_serves: bool) {
         self.seen = alive;
         if alive >= self.expected || other_serves {
@@ -143,7 +146,7 @@ mod tests {
         forming.handle_seen(3, false);
         assert!(forming.formation().is_formed());
         forming.handle_seen(1, false);
-        assert!(forming.formation().is_formed(), "it never stops a cluster that runs");
+        assert!(forming.formation().is_formed(), "a formed cluster must stay formed");
     }
 
     #[tokio::test]

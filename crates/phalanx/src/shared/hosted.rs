@@ -1,4 +1,4 @@
-//! Which workers this control node begins to host, and which it has ceased to.
+//! Reports when this control node starts or stops hosting a worker.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,20 +6,21 @@ use phalanx_base::{Fence, Generation, NodeId};
 use phalanx_jobs::{ControlService, NodeSummary, WorkerChange};
 use tokio::sync::broadcast::{self, error::RecvError, error::TryRecvError};
 
-/// How many workers are looked at before what has changed is told: what follows from it is done for all of them at one time.
+/// The number of workers checked before their changes are reported, so that consumers can process them as one
+/// batch.
 const BATCH_MAX: usize = 1_024;
 
-/// What has changed about a worker.
+/// A change in whether this node hosts a worker.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum HostedChange {
-    /// This node hosts it, in a boot or under a fence in which it did not.
+    /// This node started hosting the worker, or now hosts it with a new boot or fence.
     Began(NodeSummary),
-    /// This node does not host it any more, as it did in that boot under that fence.
+    /// This node stopped hosting the worker, which had the given generation and fence.
     Ended(NodeId, Generation, Fence),
 }
 
 impl HostedChange {
-    /// The boot of the worker.
+    /// Returns the worker's generation.
     pub(crate) fn generation(&self) -> Generation {
         match self {
             Self::Began(worker) => worker.generation,
@@ -28,20 +29,21 @@ impl HostedChange {
     }
 }
 
-/// The changes as they come. It asks the proxies themselves, so that nothing rests on whether each word of theirs was heard.
+/// A stream of [`HostedChange`]s. It queries the proxies for their current state, so a missed notification
+/// does no harm.
 pub(crate) struct HostedChanges {
     service: ControlService,
     changes: broadcast::Receiver<WorkerChange>,
     has_missed: bool,
-    /// Who is hosted, as was told last.
+    /// The hosted workers, as last reported.
     known: BTreeMap<NodeId, (Generation, Fence)>,
-    /// Who is to be looked at: at most a batch, or all that are known.
+    /// The workers to check: at most one batch, or all of them after missed notifications.
     pending: BTreeSet<NodeId>,
     told: Vec<HostedChange>,
 }
 
 impl HostedChanges {
-    /// From now on: for a node that hosts no worker yet.
+    /// Subscribes to future changes. The node must not host any workers yet.
     pub(crate) fn new(service: ControlService) -> Self {
         Self {
             changes: service.subscribe(),
@@ -53,7 +55,8 @@ impl HostedChanges {
         }
     }
 
-    /// The next changes, at least one; `None` once the service has stopped. Cancellation safe.
+    /// Waits for at least one change and returns the batch, or `None` once the service has stopped.
+    /// Cancellation safe.
     pub(crate) async fn next(&mut self) -> Option<Vec<HostedChange>> {
         loop {
             if self.has_missed {

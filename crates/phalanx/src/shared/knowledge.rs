@@ -1,29 +1,33 @@
-//! How much of what all control nodes know one of them knows.
+//! The sync state of a control node's metadata.
 
 use phalanx_metadata::Metadata;
 
 const MINUTE_MS: i64 = 60_000;
 
-/// How much a control node knows of what all of them know: jobs, their instances, and labels.
+/// The sync state of a control node's replica of the cluster metadata: jobs, their instances, and labels.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct Knowledge {
-    /// Every control node that lives has told this one everything; or this one finds no majority to ask, or has waited for ten seconds.
-    /// Before that it shows what it remembers, which others may know better. It asks anew once it finds a majority again. A node whose
-    /// clock is so far behind that it takes nothing from another one since its start is not whole until a clock is set.
+    /// Whether the initial sync has finished: this node has received everything from all live control nodes,
+    /// cannot reach a majority, or has waited for ten seconds. Until then it shows its stored state, which
+    /// may be stale. It syncs again when it regains a majority. If its clock is so far behind that it has
+    /// rejected everything from another node since it started, this stays false until a clock is corrected.
     pub is_whole: bool,
-    /// How many minutes its wall clock is ahead of most other control nodes', where that is ten or more; negative where it is behind. Of
-    /// two clocks that differ no node knows which is wrong: both nodes say so. Of three or more, each node goes by the middle one.
+    /// The number of minutes by which this node's wall clock is ahead of most other control nodes (negative
+    /// if behind), if the difference is at least ten. With two nodes, neither knows which clock is wrong, so
+    /// both report the skew. With three or more, each node uses the median clock.
     pub clock_ahead_minutes: Option<i64>,
-    /// As `is_whole`, whatever the clocks are: from then on the node does its share with what it knows.
+    /// Like `is_whole`, but ignoring clock skew. Once this is true, the node acts on the metadata that it
+    /// has.
     pub(crate) has_asked: bool,
-    /// How many minutes the time by which the node goes is ahead of its wall clock: 0 unless most control nodes agree on another time.
+    /// The number of minutes by which the time this node uses is ahead of its wall clock. It is 0 unless most
+    /// control nodes agree on a different time.
     pub(crate) time_ahead_minutes: i64,
 }
 
 impl Knowledge {
     pub(crate) fn of(core: &Metadata) -> Self {
-        // Rounded, so that it does not change all the time.
+        // Round to minutes, so that the value does not change constantly.
         let minutes = |ms: i64| (ms + ms.signum() * MINUTE_MS / 2) / MINUTE_MS;
         Self {
             is_whole: core.is_whole(),
@@ -33,13 +37,13 @@ impl Knowledge {
         }
     }
 
-    /// What is wrong with its clock, and what to do.
+    /// Returns a message that describes the node's clock skew and how to fix it, if there is any skew.
     #[must_use]
     pub fn complaint(&self) -> Option<String> {
         let minutes = self.clock_ahead_minutes?;
         let side = if minutes > 0 { "ahead of" } else { "behind" };
         Some(format!(
-            "its clock is {} minutes {side} the other control nodes': set the one that is wrong",
+            "its clock is {} minutes {side} the other control nodes; correct the clock that is wrong",
             minutes.unsigned_abs()
         ))
     }

@@ -1,7 +1,7 @@
-//! Labels that an operator has given to a worker, and that stay.
+//! Persistent labels that an operator has assigned to a worker.
 //!
-//! What was written is the same at all control nodes. Only the control node that hosts the worker gives it the labels, so
-//! that of two writes the later one is what the worker has in the end.
+//! The assignments are replicated to all control nodes. Only the worker's host applies them, so that the
+//! worker ends up with the later of two writes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -23,21 +23,22 @@ use super::metadata::{MetadataHandle, SetError};
 use super::tables::{Declared, Mirror, table};
 use crate::runtime::timer::until;
 
-/// The last writer wins.
+/// The table of assigned labels. The last writer wins.
 pub(crate) const TABLE: Declared = ("labels", Rule::LastWriter);
 
-/// How many workers are labelled at one time: one that does not answer holds up no other, and a thousand do not flood a node.
+/// The maximum number of workers labelled concurrently. An unresponsive worker does not delay the others, and
+/// a thousand workers do not flood the node.
 const AT_ONCE_MAX: usize = 32;
 
-/// How many of these may have refused their labels before.
+/// The maximum number of in-flight label updates that may be retries.
 const AGAIN_MAX: usize = AT_ONCE_MAX / 2;
 
-/// How long a worker that could not be labelled is left alone.
+/// The delay before retrying a worker that could not be labelled.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
-/// Why labels were not written down. Nothing has changed.
+/// An error saving a worker's labels. Nothing has changed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("the labels cannot be written down: {0}")]
+#[error("cannot save the labels: {0}")]
 pub struct LabelsChangeError(String);
 
 impl From<SetError> for LabelsChangeError {
@@ -46,7 +47,7 @@ impl From<SetError> for LabelsChangeError {
     }
 }
 
-/// What operators have labelled workers with, at any control node. Cheap to clone.
+/// A handle to the labels that operators have assigned to workers through any control node. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Labelling(MetadataHandle);
 
@@ -56,7 +57,7 @@ impl Labelling {
     }
 
     pub(crate) async fn set(&self, worker: &NodeId, labels: &Labels) -> Result<(), LabelsChangeError> {
-        let value = postcard::to_stdvec(labels).expect("labels are a text, which always encodes");
+        let value = postcard::to_stdvec(labels).expect("labels are a string, which always encodes");
         Ok(self.0.set(key_of(worker), value.into()).await?)
     }
 
@@ -68,14 +69,15 @@ impl Labelling {
         self.0.knowledge()
     }
 
-    /// What cannot be read, as from a later version of the program, counts as nothing.
+    /// Returns the labels assigned to a worker. A record that cannot be decoded, such as one from a later
+    /// version, is treated as absent.
     pub(crate) async fn of(&self, worker: &NodeId) -> Option<Labels> {
         postcard::from_bytes(&self.0.value(key_of(worker)).await?).ok()
     }
 }
 
-/// The workers with what is written of them beside what they have: one that has just come is given its labels a moment later, and what
-/// runs there because of them must not be stopped for that moment.
+/// Merges the assigned labels into each worker's own. A worker that has just connected receives its labels a
+/// moment later, and tasks that depend on them must not be stopped in between.
 pub(crate) async fn as_written(metadata: &MetadataHandle, mut nodes: Nodes) -> Nodes {
     let written = metadata.table(table(TABLE.0)).await.into_iter();
     let written: BTreeMap<String, Bytes> =
@@ -83,7 +85,7 @@ pub(crate) async fn as_written(metadata: &MetadataHandle, mut nodes: Nodes) -> N
     for node in &mut nodes.nodes {
         let labels = written.get(node.node.as_str()).and_then(|value| postcard::from_bytes(value).ok());
         for item in labels.iter().flat_map(Labels::items) {
-            // What does not fit beside its own is there alone a moment later.
+            // Skip an item that does not fit. The assigned labels replace the worker's own a moment later.
             let _ = node.labels.update(item.clone());
         }
     }
@@ -94,7 +96,8 @@ fn key_of(worker: &NodeId) -> Key {
     Key::of_node(table(TABLE.0), worker)
 }
 
-/// The workers whose labels were written, at any node, and that were not looked at since: no more than the table has keys.
+/// The workers whose labels were written on any node and have not been processed yet. Bounded by the table's
+/// size.
 #[derive(Default)]
 pub(crate) struct Written {
     workers: Mutex<BTreeSet<NodeId>>,
@@ -107,7 +110,7 @@ impl Written {
         self.wake.notify_one();
     }
 
-    /// Waits until there are some. Cancellation safe.
+    /// Waits until some workers' labels have changed, and returns those workers. Cancellation safe.
     async fn next(&self) -> BTreeSet<NodeId> {
         loop {
             let workers = std::mem::take(&mut *self.workers.lock().unwrap_or_else(PoisonError::into_inner));
@@ -120,7 +123,7 @@ impl Written {
 }
 
 impl Mirror for Written {
-    /// Who is not labelled any more keeps what it has until it starts again.
+    /// Ignores removals: a worker whose assignment is cleared keeps its labels until it restarts.
     fn changed(&self, name: &str, entry: Option<Entry<'_>>) {
         self.add(entry.and_then(|_| NodeId::new(name).ok()).into_iter());
     }
@@ -130,26 +133,26 @@ impl Mirror for Written {
     }
 }
 
-/// Gives the workers of this node the labels that are written.
+/// The task that applies assigned labels to the workers that this node hosts.
 pub(crate) struct Applying {
     labelling: Labelling,
     service: ControlService,
     written: Arc<Written>,
     hosted: HostedChanges,
-    /// Who is to be labelled, with the labels that it is known to have: none where something was written since. Only who is
-    /// in the table or has just come.
+    /// The workers to label, each with its current labels, or `None` if its assignment has changed since.
+    /// Contains only workers that are in the table or have just connected.
     waiting: BTreeMap<NodeId, Option<Labels>>,
-    /// Who did not take its labels, and when it is tried again.
+    /// The workers that could not be labelled, with the time of the next retry.
     refused: BTreeMap<NodeId, Instant>,
-    /// Who is being labelled, and whether again.
+    /// The workers being labelled, each with whether the attempt is a retry.
     under_way: BTreeMap<NodeId, bool>,
     work: FuturesUnordered<BoxFuture<'static, (NodeId, Applied)>>,
 }
 
-/// What has become of a try.
+/// The outcome of an attempt to label a worker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Applied {
-    /// It has what is written, or is hosted here no more.
+    /// The worker has its assigned labels, or is no longer hosted here.
     Done,
     Refused,
 }
@@ -170,7 +173,8 @@ impl Applying {
 
     /// Labels workers until the node stops.
     pub(crate) async fn run(mut self) {
-        // A worker keeps what it is labelled with: nothing that others know to be taken back.
+        // Workers keep the labels that they get, so sync first to avoid applying an assignment that was
+        // cleared elsewhere.
         self.labelling.0.has_asked().await;
         let written = self.written.clone();
         loop {
@@ -205,8 +209,8 @@ impl Applying {
         }
     }
 
-    /// Begins with as many as may be under way; of each worker only one at a time, so that the later labels come later. Those that
-    /// have refused come last, and leave half of the places to others.
+    /// Starts as many updates as the limit allows, and at most one per worker so that they apply in order.
+    /// Retries start last and use at most half of the slots.
     fn start(&mut self) {
         let free = AT_ONCE_MAX.saturating_sub(self.under_way.len());
         let ready = self.waiting.keys().filter(|worker| !self.under_way.contains_key(*worker));
@@ -240,7 +244,8 @@ impl Applying {
     }
 }
 
-/// Labels a worker until it has what is written, or is hosted here no more: then its next control node does it.
+/// Updates a worker until it has its assigned labels or is no longer hosted here, in which case its next host
+/// takes over.
 async fn apply(
     labelling: &Labelling,
     service: &ControlService,
@@ -249,12 +254,12 @@ async fn apply(
 ) -> Applied {
     while service.hosted(worker).await.is_some() {
         let Some(labels) = labelling.of(worker).await else { return Applied::Done };
-        // It is read again after each success: something else may have been written meanwhile.
+        // The assignment is read again after each update, because it may have changed in the meantime.
         if known.as_ref() == Some(&labels) {
             return Applied::Done;
         }
         if let Err(error) = service.worker(worker.clone()).set_labels(labels.clone()).await {
-            tracing::debug!(%worker, %error, "a worker has not got its labels: it is tried again");
+            tracing::debug!(%worker, %error, "cannot apply labels to the worker; will retry");
             return Applied::Refused;
         }
         known = Some(labels);

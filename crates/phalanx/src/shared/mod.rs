@@ -1,6 +1,8 @@
-//! What all control nodes know alike: whether the cluster has formed, who owns which worker, and the tables that they exchange.
+//! State that all control nodes share: cluster formation, worker ownership, and the replicated metadata
+//! tables.
 //!
-//! Each table has a file that declares it and says what its records mean; `tables` puts them together, and `metadata` exchanges them.
+//! Each table has a module that declares it and defines its records. `tables` collects them, and `metadata`
+//! replicates them.
 
 pub(crate) mod cluster;
 pub(crate) mod formation;

@@ -1,4 +1,4 @@
-//! Who owns whom, from placement and membership: the view that the job layer asks.
+//! Worker ownership for the job layer, derived from placement and membership.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use phalanx_jobs::{Acting, Owners};
 use phalanx_membership::ClusterView;
 use phalanx_placement::Placement;
 
-/// One moment of the cluster, as this node sees it.
+/// A snapshot of placement and membership, as this node sees them.
 pub(crate) struct PlacedOwners {
     me: NodeId,
     placement: Placement,
@@ -53,8 +53,8 @@ impl PlacedOwners {
         self.alive.binary_search(node).is_ok()
     }
 
-    /// Who hosts a worker whose owner and standbys are all down, as on the smaller side of a partition: the same one for
-    /// every node that sees the same ones.
+    /// Picks a host for a worker whose owner and standbys are all down, for example on the minority side of a
+    /// network partition. Nodes that see the same live nodes pick the same host.
     fn stand_in(&self, worker: &NodeId) -> Option<&NodeId> {
         let count = self.active.len().max(1);
         self.active.get(usize::from(phalanx_placement::partition(worker).0) % count)

@@ -1,6 +1,7 @@
-//! Who stands in first for an owner that dies: its heir, once all control nodes let it.
+//! Chooses how first standbys are assigned: with [`Placement::with_heirs`] once all control nodes support it.
 //!
-//! They have to agree. An earlier version lets another one stand in, so that all do as it does while it is there.
+//! All control nodes must agree. Earlier versions choose a different first standby, so every node uses their
+//! method while one of them is alive.
 
 use std::collections::BTreeMap;
 
@@ -10,10 +11,10 @@ use phalanx_placement::Placement;
 
 use crate::link::gossip::Gossip;
 
-/// The first version of the wire whose control nodes let heirs stand in.
+/// The first wire version whose control nodes support [`Placement::with_heirs`].
 const HEIRS_SINCE: u16 = 6;
 
-/// What other control nodes speak, as far as this one has had links to them.
+/// Tracks the wire versions of the control nodes that this node has been linked to.
 pub(super) struct StandingIn {
     gossip: Gossip,
     wires: BTreeMap<NodeId, u16>,
@@ -24,7 +25,8 @@ impl StandingIn {
         Self { gossip, wires: BTreeMap::new() }
     }
 
-    /// Whether heirs stand in. `None` while it is not known of some control node that is alive.
+    /// Returns whether to use [`Placement::with_heirs`], or `None` while that depends on a live control node
+    /// whose version is unknown.
     pub(super) fn by_heirs(&mut self, view: &ClusterView) -> Option<bool> {
         let linked = self.gossip.links().into_iter().map(|link| (link.peer().boot.node.clone(), link.wire()));
         self.wires.extend(linked);
@@ -41,7 +43,7 @@ fn agree<'n>(wires: &BTreeMap<NodeId, u16>, others: impl Iterator<Item = &'n Nod
     }
 }
 
-/// Who owns what, and who stands in.
+/// Computes the owner and standbys of every partition.
 pub(super) fn compute(roster: &RosterView, by_heirs: bool) -> Placement {
     if by_heirs { Placement::with_heirs(roster) } else { Placement::compute(roster) }
 }

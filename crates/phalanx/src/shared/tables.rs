@@ -1,26 +1,26 @@
-//! The tables that every control node has: what each is called, who wins in it, and who keeps a copy of it.
+//! The metadata tables of a control node: their names, merge rules and local mirrors.
 //!
-//! The parts of this program declare their tables. Where a control node is assembled they are put together.
+//! Each component declares its own tables, and they are collected when the control node is assembled.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use phalanx_metadata::{Entry, Metadata, MetadataConfig, MetadataEvent, Rule, Table};
 
-/// What a part of this program declares: the name of its table, and the rule by which its records are merged.
+/// A table's name and the rule by which its records are merged.
 pub(crate) type Declared = (&'static str, Rule);
 
-/// The table of a name in this program.
+/// Returns the built-in table with the given name.
 pub(crate) fn table(name: &'static str) -> Table {
-    Table::new(name).expect("the names of this program's tables are short words")
+    Table::new(name).expect("built-in table names are valid")
 }
 
-/// Keeps a copy of a table in a form of its own, for readers that cannot wait. It is told on the keeper's task, so it must
-/// be quick.
+/// A decoded local copy of a table, for readers that cannot wait. Its methods run on the metadata driver's
+/// task, so they must be quick.
 pub(crate) trait Mirror: Send + Sync {
-    /// One record is so now, or gone.
+    /// Updates one record. `entry` is `None` if the record was removed.
     fn changed(&self, name: &str, entry: Option<Entry<'_>>);
-    /// Any record may have changed: these are all.
+    /// Replaces all records with `entries`.
     fn replaced(&self, entries: &mut dyn Iterator<Item = Entry<'_>>);
 }
 
@@ -32,26 +32,26 @@ pub(crate) struct Tables {
 }
 
 impl Tables {
-    /// With one more.
+    /// Adds a table.
     pub(crate) fn with(mut self, declared: Declared) -> Self {
         let (name, rule) = declared;
         let former = self.rules.insert(table(name), rule);
-        debug_assert!(former.is_none(), "two tables are called {name}");
+        debug_assert!(former.is_none(), "duplicate table name {name}");
         self
     }
 
-    /// With one more, of which a copy is kept.
+    /// Adds a table with a mirror.
     pub(crate) fn with_mirror(mut self, declared: Declared, mirror: Arc<dyn Mirror>) -> Self {
         self.mirrors.insert(table(declared.0), mirror);
         self.with(declared)
     }
 
-    /// All tables and their rules.
+    /// Returns the metadata configuration with all tables and their rules.
     pub(crate) fn config(&self) -> MetadataConfig {
         MetadataConfig { tables: self.rules.clone(), ..MetadataConfig::default() }
     }
 
-    /// Whether what has changed is kept over a stop of the whole cluster.
+    /// Returns whether the event affects data that is persisted across a full cluster restart.
     pub(crate) fn is_stored(&self, event: &MetadataEvent) -> bool {
         match event {
             MetadataEvent::Changed(key) => self.rules.get(key.table()) == Some(&Rule::LastWriter),
@@ -59,7 +59,7 @@ impl Tables {
         }
     }
 
-    /// Tells the mirrors what has changed. Says whether that may concern a table that has none.
+    /// Passes a change to the mirrors. Returns whether it may affect a table that has no mirror.
     pub(crate) fn tell(&self, core: &Metadata, event: &MetadataEvent) -> bool {
         match event {
             MetadataEvent::Changed(key) => match self.mirrors.get(key.table()) {

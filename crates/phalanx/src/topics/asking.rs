@@ -1,4 +1,4 @@
-//! Asks other control nodes about topics, each of them one question at a time.
+//! Sends requests about topics to other control nodes, one at a time per node.
 
 use std::collections::BTreeMap;
 use std::marker::PhantomData;
@@ -12,19 +12,19 @@ use phalanx_base::NodeId;
 use phalanx_jobs::{CallOptions, ControlService, JobClass, Nothing, Reason, ShareQuestions, TopicQuestions};
 use phalanx_topics::{Answer, Exchange, Now, Question};
 
-/// How long another control node may take to answer.
+/// The deadline for another control node's response.
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
 
-/// How long one is waited for whose link is lost. Membership says soon whether it is gone.
+/// How long a request is retried after the link is lost. Membership soon determines whether the node is dead.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// All questions that are under way: those about topics, and those about subscriptions that several clients share.
+/// The in-flight requests to other control nodes, about topics and about shared subscriptions.
 pub(super) struct Asking {
     of_topics: UnderWay<TopicQuestions>,
     of_shares: UnderWay<ShareQuestions>,
 }
 
-/// What a control node has answered, or that it has not.
+/// A control node's response, or its failure to respond.
 pub(super) enum Heard {
     OfTopics(NodeId, Answer),
     OfShares(NodeId, Answer),
@@ -44,7 +44,7 @@ impl Asking {
         Self { of_topics: UnderWay::new(control.clone()), of_shares: UnderWay::new(control) }
     }
 
-    /// Asks all that there is to ask.
+    /// Sends all requests that the exchange has queued.
     pub(super) fn ask_all(&mut self, now: Now, exchange: &mut Exchange) {
         while let Some(question) = exchange.poll_question(now) {
             self.of_topics.ask(question);
@@ -54,7 +54,7 @@ impl Asking {
         }
     }
 
-    /// The next answer; `None` where no question is under way. Cancellation safe.
+    /// Waits for the next response. Returns `None` if no request is in flight. Cancellation safe.
     pub(super) async fn next(&mut self) -> Option<Heard> {
         tokio::select! {
             biased;
@@ -65,12 +65,13 @@ impl Asking {
     }
 }
 
-/// The questions of one job class that are under way.
+/// The in-flight requests of one job class.
 struct UnderWay<Class> {
     class: PhantomData<fn() -> Class>,
     control: ControlService,
     under_way: FuturesUnordered<BoxFuture<'static, (u64, NodeId, Answer)>>,
-    /// The number of the last question to each node. An earlier boot of it may still be asked another one.
+    /// The number of the latest request to each node. An older request may still be pending for an earlier
+    /// boot of that node.
     last: BTreeMap<NodeId, u64>,
     asked: u64,
 }
@@ -108,7 +109,7 @@ impl<Class: JobClass<Request = Bytes, Reply = Bytes, Error = Nothing>> UnderWay<
     }
 }
 
-/// Asks a control node. To ask twice is the same as once.
+/// Sends an idempotent request to a control node.
 pub(super) async fn ask<Class>(control: &ControlService, to: &NodeId, question: Bytes) -> Answer
 where
     Class: JobClass<Request = Bytes, Reply = Bytes, Error = Nothing>,
@@ -120,7 +121,7 @@ where
             Answer::NotSupported
         }
         Err(error) => {
-            tracing::debug!(%to, %error, "a control node does not answer about topics");
+            tracing::debug!(%to, %error, "a request about topics to another control node failed");
             Answer::Failed
         }
     }

@@ -1,4 +1,5 @@
-//! What has come for the service and has still its turn to wait for. A turn has an end, however much comes: then clients get what followed.
+//! Batches the service's input into bounded turns, so that clients receive output between turns however much
+//! input arrives.
 
 use std::collections::VecDeque;
 
@@ -6,10 +7,11 @@ use tokio::sync::mpsc;
 
 use super::input::Input;
 
-/// How much is taken out of the inbox at once.
+/// The maximum number of inputs taken from the inbox at once.
 const COME_MAX: usize = 256;
 
-/// How many packets, and other things, one turn takes. A client that reads well must get its messages before they fill its mailbox.
+/// The maximum number of packets and other inputs handled per turn. A client that keeps up must receive its
+/// messages before they fill its mailbox.
 const TURN_MAX: usize = 1_024;
 
 #[derive(Default)]
@@ -24,12 +26,12 @@ impl Batch {
         self.waiting.is_empty() && self.come.is_empty()
     }
 
-    /// Waits for more. `false`: no more can come. Cancellation safe.
+    /// Waits for more input. Returns `false` if the inbox is closed. Cancellation safe.
     pub(super) async fn fill(&mut self, inbox: &mut mpsc::Receiver<Input>) -> bool {
         inbox.recv_many(&mut self.come, COME_MAX).await > 0
     }
 
-    /// What comes next in this turn, if there is more and the turn has room for it.
+    /// Returns the next input, or `None` if there is none or the turn has reached its limit.
     pub(super) fn next(&mut self) -> Option<Input> {
         self.waiting.extend(self.come.drain(..));
         let input = if self.taken < TURN_MAX { self.waiting.pop_front()? } else { return None };
@@ -37,7 +39,7 @@ impl Batch {
         Some(input)
     }
 
-    /// Whether the turn has taken all that it may.
+    /// Returns whether the turn has reached its limit.
     pub(super) fn is_turn_over(&self) -> bool {
         self.taken >= TURN_MAX
     }

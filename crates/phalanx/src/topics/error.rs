@@ -1,137 +1,139 @@
-//! Why a program could not subscribe or publish.
+//! Errors from subscribing and publishing.
 
 use phalanx_base::NodeId;
 use phalanx_topics::{Filter, PublishError, TopicError, TopicName};
 
 use super::topic::TopicValueError;
 
-/// Why a program gets nothing of some topics.
+/// An error subscribing to topics.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum TopicSubscribeError {
-    /// They are named wrongly.
-    #[error("{given:?} names no topics: {error}")]
+    /// The topic filter is invalid.
+    #[error("invalid topic filter {given:?}: {error}")]
     #[non_exhaustive]
     Filter {
-        /// What was given.
+        /// The text that was given as the filter.
         given: String,
-        /// What is wrong with it.
+        /// The reason why the filter is invalid.
         error: TopicError,
     },
-    /// The node is about to stop.
-    #[error("this node stops: subscribe at another one")]
+    /// The node is stopping.
+    #[error("this node is stopping; subscribe on another node")]
     Stopped,
-    /// No rule lets this worker read any of the topics.
-    #[error("no rule lets this worker read {filter}: `phalanx topic rules allow --worker` makes one")]
+    /// No access rule allows this worker to read any of the topics.
+    #[error("no rule allows this worker to read {filter}; add one with `phalanx topic rules allow --worker`")]
     #[non_exhaustive]
     Denied {
-        /// Which ones.
+        /// The filter that was denied.
         filter: Filter,
     },
-    /// The worker has had no control node for a while.
-    #[error("this worker has no control node: subscribe again once it has")]
+    /// The worker timed out waiting for a control node.
+    #[error("this worker is not connected to a control node; subscribe again once it is")]
     NoHost,
-    /// The worker's control node is of an earlier version.
-    #[error(
-        "the control node {host} of this worker is of a version that serves no topics to workers: upgrade it"
-    )]
+    /// The worker's control node runs a version that does not support topics on workers.
+    #[error("this worker's control node {host} is too old to serve topics to workers; upgrade it")]
     #[non_exhaustive]
     NotSupported {
-        /// Which one.
+        /// The name of the control node.
         host: NodeId,
     },
-    /// The control node does not take the subscription.
+    /// The subscription was refused, for example because a limit was reached.
     #[error("{reason}")]
     #[non_exhaustive]
     Refused {
-        /// For people.
+        /// A human-readable explanation.
         reason: String,
     },
 }
 
-/// Why a message was not published, or not for certain.
+/// The reason why a message was not published, or may not have been.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum TopicPublishError {
-    /// It names no topic, or many.
-    #[error("{given:?} is no topic to publish on: {error}")]
+    /// The topic name is invalid or contains wildcards.
+    #[error("cannot publish on {given:?}: {error}")]
     #[non_exhaustive]
     Name {
-        /// What was given.
+        /// The text that was given as the topic name.
         given: String,
-        /// What is wrong with it.
+        /// The reason why the name is invalid.
         error: TopicError,
     },
-    /// The topic is not among those whose type the program has named.
-    #[error("{topic} is not among the topics {filter}, whose type this message has")]
+    /// The topic name does not match the filter of the [`Topic`](crate::Topic) that defines the message's
+    /// type.
+    #[error("the topic {topic} does not match {filter}, the filter for this message type")]
     #[non_exhaustive]
     Elsewhere {
-        /// Where it was to be published.
+        /// The topic on which the message was to be published.
         topic: TopicName,
-        /// Where its type belongs.
+        /// The filter of the typed topic.
         filter: String,
     },
-    /// The value cannot be written in the form of the topic.
+    /// The value cannot be serialized in the topic's format.
     #[error(transparent)]
     Value(#[from] TopicValueError),
-    /// The message is too large for one.
+    /// The message exceeds the size limit.
     #[error(
-        "the message has {bytes} bytes, more than {}: publish where its content can be fetched",
+        "the message has {bytes} bytes, but the limit is {}; store the content elsewhere and publish \
+         its location",
         phalanx_topics::MESSAGE_BYTES_MAX
     )]
     #[non_exhaustive]
     TooLarge {
-        /// How large it is.
+        /// The size of the message in bytes.
         bytes: usize,
     },
-    /// Too much waits for a control node that has subscribers. The message was not published.
-    #[error(
-        "too much waits for the control node {node}, which has subscribers: publish this message again in a moment"
-    )]
+    /// The queue for a control node with subscribers is full. The message was not published.
+    #[error("the queue for control node {node}, which has subscribers, is full; retry in a moment")]
     #[non_exhaustive]
     Full {
-        /// Which one.
+        /// The control node whose queue is full.
         node: NodeId,
     },
-    /// The message is with the subscribers, and those that come later do not get it.
-    #[error("the message was delivered, and is not retained: {reason}")]
+    /// The message reached the current subscribers, but could not be retained for later ones.
+    #[error("the message was delivered but not retained: {reason}")]
     #[non_exhaustive]
     NotRetained {
-        /// For people.
+        /// A human-readable explanation.
         reason: String,
     },
-    /// This node does not take it. It was not published.
+    /// The control node refused the message. It was not published.
     #[error("{reason}")]
     #[non_exhaustive]
     Refused {
-        /// For people.
+        /// A human-readable explanation.
         reason: String,
     },
-    /// A control node that has subscribers does not answer. The message may be with some subscribers, and may reach the others.
+    /// A control node with subscribers did not respond. Some subscribers may have the message, and others may
+    /// still receive it.
     #[error(
-        "a control node with subscribers does not answer: publish again if subscribers may get the message twice"
+        "a control node with subscribers did not confirm the message; publish it again if duplicates \
+         are acceptable"
     )]
     Unconfirmed,
-    /// The node is about to stop.
-    #[error("this node stops: publish at another one")]
+    /// The node is stopping.
+    #[error("this node is stopping; publish on another node")]
     Stopped,
-    /// No rule lets this worker publish there. The message was not published.
-    #[error("no rule lets this worker publish on {topic}: `phalanx topic rules allow --worker` makes one")]
-    #[non_exhaustive]
-    Denied {
-        /// Where.
-        topic: TopicName,
-    },
-    /// The worker has had no control node for a while, or the link to it is too slow. The message was not published.
-    #[error("this worker could not send the message to a control node: publish it again in a while")]
-    NotSent,
-    /// The worker's control node is of an earlier version. The message was not published.
+    /// No access rule allows this worker to publish on the topic. The message was not published.
     #[error(
-        "the control node {host} of this worker is of a version that serves no topics to workers: upgrade it"
+        "no rule allows this worker to publish on {topic}; add one with `phalanx topic rules allow --worker`"
     )]
     #[non_exhaustive]
+    Denied {
+        /// The topic that was denied.
+        topic: TopicName,
+    },
+    /// The worker timed out waiting for a control node, or its link is too slow. The message was not
+    /// published.
+    #[error("this worker could not send the message to a control node; try again later")]
+    NotSent,
+    /// The worker's control node runs a version that does not support topics on workers. The message was not
+    /// published.
+    #[error("this worker's control node {host} is too old to serve topics to workers; upgrade it")]
+    #[non_exhaustive]
     NotSupported {
-        /// Which one.
+        /// The name of the control node.
         host: NodeId,
     },
 }

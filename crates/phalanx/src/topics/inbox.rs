@@ -1,4 +1,5 @@
-//! The way to the service. It begins with the first that it is told: a node that does not use topics has no thread and no task for them.
+//! The channel to the topics service. The service starts on the first message, so a node that does not use
+//! topics has no thread or task for them.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -13,26 +14,26 @@ use super::input::Input;
 use super::service::{Parts, Service};
 use crate::shared::formation::Formation;
 
-/// How much waits for the service: as much as it takes in a few turns. More waits with the programs that publish it.
+/// The capacity of the service's inbox: a few turns' worth of input. Publishers wait when it is full.
 const INBOX_MAX: usize = 1_024;
 
-/// The way to the service of one node. Cheap to clone.
+/// A handle for sending input to a node's topics service. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct Inbox(Arc<Shared>);
 
 struct Shared {
     parts: Parts,
     service: OnceLock<mpsc::Sender<Input>>,
-    /// How many subscribers programs have had.
+    /// The number of subscribers that applications have created.
     subscribers: AtomicU64,
-    /// How many connections clients of MQTT have made.
+    /// The number of connections that MQTT clients have opened.
     connections: AtomicU64,
-    /// Set once the service follows the rules of clients.
+    /// Set once the service has the access rules and receives their changes.
     rules_followed: OnceCell<()>,
     formation: OnceLock<watch::Receiver<Formation>>,
 }
 
-/// The node stops, and with it the service.
+/// The error returned when the service has stopped because the node is stopping.
 pub(super) struct Stopped;
 
 impl Inbox {
@@ -56,60 +57,60 @@ impl Inbox {
         })
     }
 
-    /// A number for a subscriber of a program. Clients of MQTT have the even ones.
+    /// Allocates an odd ID for an application's subscriber. MQTT clients use the even IDs.
     pub(super) fn next_subscriber(&self) -> SubscriberId {
         SubscriberId(self.0.subscribers.fetch_add(1, Ordering::Relaxed) * 2 + 1)
     }
 
-    /// A number for a connection of a client.
+    /// Allocates an ID for an MQTT connection.
     pub(super) fn next_connection(&self) -> ConnectionId {
         ConnectionId(self.0.connections.fetch_add(1, Ordering::Relaxed))
     }
 
-    /// Set once the service follows the rules of clients.
+    /// Returns the cell that is set once the service has the access rules and receives their changes.
     pub(super) fn rules_followed(&self) -> &OnceCell<()> {
         &self.0.rules_followed
     }
 
-    /// From where the node hears that the control nodes are there that were expected.
+    /// Sets the source of the cluster's formation state.
     pub(super) fn set_formation(&self, formation: watch::Receiver<Formation>) {
-        // There is one only.
+        // This is called only once.
         let _ = self.0.formation.set(formation);
     }
 
-    /// Waits until the control nodes are there that were expected. A node that stops waits for none.
+    /// Waits until the cluster has formed or the node stops.
     pub(super) async fn is_formed(&self) {
         if let Some(formation) = self.0.formation.get() {
             let _ = formation.clone().wait_for(|formation| formation.is_formed()).await;
         }
     }
 
-    /// What the service is made of.
+    /// Returns the node's components that the service uses.
     pub(super) fn parts(&self) -> &Parts {
         &self.0.parts
     }
 
-    /// Waits for room, and tells the service. Cancellation safe. Callers that one task polls one after the other have their turn in this
-    /// order: tokio's budget of a task would let some of them wait for the next one.
+    /// Sends input to the service, waiting for capacity. Cancellation safe. Bypasses tokio's cooperative
+    /// budget, so that senders polled in sequence by one task are queued in that order.
     pub(super) async fn tell(&self, input: Input) -> Result<(), Stopped> {
         unconstrained(self.service().send(input)).await.map_err(|_| Stopped)
     }
 
-    /// Waits for room. Cancellation safe.
+    /// Waits for capacity in the inbox and reserves it. Cancellation safe.
     pub(super) async fn reserve(&self) -> Result<mpsc::Permit<'_, Input>, Stopped> {
         self.service().reserve().await.map_err(|_| Stopped)
     }
 
-    /// Tells the service without waiting here, however much it has to do.
+    /// Sends input without waiting. If the inbox is full, a background task sends it.
     pub(super) fn tell_soon(&self, input: Input) {
         if let Err(mpsc::error::TrySendError::Full(input)) = self.service().try_send(input) {
             let sender = self.service().clone();
-            // A service that has stopped needs to hear no more.
+            // The input is irrelevant if the service has stopped.
             self.0.parts.spawn.spawn_topics(Box::pin(async move { drop(sender.send(input).await) }));
         }
     }
 
-    /// Whether the node uses topics.
+    /// Returns whether the topics service has been started.
     pub(super) fn is_in_use(&self) -> bool {
         self.0.service.get().is_some()
     }

@@ -1,4 +1,4 @@
-//! What the service is told and asked.
+//! The inputs of the topics service, and its status report.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,36 +12,37 @@ use super::error::TopicPublishError;
 use super::mqtt;
 use super::queue::Queue;
 
-/// Hears when other nodes have what was told them.
+/// A sender that is notified when the other control nodes have confirmed an operation.
 pub(super) type Done = oneshot::Sender<Result<(), TopicPublishError>>;
 
 pub(super) enum Input {
-    /// A program wants the messages of a filter. It hears when each live control node knows.
+    /// Subscribes an application to a filter. `done` is notified once all live control nodes know.
     Subscribe { who: SubscriberId, filter: Filter, queue: Arc<Queue>, done: Done },
-    /// It has room for retained messages.
+    /// A subscriber has capacity for more retained messages.
     CatchUp(SubscriberId),
-    /// It is gone.
+    /// A subscriber was dropped.
     Unsubscribe(SubscriberId),
-    /// A program publishes. It hears when all nodes with subscribers have the message, if it wants to.
+    /// Publishes an application's message. The optional sender is notified once all nodes with subscribers
+    /// have it.
     Publish(Message, Option<Done>),
-    /// Another control node asks. There is no answer to what is not understood.
+    /// A request from another control node. The reply is `None` if the request cannot be decoded.
     Question(Bytes, oneshot::Sender<Option<Bytes>>),
-    /// The same about subscriptions that several clients share.
+    /// Like `PeerRequest`, but about shared subscriptions.
     ShareQuestion(Bytes, oneshot::Sender<Option<Bytes>>),
-    /// Retained messages of a filter, from after a topic on.
+    /// Requests a page of the retained messages that match `filter`, starting after the topic `after`.
     Retained { filter: Filter, after: Option<TopicName>, reply: oneshot::Sender<Vec<Arc<Message>>> },
-    /// How it is, with so many filters at most.
+    /// Requests a status report with at most `filters_max` filters.
     Status { filters_max: usize, reply: oneshot::Sender<TopicsStatus> },
-    /// Something of the clients of MQTT.
+    /// Input concerning MQTT clients.
     Mqtt(mqtt::Input),
-    /// The node is about to stop: what outlives it goes to the store.
+    /// Persists the retained messages because the node is about to stop.
     Store(oneshot::Sender<()>),
-    /// The node stops: this is the last that the service does.
+    /// Persists the retained messages and stops the service.
     End(oneshot::Sender<()>),
 }
 
 impl Input {
-    /// How many packets of clients it has; one where it is something else.
+    /// Returns the number of MQTT packets in this input, or 1 for other input.
     pub(super) fn packets(&self) -> usize {
         match self {
             Self::Mqtt(input) => input.packets(),
@@ -56,16 +57,17 @@ impl From<mqtt::Input> for Input {
     }
 }
 
-/// What a control node knows of topics, and what it has done for them since its start.
+/// A control node's topic statistics: its current state, and counters since it started.
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
 pub struct TopicsStatus {
-    /// What it has in common with the other control nodes.
+    /// The state of the message exchange with the other control nodes.
     pub exchange: ExchangeStatus,
-    /// The filters of this node, and how many subscribers each has, programs and MQTT clients: the 10,000 with the most of them.
+    /// The number of subscribers (applications and MQTT clients) for each filter on this node. Limited to the
+    /// 10,000 filters with the most subscribers.
     pub filters: BTreeMap<Filter, usize>,
-    /// How many messages these subscribers have lost since they were too slow.
+    /// The number of messages that applications' subscribers have lost because they read too slowly.
     pub missed: u64,
-    /// Its MQTT clients.
+    /// Statistics about this node's MQTT clients.
     pub clients: ClientsStatus,
 }

@@ -1,4 +1,4 @@
-//! Brings retained messages to the node's store, so that they outlive a stop of the whole cluster.
+//! Persists retained messages in the node's store, so that they survive a full cluster restart.
 
 use phalanx_topics::{Exchange, Now};
 use tokio::time::{Duration, Instant};
@@ -7,36 +7,37 @@ use crate::runtime::store::Store;
 use crate::runtime::stored;
 use crate::runtime::storing::Storing;
 
-/// How often what has changed is stored: seldom enough for a disk, often enough for the stop of a whole cluster.
+/// The minimum delay before changes are persisted: short enough for a full cluster stop, without loading the
+/// disk.
 const PAUSE: Duration = Duration::from_secs(60);
 
-/// How much of it the node writes in a second, since it writes all of it each time.
+/// The limit on the rate at which retained messages are persisted. Each write is a full snapshot.
 const BYTES_PER_SECOND: u64 = 1_000_000;
 
 pub(super) struct Keeping {
     storing: Storing,
-    /// The changes that are stored, or will be at that time.
+    /// The exchange's change count that is already persisted, or will be at `at`.
     changes: u64,
     at: Option<Instant>,
     pause: Duration,
 }
 
 impl Keeping {
-    /// Gives the exchange back what the store remembers.
+    /// Restores the stored retained messages into the exchange.
     pub(super) fn restore(now: Now, exchange: &mut Exchange, store: &dyn Store, storing: Storing) -> Self {
         match store.read(stored::RETAINED) {
             Ok(Some(snapshot)) => {
                 if let Err(error) = exchange.restore(now, &snapshot) {
-                    tracing::warn!(%error, "the retained messages of the store are not used");
+                    tracing::warn!(%error, "cannot restore the stored retained messages; ignoring them");
                 }
             }
             Ok(None) => {}
-            Err(error) => tracing::warn!(%error, "the retained messages of the store cannot be read"),
+            Err(error) => tracing::warn!(%error, "cannot read the retained messages from the store"),
         }
         Self { storing, changes: exchange.retained_changes(), at: None, pause: PAUSE }
     }
 
-    /// Stores what has changed, if it is time. Says when it is.
+    /// Persists changes if a write is due. Returns the time of the next scheduled write.
     pub(super) fn follow(&mut self, now: Now, exchange: &Exchange) -> Option<Instant> {
         if self.at.is_some_and(|at| at.into_std() <= now.at) {
             self.store(now, exchange);
@@ -48,7 +49,7 @@ impl Keeping {
         self.at
     }
 
-    /// Stores what has changed, at once.
+    /// Persists any pending changes immediately.
     pub(super) fn store(&mut self, now: Now, exchange: &Exchange) {
         if self.at.take().is_some() || self.changes != exchange.retained_changes() {
             self.changes = exchange.retained_changes();

@@ -1,8 +1,9 @@
-//! Topics: what one program publishes, all subscribers get, at whichever control node they are.
+//! Publish/subscribe topics. A message published anywhere reaches the subscribers on all control nodes.
 //!
-//! `service` is the task that owns the cores; it begins when the node is first told something through its `inbox`, or when another
-//! control node asks (`questions`). A program's end is a `subscriber`, with a `queue` that the service fills; its `way` leads there, from a
-//! worker by `remote`. Clients of MQTT come by `mqtt`.
+//! `service` is the task that owns the cores. It starts on the first message to its `inbox`, which may be a
+//! request from another control node (`peer_handler`). An application holds a `subscriber`, whose `queue` the
+//! service fills. A `route` leads to the service, through `remote` on a worker. MQTT clients connect through
+//! `mqtt`.
 
 mod asking;
 mod batch;
@@ -46,12 +47,14 @@ use way::Way;
 
 use crate::shared::formation::Formation;
 
-/// How many filters people are shown.
+/// The maximum number of filters in a status report.
 const FILTERS_MAX: usize = 10_000;
 
-/// The topics of a cluster: see [`Control::topics`](crate::Control::topics). Cheap to clone.
+/// A handle for publishing and subscribing to a cluster's topics. See
+/// [`Control::topics`](crate::Control::topics). Cheap to clone.
 ///
-/// What is published at any control node comes to the subscribers at each of them. Nothing of it runs before the first use.
+/// A message published on any control node reaches the subscribers on all of them. No background work starts
+/// until the first use.
 #[derive(Clone)]
 pub struct Topics(Inbox);
 
@@ -60,26 +63,27 @@ impl Topics {
         Self(Inbox::new(parts))
     }
 
-    /// From where the node hears that the control nodes are there that were expected: they know the rules of clients.
+    /// Sets the source of the formation state. The node waits for the expected control nodes because they
+    /// hold the access rules for MQTT clients.
     pub(crate) fn set_formation(&self, formation: watch::Receiver<Formation>) {
         self.0.set_formation(formation);
     }
 
-    /// What answers other control nodes.
+    /// Returns the handler for other control nodes' requests about topics.
     pub(crate) fn questions(&self) -> Questions {
         Questions(self.0.clone())
     }
 
-    /// Stores what has to outlive the node, which is about to stop.
+    /// Persists the retained messages before the node stops.
     pub(crate) async fn store(&self) {
         let (stored, is_stored) = oneshot::channel();
         if self.0.is_in_use() && self.0.tell(Input::Store(stored)).await.is_ok() {
-            // A service that has stopped has nothing to store.
+            // A stopped service has nothing to persist.
             let _ = is_stored.await;
         }
     }
 
-    /// Stores what has come since, and ends: from now on each call says that the node stops.
+    /// Persists any remaining changes and stops the service. Later calls fail with `Stopped`.
     pub(crate) async fn end(&self) {
         let (ended, is_ended) = oneshot::channel();
         if self.0.is_in_use() && self.0.tell(Input::End(ended)).await.is_ok() {
@@ -87,8 +91,9 @@ impl Topics {
         }
     }
 
-    /// Subscribes to the messages of some topics, with those that were retained before. Returns once all control nodes that live know
-    /// it, and after two seconds at the latest: what is published anywhere from then on comes. Nothing remains of a call that was dropped.
+    /// Subscribes to the topics that match `topic`'s filter, including their retained messages. Returns once
+    /// all live control nodes know of the subscription, or after two seconds. Messages published anywhere
+    /// after that are delivered. Dropping the future cancels the subscription.
     ///
     /// ```no_run
     /// # use phalanx::{Control, Topic};
@@ -103,18 +108,19 @@ impl Topics {
     /// # }
     /// ```
     ///
-    /// The messages of one publisher on one topic come in their order, and none comes twice but for this: one that is retained just as
-    /// the subscriber comes may reach it first [as retained](TopicMessage::is_retained), and then as it was published. A subscriber that
-    /// reads too slowly loses the oldest, and hears [how many](TopicMessage::missed); no other one feels it.
+    /// Messages from one publisher on one topic arrive in order and without duplicates, with one exception: a
+    /// message that is retained just as the subscription starts may arrive first [as
+    /// retained](TopicMessage::is_retained) and then as published. A subscriber that reads too slowly loses
+    /// the oldest messages and learns [how many](TopicMessage::missed). Other subscribers are not affected.
     ///
     /// # Errors
-    /// [`TopicSubscribeError`].
+    /// Returns [`TopicSubscribeError`] if the filter is invalid or the node is stopping.
     pub async fn subscribe<T>(&self, topic: &Topic<T>) -> Result<TopicSubscriber<T>, TopicSubscribeError> {
         Way::Here(self.0.clone()).subscribe(topic).await
     }
 
-    /// Publishes a value on a topic, which is among those of its type. Await what it returns; that ends once the message is with the
-    /// control nodes of all subscribers, as far as these nodes live.
+    /// Publishes `value` on the topic `name`, which must match `topic`'s filter. Awaiting the result sends
+    /// the message, and completes once all live control nodes with subscribers have it.
     ///
     /// ```no_run
     /// # use std::time::Duration;
@@ -124,26 +130,26 @@ impl Topics {
     ///
     /// control.topics().publish("plant/7/heat", &HEAT, &21.5).await?;
     ///
-    /// // Subscribers that come within the next hour get it too.
+    /// // Anyone who subscribes within the next hour also receives this message.
     /// let hour = Duration::from_secs(3_600);
     /// control.topics().publish("plant/7/heat", &HEAT, &21.0).retain().expires_after(hour).await?;
     /// # Ok(())
     /// # }
     /// ```
     ///
-    /// Dropping the future may leave the message published or not.
+    /// If the future is dropped, the message may or may not have been published.
     ///
     /// # Errors
-    /// [`TopicPublishError`] says whether a subscriber may have it.
+    /// The [`TopicPublishError`] variant indicates whether subscribers may have received the message.
     pub fn publish<T>(&self, name: &str, topic: &Topic<T>, value: &T) -> PublishMessage {
         PublishMessage::new(Way::Here(self.0.clone()), name, topic, value)
     }
 
-    /// The retained messages of some topics, in the order of these, as this node knows them: a page of them, from after a topic on. The
-    /// last page is empty.
+    /// Returns one page of this node's retained messages that match the filter `topics`, sorted by topic and
+    /// starting after `after`. An empty page marks the end.
     ///
     /// # Errors
-    /// [`TopicSubscribeError`].
+    /// Returns [`TopicSubscribeError`] if the filter is invalid or the node is stopping.
     pub async fn retained(
         &self,
         topics: &str,
@@ -157,12 +163,13 @@ impl Topics {
         Ok(messages.map(|message| TopicMessage { message, is_retained: true, missed: 0, decode }).collect())
     }
 
-    /// How much there is, here and at other control nodes. All is zero where the node does not use topics, or stops.
+    /// Returns topic statistics for this node and its peers. All values are zero if the node does not use
+    /// topics or is stopping.
     pub async fn status(&self) -> TopicsStatus {
         self.status_with(FILTERS_MAX).await
     }
 
-    /// As [`status`](Self::status), with so many filters at most.
+    /// Like [`status`](Self::status), but lists at most `filters_max` filters.
     pub(crate) async fn status_with(&self, filters_max: usize) -> TopicsStatus {
         let (reply, status) = oneshot::channel();
         let question = Input::Status { filters_max, reply };

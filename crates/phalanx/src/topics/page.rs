@@ -1,16 +1,16 @@
-//! Retained messages for people and programs that look: as many as one answer holds.
+//! Pagination of retained messages.
 
 use std::sync::Arc;
 
 use phalanx_topics::{Exchange, Filter, Message, Now, TopicName};
 
-/// How many bytes of retained messages one answer has, unless a single one is larger.
+/// The size in bytes at which a page is complete. The last message may exceed it.
 const PAGE_BYTES_MAX: usize = 512 << 10;
 
-/// How many retained messages one answer has.
+/// The maximum number of retained messages per page.
 const PAGE_MAX: usize = 1_000;
 
-/// The next ones of a filter, from after a topic on.
+/// Returns the next page of retained messages that match `filter`, starting after the topic `after`.
 pub(super) fn page(
     now: Now,
     exchange: &Exchange,

@@ -1,4 +1,4 @@
-//! Publishing: one message, and how it is to be treated.
+//! The builder for publishing one message.
 
 use std::future::IntoFuture;
 use std::pin::Pin;
@@ -12,10 +12,11 @@ use super::inbox::Stopped;
 use super::topic::Topic;
 use super::way::Way;
 
-/// The longest that a message is of use. No clock ends before.
+/// The maximum expiry time of a message. It prevents the deadline from overflowing the clock.
 const EXPIRY_MAX: Duration = Duration::from_secs(10 * 365 * 24 * 60 * 60);
 
-/// A message that is about to be published: see [`Topics::publish`](crate::Topics::publish). Await it.
+/// A message to publish, created by [`Topics::publish`](crate::Topics::publish). Await it to send the
+/// message.
 #[must_use = "nothing is published until it is awaited"]
 pub struct PublishMessage {
     way: Way,
@@ -36,25 +37,26 @@ impl PublishMessage {
         self
     }
 
-    /// The message is the last word of its topic: subscribers that come later get it too, at any control node, until the next one of this
-    /// kind, or an empty one. One of more than 60 KiB is delivered and not retained, and the publisher hears of it.
+    /// Retains the message, so that later subscribers on any control node also receive it, until another
+    /// retained message replaces it or an empty one clears it. A message larger than 60 KiB is delivered but
+    /// not retained, and the publisher gets an error.
     pub fn retain(self) -> Self {
         self.with(|message| message.retain = true)
     }
 
-    /// The message is of no use after this time. Subscribers that have not got it by then do not.
+    /// Sets the time after which the message expires. Subscribers that have not received it by then never do.
     pub fn expires_after(mut self, time: Duration) -> Self {
         self.expires_after = Some(time.min(EXPIRY_MAX));
         self
     }
 
-    /// How hard the cluster tries; [`Qos::AtLeastOnce`] unless something else is given here. With [`Qos::AtMostOnce`] the publisher waits for
-    /// no other node, and does not hear whether the message was lost.
+    /// Sets the delivery guarantee. The default is [`Qos::AtLeastOnce`]. With [`Qos::AtMostOnce`], the
+    /// publisher does not wait for other nodes and does not learn whether the message was lost.
     pub fn qos(self, qos: Qos) -> Self {
         self.with(|message| message.qos = qos)
     }
 
-    /// What else subscribers are to know, as MQTT 5 has it.
+    /// Attaches MQTT 5 properties to the message.
     pub fn properties(self, properties: Properties) -> Self {
         self.with(|message| message.properties = Some(properties.into()))
     }
@@ -63,7 +65,7 @@ impl PublishMessage {
 fn message<T>(name: &str, topic: &Topic<T>, value: &T) -> Result<Message, TopicPublishError> {
     let name =
         TopicName::new(name).map_err(|error| TopicPublishError::Name { given: name.to_owned(), error })?;
-    // A wrong filter names no topic.
+    // An invalid filter matches no topic.
     if !topic.filter().parse().is_ok_and(|filter: phalanx_topics::Filter| filter.matches(&name)) {
         return Err(TopicPublishError::Elsewhere { topic: name, filter: topic.filter().to_owned() });
     }

@@ -1,4 +1,5 @@
-//! What other control nodes ask about topics and clients: calls of built-in job classes, which go to the service.
+//! Handles other control nodes' requests about topics and MQTT clients. They arrive as calls of built-in job
+//! classes, and are passed to the service.
 
 use std::future::pending;
 
@@ -10,7 +11,7 @@ use super::inbox::Inbox;
 use super::input::Input;
 use super::mqtt;
 
-/// Answers other control nodes.
+/// The job handler for other control nodes' requests about topics.
 #[derive(Clone)]
 pub(crate) struct Questions(pub(super) Inbox);
 
@@ -42,12 +43,12 @@ impl Questions {
         if self.0.tell(question(reply)).await.is_ok() {
             match answer.await {
                 Ok(Some(answer)) => return Ok(answer),
-                // It is of a later version.
+                // The request comes from a later version.
                 Ok(None) => return cx.refuse().await,
                 Err(_) => {}
             }
         }
-        // The node stops. To refuse would say that it knows no topics.
+        // The node is stopping. A refusal would wrongly signal that it does not support topics.
         pending().await
     }
 }

@@ -1,4 +1,4 @@
-//! What waits for one subscriber of a program: the newest messages, within bounds.
+//! The bounded message queue of an application's subscriber.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -7,27 +7,27 @@ use std::task::{Context, Poll, Waker};
 use phalanx_topics::Message;
 use tokio::time::Instant;
 
-/// How many messages wait for a subscriber. It loses the oldest when more come. Another control node sends up to 4,096 at once, and a
-/// subscriber that reads as fast as they are published must not lose any of them.
+/// The maximum number of queued messages, beyond which the oldest are dropped. Another control node sends up
+/// to 4,096 at once, and a subscriber that keeps up with the publishers must not lose any.
 const MESSAGES_MAX: usize = 16_384;
 
-/// How many bytes they have. The subscriber loses the oldest when more come.
+/// The maximum total size of queued messages, beyond which the oldest are dropped.
 const BYTES_MAX: usize = 16 << 20;
 
-/// A message that waits.
+/// A message in a subscriber's queue.
 pub(super) struct Waiting {
     pub(super) message: Arc<Message>,
-    /// Whether it was there before the subscriber.
+    /// Whether the message was retained before the subscription started.
     pub(super) is_retained: bool,
 }
 
-/// What a reader finds.
+/// The result of polling a subscriber's queue.
 pub(super) enum Next {
-    /// A message, and how many the reader has lost right before it.
+    /// A message, and the number of messages dropped immediately before it.
     Message(Waiting, u64),
-    /// Nothing, and there are messages that had no room yet.
+    /// The queue is empty, and the reader must request the messages that did not fit earlier.
     Asks,
-    /// Nothing more comes.
+    /// The queue is closed and empty.
     Over,
 }
 
@@ -40,7 +40,7 @@ struct Inner {
     messages: VecDeque<Waiting>,
     bytes: usize,
     missed: u64,
-    /// Whether there are messages for which the reader has not asked yet.
+    /// Whether there are more messages that the reader has not requested yet.
     has_more: bool,
     is_over: bool,
     reader: Option<Waker>,
@@ -51,7 +51,7 @@ impl Queue {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Adds a message. Returns how many the reader has lost for it.
+    /// Appends a message. Returns the number of old messages dropped to make it fit.
     pub(super) fn push(&self, waiting: Waiting) -> u64 {
         let mut inner = self.lock();
         inner.bytes += waiting.message.bytes();
@@ -67,37 +67,38 @@ impl Queue {
         lost
     }
 
-    /// The reader has lost messages before they came here.
+    /// Records messages that were lost before they reached this queue.
     pub(super) fn miss(&self, count: u64) {
         self.lock().missed += count;
     }
 
-    /// Whether there is room for messages that can wait elsewhere: some is left for those that cannot.
+    /// Returns whether the queue accepts messages that could wait elsewhere. Half of it is reserved for those
+    /// that cannot.
     pub(super) fn has_room(&self) -> bool {
         let inner = self.lock();
         inner.messages.len() < MESSAGES_MAX / 2 && inner.bytes < BYTES_MAX / 2
     }
 
-    /// Says whether there are further messages elsewhere, for which the reader is to ask.
+    /// Sets whether more messages are available for the reader to request.
     pub(super) fn set_more(&self, has_more: bool) {
         let mut inner = self.lock();
         inner.has_more = has_more;
         wake(inner);
     }
 
-    /// Nothing more comes. What waits can still be read.
+    /// Closes the queue. Queued messages can still be read.
     pub(super) fn end(&self) {
         let mut inner = self.lock();
         inner.is_over = true;
         wake(inner);
     }
 
-    /// What the only reader finds next.
+    /// Polls for the next message. Supports only one reader.
     pub(super) fn poll_next(&self, cx: &mut Context<'_>) -> Poll<Next> {
         let mut inner = self.lock();
         while let Some(waiting) = inner.messages.pop_front() {
             inner.bytes -= waiting.message.bytes();
-            // It was of use when it came.
+            // Skip messages that expired while queued.
             if waiting.message.expires_at.is_some_and(|at| at <= Instant::now().into_std()) {
                 continue;
             }
@@ -115,7 +116,7 @@ impl Queue {
     }
 }
 
-/// Wakes the reader without the lock, which it is about to take.
+/// Releases the lock, which the reader is about to take, and then wakes the reader.
 fn wake(mut inner: MutexGuard<'_, Inner>) {
     let reader = inner.reader.take();
     drop(inner);

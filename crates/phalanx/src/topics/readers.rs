@@ -1,4 +1,4 @@
-//! The subscribers of programs at this node, as the service knows them.
+//! The service's state for the subscribers of applications on this node.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -8,43 +8,47 @@ use phalanx_topics::{Delivery, Exchange, Filter, Message, Now, SubscriberId, Top
 
 use super::queue::{Queue, Waiting};
 
-/// How many topics are remembered that a subscriber has heard of while it still gets retained messages. What is said on further ones
-/// may come twice: as it is said, and as retained.
+/// The maximum number of topics tracked per subscriber to avoid duplicates while it catches up on retained
+/// messages. On further topics, a message may arrive both live and as retained.
 const HEARD_MAX: usize = 16_384;
 
-/// For how long after its begin a subscriber also gets what other nodes have retained before, and tell late.
+/// How long after catching up a subscriber still receives retained messages that arrive late from other
+/// nodes.
 const LATE_MAX: Duration = Duration::from_secs(5);
 
-/// All of them.
+/// All application subscribers on this node.
 #[derive(Default)]
 pub(super) struct Readers {
     readers: BTreeMap<SubscriberId, Reader>,
-    /// Those that have all retained messages which this node knows, and until when late ones are for them too.
+    /// The subscribers that have caught up recently, each with the time until which it receives late retained
+    /// messages.
     young: VecDeque<(Instant, SubscriberId)>,
-    /// How many messages they have lost since they were too slow.
+    /// The number of messages that subscribers have lost because they read too slowly.
     missed: u64,
 }
 
 struct Reader {
     filter: Filter,
     queue: Arc<Queue>,
-    /// Until the reader has every retained message, and a while longer.
+    /// The catch-up state, kept until [`LATE_MAX`] after the reader has received all retained messages.
     catching_up: Option<CatchingUp>,
     has_missed: bool,
 }
 
-/// How far a reader is with the retained messages.
+/// A reader's progress through the retained messages.
 #[derive(Default)]
 struct CatchingUp {
     after: Option<TopicName>,
-    /// The topics whose last word it has heard as it was said.
+    /// The topics whose retained message the reader has already received live.
     heard: BTreeSet<TopicName>,
-    /// Whether it has all that this node knows. For a while it still gets what other nodes have retained before it came, and tell late.
+    /// Whether the reader has all retained messages that this node has. For a while it still receives those
+    /// that arrive late from other nodes.
     is_done: bool,
 }
 
 impl Readers {
-    /// From now on a subscriber gets what is published. Retained messages come once it [catches up](Self::catch_up).
+    /// Adds a subscriber, which receives live messages from now on. It receives retained messages when it
+    /// [catches up](Self::catch_up).
     pub(super) fn add(&mut self, who: SubscriberId, filter: Filter, queue: Arc<Queue>) {
         let catching_up = Some(CatchingUp::default());
         self.readers.insert(who, Reader { filter, queue, catching_up, has_missed: false });
@@ -54,7 +58,7 @@ impl Readers {
         self.readers.remove(&who);
     }
 
-    /// Takes all deliveries. Those of subscribers that have gone meanwhile are dropped.
+    /// Queues all deliveries for their subscribers, dropping those whose subscriber is gone.
     pub(super) fn deliver(&mut self, deliveries: &mut Vec<Delivery>) {
         for Delivery { to, message, .. } in deliveries.drain(..) {
             let Some(reader) = self.readers.get_mut(&to) else { continue };
@@ -69,13 +73,13 @@ impl Readers {
             if missed > 0 && !std::mem::replace(&mut reader.has_missed, true) {
                 tracing::warn!(
                     filter = %reader.filter,
-                    "a subscriber reads too slowly: it loses the oldest messages, and hears how many"
+                    "a subscriber reads too slowly; dropping its oldest messages"
                 );
             }
         }
     }
 
-    /// Gives a subscriber the next retained messages, as many as have room.
+    /// Queues as many retained messages for a subscriber as its queue has capacity for.
     pub(super) fn catch_up(&mut self, now: Now, exchange: &Exchange, who: SubscriberId) {
         let Some(reader) = self.readers.get_mut(&who) else { return };
         let Some(catching_up) = &mut reader.catching_up else { return };
@@ -94,7 +98,8 @@ impl Readers {
         reader.queue.set_more(!catching_up.is_done);
     }
 
-    /// Forgets what subscribers have heard that get no late messages any more. Says until when there are others.
+    /// Drops the catch-up state of subscribers that no longer receive late retained messages. Returns the
+    /// next such deadline.
     pub(super) fn age(&mut self, now: Now) -> Option<Instant> {
         while let Some((_, who)) = self.young.pop_front_if(|(until, _)| *until <= now.at) {
             if let Some(reader) = self.readers.get_mut(&who) {
@@ -104,7 +109,8 @@ impl Readers {
         self.young.front().map(|(until, _)| *until)
     }
 
-    /// Gives a retained message to the subscribers that have just come, unless they have the last word of its topic already.
+    /// Delivers a late retained message to recent subscribers, unless they have already received the topic's
+    /// retained message live.
     pub(super) fn hear_retained(&mut self, now: Now, message: &Arc<Message>) {
         self.age(now);
         for (_, who) in &self.young {
@@ -118,7 +124,7 @@ impl Readers {
         }
     }
 
-    /// How many messages subscribers have lost since they were too slow.
+    /// Returns the number of messages that subscribers have lost because they read too slowly.
     pub(super) fn missed(&self) -> u64 {
         self.missed
     }

@@ -1,11 +1,12 @@
-//! Keeps the log readable where something may happen thousands of times a second: it is told once a minute, with how often it has happened.
+//! Rate-limits log messages for events that can occur thousands of times per second. They are logged once a
+//! minute, with a count.
 
 use tokio::time::{Duration, Instant};
 
-/// How long nothing is told after it was.
+/// The minimum interval between two log messages.
 const PAUSE: Duration = Duration::from_secs(60);
 
-/// Counts what happens between two lines of the log.
+/// Counts the occurrences of an event between two log messages.
 #[derive(Debug, Default)]
 pub(super) struct Seldom {
     told_at: Option<Instant>,
@@ -13,7 +14,7 @@ pub(super) struct Seldom {
 }
 
 impl Seldom {
-    /// It has happened again. Says how often since it was told last, if it is to be told now.
+    /// Records an occurrence. If a message is due, returns the number of occurrences since the last one.
     pub(super) fn again(&mut self) -> Option<u64> {
         self.count += 1;
         let now = Instant::now();

@@ -1,4 +1,5 @@
-//! The task that owns what a control node knows of topics. All else tells it what comes, and it hands over what follows.
+//! The task that owns a control node's topic state. It receives all input through its inbox and dispatches
+//! the resulting output.
 
 use std::collections::BTreeMap;
 use std::future::ready;
@@ -33,21 +34,22 @@ use crate::runtime::timer::Alarm;
 use crate::shared::cluster::control_nodes;
 use crate::shared::metadata::MetadataHandle;
 
-/// The name of the event that tells of clients with one id.
+/// The name of the event that reports clients competing for one client ID.
 const CONTESTED: &str = "phalanx.mqtt.contested";
 
-/// How long a publisher waits for a control node that lives and does not answer: longer than the others need to notice that it is gone.
+/// How long a publisher waits for a live control node that does not respond. It is longer than failure
+/// detection takes.
 const CONFIRMED_WITHIN: Duration = Duration::from_secs(10);
 
-/// What the service is made of.
+/// The control node's components that the topics service uses.
 #[derive(Clone)]
 pub(crate) struct Parts {
     pub(crate) boot: Boot,
-    /// Only control nodes of this cluster can seal.
+    /// The cluster's signer, which only its control nodes have.
     pub(crate) seal: Arc<dyn ClusterSeal>,
     pub(crate) environment: Environment,
     pub(crate) control: ControlService,
-    /// What all control nodes know, the rules of clients among it.
+    /// The cluster metadata, which includes the access rules.
     pub(crate) metadata: MetadataHandle,
     pub(crate) view: watch::Receiver<Arc<ClusterView>>,
     pub(crate) spawn: Arc<NodeSpawn>,
@@ -56,8 +58,8 @@ pub(crate) struct Parts {
 }
 
 impl Parts {
-    /// What all control nodes of this cluster can make, and no other program. It is never told, and stays when the secret changes: else nodes
-    /// would not know each other's filters.
+    /// Derives the key for filter fingerprints, which only this cluster's control nodes can compute. It is
+    /// never sent, and survives secret rotation so that nodes keep recognizing each other's filters.
     fn key(&self) -> [u8; 16] {
         let seal = self.seal.lasting(b"phalanx topics 1").expect("a control node has the key of its cluster");
         let mut key = [0; 16];
@@ -66,11 +68,11 @@ impl Parts {
     }
 }
 
-/// The service of a node that uses topics.
+/// The topics service of a control node.
 pub(super) struct Service {
     exchange: Exchange,
     readers: Readers,
-    /// The clients of MQTT, once there was one here or at another node.
+    /// The MQTT broker, created when the first client connects here or on another node.
     door: Option<Door>,
     boot: Boot,
     control: ControlService,
@@ -81,12 +83,13 @@ pub(super) struct Service {
     entropy: Arc<dyn Entropy>,
     keeping: Keeping,
     asking: Asking,
-    /// The programs that wait for other control nodes, and until when. Later receipts are greater.
+    /// The applications waiting for other control nodes' confirmation, with their deadlines. Receipts
+    /// increase over time, so the first entry expires first.
     waiting: BTreeMap<Receipt, (Done, Instant)>,
     deliveries: Vec<Delivery>,
-    /// The subscribers that wait for what other nodes have retained.
+    /// The subscribers that are waiting for other nodes' retained messages.
     early: Vec<SubscriberId>,
-    /// Messages of clients that were to be retained, and were not.
+    /// Throttles warnings about MQTT clients' messages that could not be retained.
     not_retained: Seldom,
     is_over: bool,
 }
@@ -120,7 +123,7 @@ impl Service {
         }
     }
 
-    /// Serves the node until it stops.
+    /// Runs the service until the node stops.
     pub(super) async fn run(mut self) {
         self.handle_view();
         let (mut batch, mut alarm) = (Batch::default(), Alarm::new());
@@ -130,7 +133,7 @@ impl Service {
             let has_more = !batch.is_empty() || next.is_some_and(|at| at.into_std() <= now.at);
             if has_more || batch.is_turn_over() {
                 batch.begin_turn();
-                // The tasks that read sockets go on, and the system says which clients have read.
+                // Let the socket readers run, and let the runtime poll which sockets are writable.
                 yield_now().await;
             }
             tokio::select! {
@@ -144,14 +147,15 @@ impl Service {
                     }
                 },
                 Some(heard) = self.asking.next() => heard.tell(self.now(), &mut self.exchange),
-                // Before what comes: else a client whose write had to wait once would get nothing more while others publish.
+                // Handle completions before new input, or a client whose write once had to wait would starve
+                // while others publish.
                 news = next_news(self.door.as_mut()) => {
                     let now = self.now();
                     if let Some(door) = &mut self.door {
                         door.handle_news(now, &mut self.exchange, news);
                     }
                     if batch.is_empty() {
-                        // What comes has its turn too, however fast clients read.
+                        // Take new input too, so that fast readers cannot starve it.
                         let _ = batch.fill(&mut self.input).now_or_never();
                     }
                 }
@@ -186,7 +190,7 @@ impl Service {
         }
     }
 
-    /// The clients of MQTT, from now on.
+    /// Returns the MQTT broker, creating it on first use.
     fn door(&mut self) -> &mut Door {
         self.door.get_or_insert_with(|| {
             let control = self.control.clone();
@@ -207,14 +211,14 @@ impl Service {
     fn handle(&mut self, now: Now, input: Input) {
         match input {
             Input::Subscribe { who, filter, queue, done } => {
-                // As it was published, whatever else that is.
+                // The highest QoS, so that messages are delivered with the QoS that they were published with.
                 let how = Subscription { qos: Qos::ExactlyOnce, ..Subscription::default() };
                 let waiting = self.exchange.subscribe(now, who, &filter, how).waiting;
                 self.readers.add(who, filter, queue);
                 self.wait_for(waiting, done);
             }
             Input::CatchUp(who) if self.exchange.knows_retained() => {
-                // Else it would get twice what has come right now.
+                // Otherwise the subscriber would receive a just-arrived retained message twice.
                 self.hear_retained(now);
                 self.readers.catch_up(now, &self.exchange, who);
             }
@@ -226,7 +230,7 @@ impl Service {
             Input::Publish(message, done) => self.publish(now, message, done),
             Input::Question(body, reply) => {
                 let answer = self.exchange.handle_question(now, &body, &mut self.deliveries);
-                // It says that the subscribers have what came.
+                // Deliver before replying, because the reply confirms that the subscribers have the messages.
                 if let (Some(door), Some(sender)) = (&mut self.door, self.exchange.last_sender()) {
                     door.deliver_from(now, sender, &mut self.deliveries);
                 }
@@ -265,7 +269,8 @@ impl Service {
     }
 
     fn publish(&mut self, now: Now, message: Message, done: Option<Done>) {
-        // Else this publisher would hear what a client has done.
+        // Clear any error from an MQTT client's message first, so that it is not attributed to this
+        // publisher.
         self.tell_not_retained();
         let published = self.exchange.publish(now, None, message, &mut self.deliveries);
         self.deliver(now);
@@ -279,11 +284,11 @@ impl Service {
                 let _ = done.send(Err(error));
             }
             (Ok(_), None) => {}
-            (Err(error), None) => tracing::debug!(%error, "a publisher does not want to hear of this"),
+            (Err(error), None) => tracing::debug!(%error, "cannot publish a QoS 0 message"),
         }
     }
 
-    /// Gives all deliveries to clients and programs.
+    /// Passes all pending deliveries to MQTT clients and applications.
     fn deliver(&mut self, now: Now) {
         if let Some(door) = &mut self.door {
             door.deliver(now, &mut self.deliveries);
@@ -291,7 +296,7 @@ impl Service {
         self.readers.deliver(&mut self.deliveries);
     }
 
-    /// Gives programs what clients have published.
+    /// Delivers the messages that MQTT clients have published to applications.
     fn deliver_from_clients(&mut self) {
         while let Some(delivery) = self.door.as_mut().and_then(Door::poll_delivery) {
             self.deliveries.push(delivery);
@@ -299,7 +304,7 @@ impl Service {
         self.readers.deliver(&mut self.deliveries);
     }
 
-    /// Says so once other nodes have what was told them. A program that waits no more hears nothing.
+    /// Notifies `done` once the other nodes have confirmed `receipt`, or immediately if there is none.
     fn wait_for(&mut self, receipt: Option<Receipt>, done: Done) {
         match receipt {
             Some(receipt) => {
@@ -311,7 +316,7 @@ impl Service {
         }
     }
 
-    /// Gives subscribers that have just come what other nodes have retained before.
+    /// Delivers retained messages that have arrived from other nodes to recent subscribers.
     fn hear_retained(&mut self, now: Now) {
         while let Some(message) = self.exchange.poll_retained() {
             self.readers.hear_retained(now, &message);
@@ -321,12 +326,13 @@ impl Service {
         }
     }
 
-    /// Tells of clients that take one id from each other.
+    /// Logs a warning and emits an event for each client ID that several clients compete for.
     fn tell_contested(&mut self) {
         while let Some(Contested { client, addresses: [one, other], .. }) =
             self.door.as_mut().and_then(Door::poll_contested)
         {
-            tracing::warn!(client = %client.escape_debug(), %one, %other, "clients take one id from each other: give each its own");
+            tracing::warn!(client = %client.escape_debug(), %one, %other, "several MQTT clients use the same client ID and keep disconnecting each other; give \
+                 each its own ID");
             let payload = serde_json::json!({ "client": client, "addresses": [one, other] }).to_string();
             let (from, name) = (self.boot.node.clone(), CONTESTED.to_owned());
             self.log.push(ClusterEvent::User { from, name, payload: payload.into() });
@@ -337,11 +343,11 @@ impl Service {
         if let Some((topic, error)) = self.exchange.poll_not_retained()
             && let Some(count) = self.not_retained.again()
         {
-            tracing::warn!(%topic, count, "messages of clients are delivered, and not retained: {error}");
+            tracing::warn!(%topic, count, "messages from MQTT clients were delivered but not retained: {error}");
         }
     }
 
-    /// Hands over what follows from what came. Says until when nothing else is to do.
+    /// Handles timers and dispatches all pending output. Returns the next deadline.
     fn hand_over(&mut self, now: Now) -> Option<Instant> {
         if self.exchange.poll_timeout().is_some_and(|at| at <= now.at) {
             self.exchange.handle_timeout(now);
@@ -363,7 +369,8 @@ impl Service {
         {
             let _ = first.remove().0.send(Err(TopicPublishError::Unconfirmed));
         }
-        // Last, since it sends what followed from all else; and what it does may follow on.
+        // Flush the broker last, because it sends the results of the steps above. It can also produce more
+        // work for the steps below.
         let clients = self.door.as_mut().and_then(|door| door.hand_over(now, &mut self.exchange));
         self.deliver_from_clients();
         self.tell_not_retained();
@@ -377,12 +384,13 @@ impl Service {
     }
 }
 
-/// Of the control nodes that are known those that live.
+/// Returns the boots in `known` whose nodes are alive.
 fn live_boots(known: Vec<Boot>, live: &[NodeId]) -> Vec<Boot> {
     known.into_iter().filter(|boot| live.contains(&boot.node)).collect()
 }
 
-/// What next concerns clients and comes by no inbox; never without clients. Cancellation safe.
+/// Waits for the broker's next completed write or response, or forever if there is no broker. Cancellation
+/// safe.
 async fn next_news(door: Option<&mut Door>) -> mqtt::News {
     match door {
         Some(door) => door.next_news().await,

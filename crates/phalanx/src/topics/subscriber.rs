@@ -1,4 +1,4 @@
-//! A program's end of a subscription, and what comes there.
+//! An application's subscription, and the messages that it receives.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -10,7 +10,8 @@ use super::queue::{Next, Queue, Waiting};
 use super::topic::{Decode, TopicValueError};
 use super::way::Way;
 
-/// Gets the messages of some topics: see [`Topics::subscribe`](crate::Topics::subscribe). Dropping it ends the subscription.
+/// A subscription that receives the messages of matching topics. See
+/// [`Topics::subscribe`](crate::Topics::subscribe). Dropping it unsubscribes.
 pub struct TopicSubscriber<T> {
     pub(super) who: SubscriberId,
     pub(super) queue: Arc<Queue>,
@@ -19,7 +20,7 @@ pub struct TopicSubscriber<T> {
 }
 
 impl<T> TopicSubscriber<T> {
-    /// The next message; `None` once the node stops. Cancellation safe.
+    /// Waits for the next message. Returns `None` once the node stops. Cancellation safe.
     pub async fn next(&mut self) -> Option<TopicMessage<T>> {
         loop {
             match poll_fn(|cx| self.queue.poll_next(cx)).await {
@@ -39,7 +40,7 @@ impl<T> Drop for TopicSubscriber<T> {
     }
 }
 
-/// A message that a program gets.
+/// A message received from a topic.
 pub struct TopicMessage<T> {
     pub(super) message: Arc<Message>,
     pub(super) is_retained: bool,
@@ -48,45 +49,46 @@ pub struct TopicMessage<T> {
 }
 
 impl<T> TopicMessage<T> {
-    /// Where it was published.
+    /// Returns the topic on which the message was published.
     #[must_use]
     pub fn topic(&self) -> &TopicName {
         &self.message.topic
     }
 
-    /// What it says.
+    /// Decodes the message's payload.
     ///
     /// # Errors
-    /// [`TopicValueError`] where the publisher has sent something else than the type of the topic.
+    /// Returns [`TopicValueError`] if the payload is not a valid value of the topic's type.
     pub fn value(&self) -> Result<T, TopicValueError> {
         (self.decode)(&self.message.payload)
     }
 
-    /// What it says, as it was sent.
+    /// Returns the message's raw payload.
     #[must_use]
     pub fn payload(&self) -> &Bytes {
         &self.message.payload
     }
 
-    /// Whether it was there before the subscriber: the last word of its topic.
+    /// Returns whether this is the topic's retained message from before the subscription started.
     #[must_use]
     pub fn is_retained(&self) -> bool {
         self.is_retained
     }
 
-    /// How many messages this subscriber has lost right before this one since it was too slow: 16,384 wait for it, or 16 MiB.
+    /// Returns the number of messages dropped immediately before this one because the subscriber read too
+    /// slowly. A subscriber's queue holds up to 16,384 messages or 16 MiB.
     #[must_use]
     pub fn missed(&self) -> u64 {
         self.missed
     }
 
-    /// How hard the cluster tried.
+    /// Returns the message's delivery guarantee.
     #[must_use]
     pub fn qos(&self) -> Qos {
         self.message.qos
     }
 
-    /// What else the publisher says.
+    /// Returns the MQTT 5 properties that the publisher attached, if any.
     #[must_use]
     pub fn properties(&self) -> Option<&Properties> {
         self.message.properties.as_deref()

@@ -1,4 +1,4 @@
-//! Whole clusters, whose programs publish and subscribe at several control nodes.
+//! Tests of clusters in which applications publish and subscribe on several control nodes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,13 +11,13 @@ use crate::{
     TopicSubscribeError, TopicSubscriber,
 };
 
-/// How long anything here may take on a busy machine.
+/// A timeout that is long enough for any step on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 const HEAT: Topic<f32> = Topic::json("plant/+/heat");
 const NUMBERS: Topic<u32> = Topic::postcard("numbers/#");
 
-/// So many control nodes that know each other.
+/// Starts `COUNT` control nodes and waits until they see each other.
 pub(super) async fn cluster<const COUNT: usize>() -> [Control; COUNT] {
     let secret = Secret::generate(&SystemEntropy::new());
     let mut controls: Vec<Control> = Vec::new();
@@ -35,16 +35,16 @@ pub(super) async fn cluster<const COUNT: usize>() -> [Control; COUNT] {
         drop(
             timeout(PATIENCE, view.wait_for(all_live))
                 .await
-                .expect("the control nodes find each other")
+                .expect("the control nodes should find each other")
                 .unwrap(),
         );
     }
-    controls.try_into().unwrap_or_else(|_| unreachable!("as many as were started"))
+    controls.try_into().unwrap_or_else(|_| unreachable!("exactly `COUNT` nodes were started"))
 }
 
-/// The topic and the value of the next message.
+/// Returns the topic and value of the next message.
 async fn next<T>(subscriber: &mut TopicSubscriber<T>) -> (String, T) {
-    let message = timeout(PATIENCE, subscriber.next()).await.expect("a message comes").unwrap();
+    let message = timeout(PATIENCE, subscriber.next()).await.expect("a message should arrive").unwrap();
     assert_eq!(message.missed(), 0);
     (message.topic().to_string(), message.value().unwrap())
 }
@@ -61,10 +61,11 @@ async fn what_one_node_publishes_comes_to_subscribers_at_all() {
     assert_eq!(next(&mut all).await, ("plant/7/heat".to_owned(), 21.5));
     assert_eq!(next(&mut one).await, ("plant/7/heat".to_owned(), 21.5));
 
-    // The other nodes may not have heard yet what is retained.
+    // The retained message may not have reached the other nodes yet.
     for control in [&second, &third, &first] {
         let mut late = control.topics().subscribe(&HEAT).await.unwrap();
-        let message = timeout(PATIENCE, late.next()).await.expect("the last word comes").unwrap();
+        let message =
+            timeout(PATIENCE, late.next()).await.expect("the retained message should arrive").unwrap();
         assert!(message.is_retained());
         assert_eq!((message.topic().as_str(), message.value()), ("plant/7/heat", Ok(21.5)));
     }
@@ -76,7 +77,7 @@ async fn messages_come_in_order_and_none_twice() {
     let mut numbers = second.topics().subscribe(&NUMBERS).await.unwrap();
     let topics = first.topics();
     for number in 0..2_000 {
-        // One after the other, and without waiting for the other node.
+        // Publish in sequence, without waiting for the other node.
         let published = topics.publish("numbers/a", &NUMBERS, &number).qos(Qos::AtMostOnce).into_future();
         timeout(PATIENCE, published).await.unwrap().unwrap();
     }
@@ -84,24 +85,24 @@ async fn messages_come_in_order_and_none_twice() {
         assert_eq!(next(&mut numbers).await.1, number);
     }
     topics.publish("numbers/b", &NUMBERS, &7).await.unwrap();
-    assert_eq!(next(&mut numbers).await, ("numbers/b".to_owned(), 7), "nothing is between them");
+    assert_eq!(next(&mut numbers).await, ("numbers/b".to_owned(), 7), "no duplicate must arrive in between");
 }
 
-/// Two nodes with subscribers, of which one ends. The publisher at the other one goes on.
+/// Asserts that publishing continues after `end` takes down one of two nodes with subscribers.
 async fn publishes_on_after(end: impl AsyncFnOnce(Control)) {
     let [stays, ends] = cluster().await;
     let mut numbers = stays.topics().subscribe(&NUMBERS).await.unwrap();
     let mut there = ends.topics().subscribe(&NUMBERS).await.unwrap();
     let publish = async |number: u32| {
         let published = stays.topics().publish("numbers", &NUMBERS, &number).into_future();
-        timeout(PATIENCE, published).await.expect("the publisher goes on").unwrap();
+        timeout(PATIENCE, published).await.expect("publishing should not block").unwrap();
     };
     publish(1).await;
     let topics = ends.topics();
     end(ends).await;
     publish(2).await;
     assert_eq!([next(&mut numbers).await.1, next(&mut numbers).await.1], [1, 2]);
-    assert_eq!(next(&mut there).await.1, 1, "what had come can still be read");
+    assert_eq!(next(&mut there).await.1, 1, "queued messages must still be readable");
     assert!(timeout(PATIENCE, there.next()).await.unwrap().is_none());
     assert_eq!(topics.subscribe(&NUMBERS).await.err(), Some(TopicSubscribeError::Stopped));
 }
@@ -135,11 +136,11 @@ async fn what_is_confirmed_while_the_last_node_stops_is_there_after_its_restart(
         last
     };
     let ends = async { tokio::join!(publishes, control.shutdown()).0 };
-    let last = timeout(PATIENCE, ends).await.expect("the publisher hears that the node stops");
+    let last = timeout(PATIENCE, ends).await.expect("publishing should fail once the node stops");
     let control = start().await;
     let mut numbers = control.topics().subscribe(&NUMBERS).await.unwrap();
     let retained = next(&mut numbers).await.1;
-    assert!(last > 0 && retained >= last, "{retained} of {last}");
+    assert!(last > 0 && retained >= last, "retained {retained}, last confirmed {last}");
 }
 
 #[tokio::test]
@@ -164,7 +165,7 @@ async fn a_slow_subscriber_hears_how_much_it_has_lost_and_no_other_one_loses_any
 async fn mistakes_are_told_before_anything_is_published() {
     let [control] = cluster().await;
     let topics = control.topics();
-    assert!(topics.status().await.filters.is_empty(), "and nothing runs for that");
+    assert!(topics.status().await.filters.is_empty(), "an unused node must have no filters");
     let error = topics.publish("plant/+/heat", &HEAT, &1.0).await.unwrap_err();
     assert!(matches!(error, TopicPublishError::Name { .. }), "{error}");
     let error = topics.publish("plant/7/cold", &HEAT, &1.0).await.unwrap_err();
@@ -172,7 +173,7 @@ async fn mistakes_are_told_before_anything_is_published() {
     let large = Bytes::from(vec![0; 2 << 20]);
     let error = topics.publish("a", &Topic::bytes("a"), &large).await.unwrap_err();
     assert!(matches!(error, TopicPublishError::TooLarge { .. }), "{error}");
-    assert!(!topics.0.is_in_use(), "a mistake starts no thread");
+    assert!(!topics.0.is_in_use(), "invalid input must not start the service");
     for wrong in ["plant+", "$share/workers/plant/+/heat"] {
         let wrong = topics.subscribe(&HEAT.at(wrong)).await.err().unwrap();
         assert!(matches!(wrong, TopicSubscribeError::Filter { .. }), "{wrong}");

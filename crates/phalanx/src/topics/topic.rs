@@ -1,4 +1,4 @@
-//! A topic, or many of them, with the type of what is said there.
+//! Typed topics: a topic filter together with the type and encoding of its messages.
 
 use std::any::type_name;
 use std::borrow::Cow;
@@ -8,7 +8,7 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// Topics whose messages are values of one type. Publishers and subscribers share it as a constant.
+/// A topic filter whose messages are values of type `T`. Publishers and subscribers share it as a constant.
 ///
 /// ```
 /// use phalanx::Topic;
@@ -18,29 +18,29 @@ use serde::de::DeserializeOwned;
 /// # assert_eq!(HEAT.filter(), "plant/+/heat");
 /// ```
 ///
-/// A `+` stands for any one level between slashes, and a `#` at the end for all that follow.
+/// In the filter, `+` matches any one level between slashes, and a trailing `#` matches all remaining levels.
 pub struct Topic<T> {
     filter: Cow<'static, str>,
     encode: fn(&T) -> Result<Bytes, TopicValueError>,
     decode: Decode<T>,
 }
 
-/// Reads a value of a topic.
+/// A function that decodes a message's payload.
 pub(super) type Decode<T> = fn(&Bytes) -> Result<T, TopicValueError>;
 
-/// A value does not fit the type of its topic.
+/// An error encoding or decoding a value in its topic's format.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct TopicValueError(String);
 
 impl TopicValueError {
     fn of<T>(form: &str, error: &dyn fmt::Display) -> Self {
-        Self(format!("this is not {form} of the type {}: {error}", type_name::<T>()))
+        Self(format!("the value is not valid {form} for the type {}: {error}", type_name::<T>()))
     }
 }
 
 impl<T: Serialize + DeserializeOwned> Topic<T> {
-    /// Topics whose messages are JSON, which every MQTT client can write and read.
+    /// Creates a topic whose messages are JSON, which any MQTT client can read and write.
     #[must_use]
     pub const fn json(filter: &'static str) -> Self {
         Self {
@@ -55,7 +55,8 @@ impl<T: Serialize + DeserializeOwned> Topic<T> {
         }
     }
 
-    /// Topics whose messages are in the form that requests and tasks have: short and quick, for programs that share the type.
+    /// Creates a topic whose messages use postcard, like requests and tasks. It is compact and fast, for
+    /// applications that share the type.
     #[must_use]
     pub const fn postcard(filter: &'static str) -> Self {
         Self {
@@ -72,7 +73,7 @@ impl<T: Serialize + DeserializeOwned> Topic<T> {
 }
 
 impl Topic<Bytes> {
-    /// Topics whose messages are any bytes.
+    /// Creates a topic whose messages are raw bytes.
     #[must_use]
     pub const fn bytes(filter: &'static str) -> Self {
         Self {
@@ -84,7 +85,7 @@ impl Topic<Bytes> {
 }
 
 impl Topic<String> {
-    /// Topics whose messages are text, without the quotation marks of JSON.
+    /// Creates a topic whose messages are plain UTF-8 text, without JSON's quotation marks.
     #[must_use]
     pub const fn text(filter: &'static str) -> Self {
         Self {
@@ -99,13 +100,14 @@ impl Topic<String> {
 }
 
 impl<T> Topic<T> {
-    /// The same type of messages on other topics, such as on one of those that this value names.
+    /// Returns a topic with the same type and encoding but a different filter, such as one specific topic
+    /// name.
     #[must_use]
     pub fn at(&self, filter: impl Into<Cow<'static, str>>) -> Self {
         Self { filter: filter.into(), encode: self.encode, decode: self.decode }
     }
 
-    /// Which topics.
+    /// Returns the topic filter.
     #[must_use]
     pub fn filter(&self) -> &str {
         &self.filter
@@ -153,7 +155,7 @@ mod tests {
     #[test]
     fn a_message_of_another_type_says_which_one_is_expected() {
         let error = (HEAT.decoder())(&Bytes::from_static(b"warm")).unwrap_err().to_string();
-        assert!(error.contains("JSON of the type f32"), "{error}");
+        assert!(error.contains("JSON for the type f32"), "{error}");
         assert!((Topic::text("a").decoder())(&Bytes::from_static(&[0xff])).is_err());
     }
 }

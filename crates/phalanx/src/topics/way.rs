@@ -1,4 +1,5 @@
-//! Where a program's end of topics leads: to the service of its own control node, or from a worker to that of its host.
+//! Routes an application's topic operations to the local service on a control node, or through the host on a
+//! worker.
 
 use std::sync::Arc;
 
@@ -12,12 +13,12 @@ use super::queue::Queue;
 use super::remote::Remote;
 use super::{Topic, TopicSubscriber, filter};
 
-/// The way of one program. Cheap to clone.
+/// The route from an application to a topics service. Cheap to clone.
 #[derive(Clone)]
 pub(super) enum Way {
-    /// The program runs on a control node.
+    /// The application runs on a control node.
     Here(Inbox),
-    /// The program runs on a worker.
+    /// The application runs on a worker.
     Remote(Remote),
 }
 
@@ -32,7 +33,7 @@ impl Way {
             Self::Remote(remote) => remote.next_subscriber(),
         };
         let queue = Arc::<Queue>::default();
-        // From here on, so that the subscription ends with this future too.
+        // Create the subscriber first, so that dropping this future unsubscribes.
         let subscriber =
             TopicSubscriber { who, queue: queue.clone(), way: self.clone(), decode: topic.decoder() };
         match self {
@@ -42,7 +43,7 @@ impl Way {
         Ok(subscriber)
     }
 
-    /// Returns once the cluster has the message. With QoS 0 nothing is waited for.
+    /// Publishes a message and waits for the cluster's confirmation, except with QoS 0.
     pub(super) async fn publish(&self, message: Message) -> Result<(), TopicPublishError> {
         let inbox = match self {
             Self::Here(inbox) => inbox,
@@ -56,7 +57,7 @@ impl Way {
         is_done.await.map_err(|_| Stopped)?
     }
 
-    /// A subscriber has read all that has come, and there is more. Cancellation safe.
+    /// Requests more messages for a subscriber that has emptied its queue. Cancellation safe.
     pub(super) async fn catch_up(&self, who: SubscriberId, queue: &Queue) -> Result<(), Stopped> {
         match self {
             Self::Here(inbox) => {
@@ -69,7 +70,7 @@ impl Way {
         Ok(())
     }
 
-    /// A subscriber is gone.
+    /// Removes a dropped subscriber.
     pub(super) fn unsubscribe(&self, who: SubscriberId) {
         match self {
             Self::Here(inbox) => inbox.tell_soon(Input::Unsubscribe(who)),
@@ -86,7 +87,7 @@ async fn subscribe_here(
 ) -> Result<(), Stopped> {
     let (done, is_done) = oneshot::channel();
     inbox.tell(Input::Subscribe { who, filter, queue, done }).await?;
-    // That other nodes know of it is never refused.
+    // The subscription is in effect even if other nodes have not confirmed it.
     let _ = is_done.await.map_err(|_| Stopped)?;
     inbox.tell(Input::CatchUp(who)).await
 }

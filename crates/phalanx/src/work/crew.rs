@@ -1,4 +1,4 @@
-//! The workers of a run or a map: lists them, and gives each task its place.
+//! The worker pool of a run or map: lists the workers and assigns a slot to each task.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -19,10 +19,11 @@ use crate::control::Control;
 use crate::data::{DataSets, Near};
 use crate::runtime::spawn::NodeSpawn;
 
-/// How long a task waits before the log says why.
+/// How long a task waits for a worker before the reason is logged.
 const TOLD_AFTER: Duration = Duration::from_secs(10);
 
-/// What work takes of its control node. It does not hold the node: that ends when its last handle is dropped, whatever runs for it.
+/// The control node's components that a run or map uses. They do not keep the node alive: it stops when its
+/// last handle is dropped, even if tasks are running.
 pub(super) struct Hands {
     pub(super) service: ControlService,
     pub(super) spawn: Arc<NodeSpawn>,
@@ -35,19 +36,19 @@ pub(super) struct Crew {
     pub(super) hands: Hands,
     pub(super) options: Options,
     pub(super) strays: Strays,
-    /// The trace that the caller is in: its tasks run beside it.
+    /// The caller's trace, captured because its tasks are driven from other async tasks.
     trace: Option<TraceParent>,
     class: ClassId,
     places: Mutex<Places>,
-    /// Where the object is that the tasks have beside them, as it was at the last look.
+    /// The last known location of the object that the tasks must run next to.
     near: Mutex<Option<Near>>,
-    /// A task has ended, so that there may be a place.
+    /// Signalled when a task ends, which may free a slot.
     freed: Notify,
-    /// Who came first gets the next place.
+    /// A fair lock, so that tasks get slots in arrival order.
     turn: tokio::sync::Mutex<()>,
 }
 
-/// A task's place at a worker, until it is dropped.
+/// A task's slot on a worker. Dropping it frees the slot.
 pub(super) struct Place {
     crew: Arc<Crew>,
     worker: NodeId,
@@ -82,7 +83,7 @@ impl Crew {
         self.places.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A place for the next task, once there is one. Cancellation safe.
+    /// Waits for a slot for the next task. Cancellation safe.
     pub(super) async fn place(self: &Arc<Self>) -> Result<Place, NeverPlaceable> {
         let _turn = self.turn.lock().await;
         let (since, mut is_told) = (Instant::now(), false);
@@ -101,7 +102,7 @@ impl Crew {
                         && since.elapsed() >= TOLD_AFTER
                     {
                         is_told = true;
-                        tracing::info!(class = %self.class.name, %why, "a task waits for a worker that takes it");
+                        tracing::info!(class = %self.class.name, %why, "a task is waiting for an available worker");
                     }
                     tokio::select! {
                         biased;
@@ -143,10 +144,11 @@ impl Place {
         self.generation
     }
 
-    /// As [`handle`](Self::handle), for the start of the task: the worker holds the object that it is to have beside it.
+    /// Like [`handle`](Self::handle), for starting the task. If the task must run next to an object, the
+    /// worker pins that object first.
     ///
     /// # Errors
-    /// Why the worker does not.
+    /// Returns the reason if the worker cannot pin the object.
     pub(super) async fn handle_near(&self, due: Option<Instant>) -> Result<WorkerHandle, Reason> {
         let near = self.crew.near.lock().unwrap_or_else(PoisonError::into_inner).clone();
         match near {
@@ -155,7 +157,7 @@ impl Place {
         }
     }
 
-    /// The worker, for calls that end when the task's time is over, if it has one.
+    /// Returns a handle to the worker whose calls time out no later than the task's deadline `due`.
     pub(super) fn handle(&self, due: Option<Instant>) -> WorkerHandle {
         let mut options = self.crew.options.call_options();
         if let Some(due) = due {
@@ -168,12 +170,12 @@ impl Place {
         }
     }
 
-    /// The worker has refused the task, and may take it later.
+    /// Releases the slot after the worker refused the task for a temporary reason.
     pub(super) fn refused(self) {
         self.crew.places().handle_refusal(Instant::now().into_std(), &self.worker);
     }
 
-    /// The worker is lost.
+    /// Releases the slot after the worker was lost.
     pub(super) fn lost(self) {
         self.crew.places().handle_loss(Instant::now().into_std(), &self.worker);
     }

@@ -1,4 +1,4 @@
-//! One task, followed from the choice of its worker to its output.
+//! Drives one task from the choice of its worker to its output.
 
 use std::sync::Arc;
 
@@ -14,16 +14,17 @@ use super::progress::Tally;
 
 type Outcome<C> = Result<<C as JobClass>::Output, RunError<<C as JobClass>::Error>>;
 
-/// When a task's time begins.
+/// The moment from which a task's deadline is measured.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Timed {
-    /// At once.
+    /// When the task is submitted.
     FromHere,
-    /// When it first gets a worker.
+    /// When the task first gets a worker.
     FromStart,
 }
 
-/// Runs a task beside the caller. Dropping the future stops the task, wherever it is by then.
+/// Runs a task in the background and returns a future for its output. Dropping the future stops the task,
+/// wherever it is running.
 pub(super) fn send_out<C: JobClass>(
     crew: &Arc<Crew>,
     task: EncodedTask<C>,
@@ -48,18 +49,18 @@ pub(super) fn send_out<C: JobClass>(
 struct Errand<C> {
     crew: Arc<Crew>,
     task: EncodedTask<C>,
-    /// The caller is gone.
+    /// Cancelled when the caller drops the future.
     left: CancellationToken,
     due: Option<Instant>,
     tally: Option<Tally>,
 }
 
-/// How an attempt ended that may be made again.
+/// The outcome of one attempt to run the task.
 enum Attempt<C: JobClass> {
     Ended(Outcome<C>),
-    /// The worker has not taken it.
+    /// The worker refused the task.
     Refused(Place),
-    /// The worker is gone.
+    /// The worker was lost with the task.
     Lost(Place, TaskId),
 }
 
@@ -89,7 +90,7 @@ impl<C: JobClass> Errand<C> {
                 return Err(RunError::Lost { worker, task, restarts });
             }
             restarts += 1;
-            tracing::info!(class = C::NAME, %worker, %task, restarts, "a task was lost with its worker, and starts again");
+            tracing::info!(class = C::NAME, %worker, %task, restarts, "restarting a task whose worker was lost");
             self.crew.strays.stop(&self.crew.hands, worker, task);
             if let Some(tally) = &self.tally {
                 tally.note(|progress| progress.restarts += 1);
@@ -97,7 +98,7 @@ impl<C: JobClass> Errand<C> {
         }
     }
 
-    /// Resolves when the caller is gone, or the time is over.
+    /// Resolves when the caller cancels or the deadline passes.
     async fn is_over(&self) {
         tokio::select! {
             biased;
@@ -108,17 +109,18 @@ impl<C: JobClass> Errand<C> {
 
     async fn attempt(&self, place: Place) -> Attempt<C> {
         let worker = place.worker().clone();
-        // Not cut short but by its own deadline: a task that has started unheard could not be stopped.
+        // Only the deadline may interrupt the start. Otherwise a task could start without its ID being known,
+        // and could not be stopped.
         let handle = match place.handle_near(self.due).await {
             Ok(handle) => handle,
             Err(reason) => {
-                tracing::debug!(%worker, %reason, "a worker does not take a task");
+                tracing::debug!(%worker, %reason, "the worker refused the task");
                 return Attempt::Refused(place);
             }
         };
         let (task, started) = handle.start_in::<C>(place.generation(), &self.task).await;
         match started {
-            // Where it is in doubt, the question for the output tells.
+            // If the outcome of the start is unknown, the request for the output resolves it.
             Ok(()) | Err(CallError::Unknown(_)) => {}
             Err(CallError::NotExecuted(reason)) if !is_lasting(&reason) => return Attempt::Refused(place),
             Err(CallError::NotExecuted(reason) | CallError::Aborted(reason)) => {
@@ -160,12 +162,14 @@ fn failure<E>(worker: NodeId, error: TaskError<E>) -> RunError<E> {
     RunError::Ended { worker, end }
 }
 
-/// Whether other workers would refuse the task for this reason too. One that no longer has the class was chosen by an old list.
+/// Returns whether other workers would refuse the task for the same reason. A missing class does not count,
+/// because the worker was chosen from a stale list.
 fn is_lasting(reason: &Reason) -> bool {
     matches!(reason, Reason::NotSupported | Reason::TooLarge { .. } | Reason::Malformed | Reason::Panicked(_))
 }
 
-/// Whether a task that has ended without an output did so because its worker shuts down: that tells its tasks to stop first.
+/// Returns whether a task ended without an output because its worker is shutting down, which stops its tasks
+/// first.
 async fn went_with_its_worker(place: &Place, due: Option<Instant>) -> bool {
     match place.handle(due).info().await {
         Ok(info) => {

@@ -1,4 +1,4 @@
-//! Many tasks of one class, on all workers that take them.
+//! Runs many tasks of one class across all suitable workers.
 
 use std::future::IntoFuture;
 use std::pin::Pin;
@@ -13,26 +13,26 @@ use super::progress::{MapProgress, Tally};
 use super::results::{MapArrivals, MapResults, UnderWay};
 use crate::control::Control;
 
-/// How many tasks each worker gets at one time unless the caller says otherwise: some for each core of a usual one.
+/// The default number of concurrent tasks per worker: a few per core of a typical machine.
 const PER_WORKER: u32 = 8;
 
-/// How many tasks are under way at one time unless the caller says otherwise.
+/// The default number of tasks in flight.
 const AT_ONCE: usize = 256;
 
-/// Tasks from an iterator.
+/// A boxed iterator over the tasks of a map.
 pub(super) type TasksOf<'a, C> = Box<dyn Iterator<Item = <C as JobClass>::Task> + Send + 'a>;
 
 impl Control {
-    /// Runs many tasks of a class on all workers that take them, and returns their outputs.
+    /// Runs many tasks of a class across all suitable workers, and returns their outputs.
     ///
     /// ```no_run
     /// # use phalanx::{Control, JobClass};
     /// # async fn example<Render: JobClass>(control: Control, frames: Vec<Render::Task>, film: Vec<Render::Task>)
     /// # -> Result<(), Box<dyn std::error::Error>> where Render::Error: std::fmt::Debug + Send + Sync {
-    /// // All outputs, in the order of the tasks; or the first error, which stops the rest.
+    /// // Collect all outputs in task order. The first error stops the remaining tasks.
     /// let pictures = control.map::<Render>(frames).await?;
     ///
-    /// // One after the other, for more than memory holds.
+    /// // Stream the results if they do not all fit in memory.
     /// let mut results = control.map::<Render>(film).restarts(2).in_order();
     /// while let Some(picture) = results.next().await {
     ///     match picture {
@@ -44,12 +44,14 @@ impl Control {
     /// # }
     /// ```
     ///
-    /// Each task is one [`run`](Self::run), with the same promise: it starts at most once, unless [`restarts`](MapTasks::restarts) allows
-    /// more. The tasks share one list of the workers. A worker has at most [`per_worker`](MapTasks::per_worker) of them at one time, and a
-    /// worker that joins later gets its share.
+    /// Each task has the same guarantee as with [`run`](Self::run): it starts at most once, unless
+    /// [`restarts`](MapTasks::restarts) allows more. The tasks share one list of workers. Each worker runs at
+    /// most [`per_worker`](MapTasks::per_worker) of them at a time, and workers that join later get their
+    /// share.
     ///
-    /// The control node takes the next task from the iterator when there is room for it, and holds [`at_once`](MapTasks::at_once) tasks
-    /// and outputs at most. So a million tasks need no more memory than that, if the caller does not collect the outputs.
+    /// The control node takes tasks from the iterator lazily, and holds at most
+    /// [`at_once`](MapTasks::at_once) tasks and outputs. Memory use is therefore bounded even for a million
+    /// tasks, unless the caller collects the outputs.
     pub fn map<'a, C: JobClass>(
         &self,
         tasks: impl IntoIterator<Item = C::Task, IntoIter: Send + 'a>,
@@ -70,11 +72,11 @@ impl Control {
     }
 }
 
-/// Many tasks that are about to run: see [`Control::map`].
+/// A builder for running many tasks, created by [`Control::map`].
 ///
-/// Await it for all outputs or the first error, or take the results one after the other: [`in_order`](Self::in_order),
-/// [`as_they_come`](Self::as_they_come). Dropping what is awaited stops the tasks that are under way.
-#[must_use = "nothing runs until it is awaited, or its results are"]
+/// Await it to get all outputs or the first error, or stream the results with [`in_order`](Self::in_order) or
+/// [`as_they_come`](Self::as_they_come). Dropping the future or stream stops the tasks in flight.
+#[must_use = "no task runs until this is awaited or its results are polled"]
 pub struct MapTasks<'a, C: JobClass> {
     control: Control,
     tasks: TasksOf<'a, C>,
@@ -86,41 +88,41 @@ pub struct MapTasks<'a, C: JobClass> {
 
 work_options!(
     MapTasks<'_, C>,
-    "How long each task may take, from its first start on: as long as it takes, unless something is given here."
+    "Sets the time limit for each task, measured from its first start. By default there is no limit."
 );
 
 impl<'a, C: JobClass> MapTasks<'a, C> {
-    /// How many of these tasks a worker has at one time: 8 unless something else is given here. Give 1 for tasks that need a whole
-    /// machine, and more for tasks that mostly wait.
+    /// Sets how many of these tasks each worker runs at a time. The default is 8. Use 1 for tasks that need a
+    /// whole machine, and more for tasks that mostly wait.
     pub fn per_worker(mut self, count: u32) -> Self {
         self.per_worker = count;
         self
     }
 
-    /// How many tasks are taken from the iterator before their results are: 256 unless something else is given here. It limits the
-    /// memory, and also how many tasks run at one time.
+    /// Sets how many tasks may be taken from the iterator before their results are consumed. The default
+    /// is 256. This bounds both memory use and concurrency.
     pub fn at_once(mut self, count: usize) -> Self {
         self.at_once = count.max(1);
         self
     }
 
-    /// How far the map is, with notice of every change.
+    /// Returns a receiver for the map's progress.
     #[must_use]
     pub fn progress(&self) -> watch::Receiver<MapProgress> {
         self.tally.read()
     }
 
-    /// The results in the order of the tasks. A slow task holds up those behind it.
+    /// Returns the results as a stream in task order. A slow task delays the results after it.
     pub fn in_order(self) -> MapResults<'a, C> {
         MapResults::new(self.begin())
     }
 
-    /// Each result as soon as it is there, with the number of its task: the first one of the iterator is 0.
+    /// Returns the results as a stream in completion order, each with its task's zero-based index.
     pub fn as_they_come(self) -> MapArrivals<'a, C> {
         MapArrivals::new(self.begin())
     }
 
-    /// Every result, in the order of the tasks, however many of them are errors.
+    /// Runs all tasks and returns every result in task order, without stopping at errors.
     pub async fn all(self) -> Vec<Result<C::Output, RunError<C::Error>>> {
         let (mut results, mut all) = (self.in_order(), Vec::new());
         while let Some(result) = results.next().await {

@@ -1,7 +1,8 @@
-//! Work whose place does not matter: one task or many, each on whichever worker takes it, until their outputs are there.
+//! Runs one or many tasks on any suitable workers, and collects their outputs.
 //!
-//! [`places`] decides who takes the next task, [`crew`] asks the cluster for it, and [`errand`] follows one task to its output, over the
-//! loss of its worker where the caller allows that. [`run`] and [`map`] are what callers see.
+//! [`scheduler`] picks the worker for the next task, [`pool`] supplies it with the list of workers, and
+//! [`runner`] follows one task to its output, restarting it after a lost worker if the caller allows. [`run`]
+//! and [`map`] are the public API.
 
 mod crew;
 mod errand;

@@ -1,4 +1,4 @@
-//! What a caller says of a run and of a map alike, written once.
+//! The options that `run` and `map` share.
 
 use std::time::Duration;
 
@@ -15,48 +15,52 @@ pub(super) struct Options {
 }
 
 impl Options {
-    /// How a task's worker is called.
+    /// Returns the options for calls to a task's worker.
     pub(super) fn call_options(&self) -> CallOptions {
         let usual = CallOptions::default();
         CallOptions { patience: self.patience.unwrap_or(usual.patience), ..usual }
     }
 }
 
-/// The methods that both builders have.
+/// Defines the methods that the `run` and `map` builders have in common.
 macro_rules! work_options {
     ($builder:ty, $deadline:literal) => {
         impl<C: phalanx_jobs::JobClass> $builder {
-            /// What a worker must be to be chosen. The job class is required by itself.
+            /// Sets the requirements that a worker must meet. Support for the job class is always required.
             pub fn requirements(mut self, requirements: phalanx_placement::Requirements) -> Self {
                 self.options.requirements = requirements;
                 self
             }
 
-            /// What makes one worker better than another. Preferences that spread tasks ask every worker which tasks it runs.
+            /// Sets the preferences for ranking eligible workers. Preferences that spread tasks query every
+            /// worker for its running tasks.
             pub fn preferences(mut self, preferences: phalanx_placement::Preferences) -> Self {
                 self.options.preferences = preferences;
                 self
             }
 
-            /// How often a task may start again after its worker was lost, or has shut down: not at all unless a number is given here.
+            /// Sets how many times a task may be restarted after its worker is lost or shuts down. The
+            /// default is 0.
             ///
-            /// A task that starts again may run twice. What it did before its worker was lost is done again. A worker that was only cut
-            /// off may still run the earlier attempt beside the new one; the control node stops that attempt as soon as the worker can
-            /// be reached. So allow it for tasks of which a second run does no harm.
+            /// A restarted task may run twice, repeating any work done before the worker was lost. A worker
+            /// that was only disconnected may still be running the earlier attempt, which the control node
+            /// stops as soon as it can reach the worker. Allow restarts only for tasks that are safe to
+            /// repeat.
             pub fn restarts(mut self, count: u32) -> Self {
                 self.options.restarts = count;
                 self
             }
 
             #[doc = $deadline]
-            /// The task is told to stop then, and the caller gets [`RunError::TooLate`](crate::RunError::TooLate).
+            /// When the limit is reached, the task is asked to stop and the caller gets
+            /// [`RunError::TooLate`](crate::RunError::TooLate).
             pub fn deadline(mut self, time: std::time::Duration) -> Self {
                 self.options.deadline = Some(time);
                 self
             }
 
-            /// How long a worker whose link is lost may take to come back before its task counts as lost: 8 seconds unless something
-            /// else is given here. See [`CallOptions::patience`](crate::CallOptions::patience).
+            /// Sets how long a disconnected worker has to reconnect before its task counts as lost. The
+            /// default is 8 seconds. See [`CallOptions::patience`](crate::CallOptions::patience).
             pub fn patience(mut self, time: std::time::Duration) -> Self {
                 self.options.patience = Some(time);
                 self

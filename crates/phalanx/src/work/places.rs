@@ -1,6 +1,7 @@
-//! Who takes the next task, decided without I/O, clock or randomness.
+//! Chooses the worker for the next task, without I/O, a clock or randomness of its own.
 //!
-//! Workers report what they run every few seconds, and a map starts its tasks within a moment. So its own tasks are counted here.
+//! Workers report their load only every few seconds, while a map starts many tasks at once. The scheduler
+//! therefore counts its own tasks.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
@@ -10,58 +11,62 @@ use phalanx_placement::{NeverPlaceable, Preferences, Ranking, Requirements};
 
 use crate::choosing::Workforce;
 
-/// How long a list of the workers is good for, at least.
+/// The minimum time for which a list of workers is cached.
 const LIST_AGE: Duration = Duration::from_secs(1);
 
-/// A list is good for so many times as long as it took to ask for it: so asking takes a small part of the time.
+/// A list is cached for this multiple of the time that it took to fetch, so that listing takes a small share
+/// of the time.
 const LIST_AGE_FACTOR: u32 = 20;
 
-/// How long a worker that has refused a task, or was lost with one, gets no other.
+/// How long a worker gets no new task after it refused one or was lost with one.
 const REST: Duration = Duration::from_secs(1);
 
-/// How long to wait for a worker that fits where there was one before: one that starts anew is back within seconds.
+/// How long to wait for an eligible worker if there was one before. A restarting worker is back within
+/// seconds.
 const BACK_MAX: Duration = Duration::from_secs(60);
 
-/// How long to wait for the workers of a control node that does not answer: another one has them soon.
+/// How long to wait for the workers of an unreachable control node, which soon fail over to another.
 const SILENT_MAX: Duration = Duration::from_secs(8);
 
-/// In a cluster of so many workers those that one choice ranks are about equally good, and each of them takes a task.
+/// The cluster size from which the top-ranked workers are about equally good, so that each of them gets a
+/// task from one ranking.
 const LARGE: usize = 8 * Preferences::RANKED_MAX;
 
-/// What to do for the next task.
+/// The scheduler's decision for the next task.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Next {
-    /// Start it in this boot of this worker.
+    /// Start the task on this boot of this worker.
     Start(NodeId, Generation),
-    /// List the workers, and ask again.
+    /// Fetch the list of workers, then try again.
     List,
-    /// Ask again then, or when a task has ended.
+    /// Try again at `until`, or when a task ends.
     Wait {
         until: Instant,
-        /// Why no worker takes a task, unless it is that those that fit have enough of this map's.
+        /// The reason why no worker can take the task, or `None` if some workers are only at their limit or
+        /// cooling down.
         why: Option<NeverPlaceable>,
     },
-    /// No worker takes it, and to wait would not help.
+    /// No worker can take the task, and waiting would not help.
     Never(NeverPlaceable),
 }
 
 struct Listed {
     workforce: Workforce,
-    /// Every control node has answered, or is dead.
+    /// Whether every live control node responded.
     is_whole: bool,
     until: Instant,
-    /// Who takes the next tasks, in a large cluster.
+    /// The workers already chosen for the next tasks, in a large cluster.
     ahead: VecDeque<NodeId>,
 }
 
 pub(super) struct Places {
-    /// Excluded are also those that take no task now.
+    /// The caller's requirements, extended to exclude workers that cannot take a task right now.
     requirements: Requirements,
     excluded: BTreeSet<NodeId>,
     preferences: Preferences,
     per_worker_max: u32,
     listed: Option<Listed>,
-    /// How many tasks of ours each worker has.
+    /// The number of this scheduler's tasks on each worker.
     ours: BTreeMap<NodeId, u32>,
     resting: BTreeMap<NodeId, Instant>,
     has_started: bool,
@@ -70,7 +75,7 @@ pub(super) struct Places {
 
 impl Places {
     pub(super) fn new(requirements: Requirements, preferences: Preferences, per_worker_max: u32) -> Self {
-        // Workers that refuse rest, so that others are only ranked for the tasks that follow.
+        // A worker that refuses a task cools down, so the rest of the ranking is needed only for later tasks.
         let preferences = preferences.ranked(Preferences::RANKED_MAX);
         Self {
             excluded: requirements.excluded.clone(),
@@ -85,13 +90,14 @@ impl Places {
         }
     }
 
-    /// The workers were listed, which took this long. `is_whole` says whether every control node that lives has answered.
+    /// Stores a new list of workers that took `took` to fetch. `is_complete` is whether every live control
+    /// node responded.
     pub(super) fn handle_list(&mut self, now: Instant, workforce: Workforce, took: Duration, is_whole: bool) {
         let until = now + LIST_AGE.max(took * LIST_AGE_FACTOR);
         self.listed = Some(Listed { workforce, is_whole, until, ahead: VecDeque::new() });
     }
 
-    /// A task has ended, or did not start.
+    /// Records that a task on `worker` has ended or failed to start.
     pub(super) fn handle_end(&mut self, worker: &NodeId) {
         if let Some(count) = self.ours.get_mut(worker) {
             *count -= 1;
@@ -105,19 +111,19 @@ impl Places {
         self.look_at(worker);
     }
 
-    /// A worker has refused a task that it may take later.
+    /// Starts a cooldown for a worker that refused a task for a temporary reason.
     pub(super) fn handle_refusal(&mut self, now: Instant, worker: &NodeId) {
         self.resting.insert(worker.clone(), now + REST);
         self.look_at(worker);
     }
 
-    /// A worker was lost with a task.
+    /// Starts a cooldown for a worker that was lost with a task, and discards the cached list.
     pub(super) fn handle_loss(&mut self, now: Instant, worker: &NodeId) {
         self.handle_refusal(now, worker);
         self.listed = None;
     }
 
-    /// Who takes the next task. Each call has a seed of its own.
+    /// Decides what to do for the next task. Pass a new random `seed` to each call.
     pub(super) fn next(&mut self, now: Instant, seed: u64) -> Next {
         let rested: Vec<NodeId> =
             self.resting.iter().filter(|(_, until)| **until <= now).map(|(node, _)| node.clone()).collect();
@@ -143,7 +149,7 @@ impl Places {
                     listed.ahead = choice.ranked()[1..].iter().map(|ranked| ranked.node.clone()).collect();
                 }
                 drop(choice);
-                // A choice is one of the list.
+                // The chosen worker is always in the list.
                 let Some(generation) = listed.workforce.note_start(&best) else { return Next::List };
                 return self.start(best, generation);
             }
@@ -173,7 +179,7 @@ impl Places {
         Next::Start(worker, generation)
     }
 
-    /// Whether a worker takes a task of ours may have changed.
+    /// Updates whether `worker` is excluded from getting another task.
     fn look_at(&mut self, worker: &NodeId) {
         let is_full = self.ours.get(worker).is_some_and(|count| *count >= self.per_worker_max);
         if is_full || self.resting.contains_key(worker) || self.excluded.contains(worker) {
@@ -184,7 +190,7 @@ impl Places {
     }
 }
 
-/// Whether of the best workers any will do.
+/// Returns whether the ranking depends only on load, so that any of the top workers will do.
 fn is_by_load_alone(preferences: &Preferences) -> bool {
     preferences.affinities().is_empty()
         && preferences.spreads().is_empty()
@@ -253,7 +259,7 @@ mod tests {
         assert_eq!(places.next(now, 5), Next::Wait { until: now + LIST_AGE, why: None });
         places.handle_end(&node("b"));
         assert_eq!(started(places.next(now, 6)), "b");
-        // A list that took long is good for longer.
+        // A list that was slow to fetch is cached for longer.
         assert_eq!(places.next(now + LIST_AGE, 7), Next::List);
         places.handle_list(now, named(&["a", "b"]), LIST_AGE, true);
         assert!(matches!(places.next(now + LIST_AGE * 19, 8), Next::Wait { why: None, .. }));
@@ -280,7 +286,7 @@ mod tests {
         let begin = Instant::now();
         let mut first = places(1);
         first.handle_list(begin, named(&[]), QUICK, true);
-        assert!(matches!(first.next(begin, 1), Next::Never(_)), "there was never one");
+        assert!(matches!(first.next(begin, 1), Next::Never(_)), "there has never been a worker");
         let mut silent = places(1);
         silent.handle_list(begin, named(&[]), QUICK, false);
         assert!(matches!(silent.next(begin, 1), Next::Wait { why: Some(_), .. }));

@@ -1,26 +1,27 @@
-//! How far a map is.
+//! Progress reporting for a map.
 
 use std::sync::Arc;
 
 use tokio::sync::watch;
 
-/// How far a [`MapTasks`](crate::MapTasks) is.
+/// The progress of a [`MapTasks`](crate::MapTasks).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct MapProgress {
-    /// How many tasks there are in all, where the iterator says so.
+    /// The total number of tasks, if the iterator reports an exact size.
     pub total: Option<u64>,
-    /// How many tasks were taken from the iterator. Those that have not ended run, or wait for a worker.
+    /// The number of tasks taken from the iterator. Those that have not ended are running or waiting for a
+    /// worker.
     pub begun: u64,
-    /// How many have ended with an output.
+    /// The number of tasks that ended with an output.
     pub done: u64,
-    /// How many have ended without one.
+    /// The number of tasks that ended without an output.
     pub failed: u64,
-    /// How often a task has started again after the loss of its worker.
+    /// The number of task restarts after a worker was lost.
     pub restarts: u64,
 }
 
-/// Where a map writes down how far it is. Cheap to clone.
+/// The handle through which a map publishes its progress. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct Tally(Arc<watch::Sender<MapProgress>>);
 

@@ -1,4 +1,4 @@
-//! The results of a map, and the tasks that are under way for them.
+//! The result streams of a map, and the in-flight tasks behind them.
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -21,12 +21,12 @@ use crate::control::Control;
 
 type Outcome<C> = Result<<C as JobClass>::Output, RunError<<C as JobClass>::Error>>;
 
-/// The tasks of a map that were taken from its iterator, and the rest of that.
+/// A map's in-flight tasks, and the iterator over its remaining ones.
 pub(super) struct UnderWay<'a, C: JobClass> {
-    /// Keeps the node running while its results are waited for.
+    /// Keeps the node running while the results are awaited.
     _control: Control,
     crew: Arc<Crew>,
-    /// `None` once it has ended: it must not be asked again.
+    /// The remaining tasks, or `None` once the iterator is exhausted and must not be called again.
     tasks: Option<TasksOf<'a, C>>,
     running: FuturesUnordered<BoxFuture<'static, (u64, Outcome<C>)>>,
     begun: u64,
@@ -46,7 +46,8 @@ impl<'a, C: JobClass> UnderWay<'a, C> {
         Self { _control: control, crew, tasks: Some(tasks), running, begun: 0, at_once, tally }
     }
 
-    /// The next result, whichever it is, while the caller holds so many others.
+    /// Starts tasks up to the limit and polls for any result. `held` is the number of results that the caller
+    /// is buffering, which count towards the limit.
     fn poll_any(&mut self, cx: &mut Context<'_>, held: usize) -> Poll<Option<(u64, Outcome<C>)>> {
         while self.running.len() + held < self.at_once
             && let Some(tasks) = &mut self.tasks
@@ -80,13 +81,13 @@ impl<'a, C: JobClass> UnderWay<'a, C> {
     }
 }
 
-/// The results of a [`MapTasks`](crate::MapTasks) in the order of its tasks; also as a `Stream`. Dropping it stops the tasks that are under
-/// way.
+/// A `Stream` of the results of a [`MapTasks`](crate::MapTasks), in task order. Dropping it stops the tasks
+/// in flight.
 #[must_use = "nothing runs until a result is awaited"]
 pub struct MapResults<'a, C: JobClass> {
     under_way: UnderWay<'a, C>,
     next: u64,
-    /// Those that came before their turn.
+    /// The results that arrived out of order, by task index.
     early: BTreeMap<u64, Outcome<C>>,
 }
 
@@ -95,19 +96,19 @@ impl<'a, C: JobClass> MapResults<'a, C> {
         Self { under_way, next: 0, early: BTreeMap::new() }
     }
 
-    /// The next result; `None` after the last one. Cancellation safe.
+    /// Waits for the next result. Returns `None` after the last one. Cancellation safe.
     pub async fn next(&mut self) -> Option<Result<C::Output, RunError<C::Error>>> {
         poll_fn(|cx| self.poll_next_unpin(cx)).await
     }
 
-    /// How far the map is, with notice of every change.
+    /// Returns a receiver for the map's progress.
     #[must_use]
     pub fn progress(&self) -> watch::Receiver<MapProgress> {
         self.under_way.tally.read()
     }
 }
 
-// Nothing in it is pinned in place.
+// No field is structurally pinned.
 impl<C: JobClass> Unpin for MapResults<'_, C> {}
 
 impl<C: JobClass> Stream for MapResults<'_, C> {
@@ -128,8 +129,8 @@ impl<C: JobClass> Stream for MapResults<'_, C> {
     }
 }
 
-/// The results of a [`MapTasks`](crate::MapTasks) as they come, each with the number of its task; also as a `Stream`. Dropping it stops the
-/// tasks that are under way.
+/// A `Stream` of the results of a [`MapTasks`](crate::MapTasks) in completion order, each with its task's
+/// index. Dropping it stops the tasks in flight.
 #[must_use = "nothing runs until a result is awaited"]
 pub struct MapArrivals<'a, C: JobClass>(UnderWay<'a, C>);
 
@@ -138,19 +139,20 @@ impl<'a, C: JobClass> MapArrivals<'a, C> {
         Self(under_way)
     }
 
-    /// The next result, with the number of its task; `None` after the last one. Cancellation safe.
+    /// Waits for the next result, and returns it with its task's index. Returns `None` after the last one.
+    /// Cancellation safe.
     pub async fn next(&mut self) -> Option<(u64, Result<C::Output, RunError<C::Error>>)> {
         poll_fn(|cx| self.poll_next_unpin(cx)).await
     }
 
-    /// How far the map is, with notice of every change.
+    /// Returns a receiver for the map's progress.
     #[must_use]
     pub fn progress(&self) -> watch::Receiver<MapProgress> {
         self.0.tally.read()
     }
 }
 
-// Nothing in it is pinned in place.
+// No field is structurally pinned.
 impl<C: JobClass> Unpin for MapArrivals<'_, C> {}
 
 impl<C: JobClass> Stream for MapArrivals<'_, C> {

@@ -1,4 +1,4 @@
-//! One task, on whichever worker takes it.
+//! Runs one task on any suitable worker.
 
 use std::future::IntoFuture;
 use std::pin::Pin;
@@ -12,7 +12,7 @@ use super::options::{Options, work_options};
 use crate::control::Control;
 
 impl Control {
-    /// Runs a task on the best worker for it, and returns its output.
+    /// Runs a task on the best available worker, and returns its output.
     ///
     /// ```no_run
     /// # use phalanx::{Control, JobClass, Requirements, RunError};
@@ -20,34 +20,36 @@ impl Control {
     /// # -> Result<(), RunError<Render::Error>> {
     /// let picture = control.run::<Render>(frame).await?;
     ///
-    /// // On a worker with a GPU, and on up to two others if that one is lost.
+    /// // Run on a worker with a GPU, and restart up to twice if the worker is lost.
     /// let requirements = Requirements { selector: "gpu".parse().unwrap(), ..Requirements::default() };
     /// let picture = control.run::<Render>(next).requirements(requirements).restarts(2).await?;
     /// # Ok(())
     /// # }
     /// ```
     ///
-    /// The control node chooses a worker as [`submit`](Self::submit) does, and waits while those that fit take no task now. It asks
-    /// another worker if the chosen one has surely not started the task. Where no worker fits it says so at once; right after the start of
-    /// a cluster [wait](Self::wait_for_workers) for them first.
+    /// The control node chooses a worker like [`submit`](Self::submit), and waits while all eligible workers
+    /// are unavailable. It tries another worker if the chosen one definitely did not start the task. If no
+    /// worker is eligible, it fails immediately, so [wait for workers](Self::wait_for_workers) first when the
+    /// cluster has just started.
     ///
-    /// **The task starts at most once**, unless [`restarts`](RunTask::restarts) allows more. So the loss of its worker is an error by
-    /// default: [`RunError::Lost`]. The task may have done its work by then, and may even run on, if only the link to its worker is lost.
+    /// **The task starts at most once**, unless [`restarts`](RunTask::restarts) allows more. By default,
+    /// losing its worker therefore fails with [`RunError::Lost`]. The task may have done its work by then,
+    /// and may even still be running if only the link was lost.
     ///
-    /// Nothing happens before the [`RunTask`] is awaited. Dropping the future stops the task: its worker tells it to stop, and ends it
-    /// ten seconds later. The control node repeats that order for an hour if the worker cannot be reached. A control node that ends with
-    /// that future cannot stop the task any more. To start a task that lives longer than its caller use [`submit`](Self::submit), and
-    /// [`jobs`](Self::jobs) for one that lives longer than this node.
+    /// Nothing happens until the [`RunTask`] is awaited. Dropping the future stops the task: its worker asks
+    /// it to stop, and kills it ten seconds later. If the worker is unreachable, the control node retries for
+    /// an hour, unless the control node itself stops. Use [`submit`](Self::submit) for a task that should
+    /// outlive its caller, and [`jobs`](Self::jobs) for one that should outlive this node.
     ///
     /// # Errors
-    /// [`RunError`] says what became of the task.
+    /// Returns a [`RunError`] that describes what happened to the task.
     #[allow(clippy::needless_pass_by_value, reason = "each call takes its message")]
     pub fn run<C: JobClass>(&self, task: C::Task) -> RunTask<C> {
         RunTask { control: self.clone(), task: EncodedTask::new(&task), options: Options::default() }
     }
 }
 
-/// One task that is about to run: see [`Control::run`]. Await it.
+/// A builder for running one task, created by [`Control::run`]. Await it to run the task.
 #[must_use = "nothing runs until it is awaited"]
 pub struct RunTask<C: JobClass> {
     control: Control,
@@ -57,7 +59,8 @@ pub struct RunTask<C: JobClass> {
 
 work_options!(
     RunTask<C>,
-    "How long it may take in all: to find a worker, to run, and to start again. As long as it takes, unless something is given here."
+    "Sets the total time limit for finding a worker, running the task and any restarts. By default \
+     there is no limit."
 );
 
 impl<C: JobClass> IntoFuture for RunTask<C> {

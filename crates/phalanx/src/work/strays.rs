@@ -1,4 +1,5 @@
-//! Attempts that were lost with their workers, and may still run there: each is stopped once its worker can be reached.
+//! Stops abandoned task attempts, which may still be running on lost workers, once those workers are
+//! reachable.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,17 +12,18 @@ use tokio::time::{Instant, sleep};
 
 use super::crew::Hands;
 
-/// How many of them are looked after at one time while their workers are away. Of more the rest run to their own end.
+/// The maximum number of orphan tasks tracked while their workers are unreachable. Further orphans run to
+/// completion.
 const STRAYS_MAX: usize = 1_024;
 
-/// How long the control node tries to reach a worker that is away.
+/// How long the control node keeps trying to reach an orphan task's worker.
 const AWAY_MAX: Duration = Duration::from_secs(60 * 60);
 
-/// The pauses between two attempts to reach a worker: each is twice as long as the one before.
+/// The initial backoff between attempts to reach a worker. It doubles up to [`BACKOFF_MAX`].
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 
-/// How long a task may take to end that is told to stop since its caller is gone, or another attempt runs.
+/// The grace period for a task that is stopped because its caller is gone or another attempt is running.
 pub(super) const STOP_GRACE: Duration = Duration::from_secs(10);
 
 pub(super) struct Strays(Arc<Semaphore>);
@@ -33,7 +35,7 @@ impl Default for Strays {
 }
 
 impl Strays {
-    /// Stops a task now or later, without holding up the caller.
+    /// Stops a task in the background, retrying while its worker is unreachable.
     pub(super) fn stop(&self, hands: &Hands, worker: NodeId, task: TaskId) {
         let options = CallOptions { patience: Duration::ZERO, ..CallOptions::default() };
         let (handle, places) = (hands.service.worker(worker.clone()).with(options), self.0.clone());
@@ -42,13 +44,14 @@ impl Strays {
             while begin.elapsed() < AWAY_MAX {
                 match handle.stop_task(&task, STOP_GRACE).await {
                     Ok(()) | Err(CallError::NotExecuted(Reason::NoSuchTask | Reason::TaskEnded)) => return,
-                    // A worker that answers needs no place, however many tasks a caller has left behind.
+                    // Only retries need a permit, so any number of tasks can be stopped on reachable workers.
                     Err(_) => place = place.or_else(|| places.clone().try_acquire_owned().ok()),
                 }
                 if place.is_none() {
                     return tracing::warn!(
                         %worker, %task,
-                        "too many tasks wait to be stopped on lost workers: this one may run on"
+                        "too many tasks are waiting to be stopped on lost workers; this task may keep \
+                         running"
                     );
                 }
                 sleep(pause).await;

@@ -1,4 +1,4 @@
-//! Waits until enough workers are there.
+//! Waits until enough workers have joined the cluster.
 
 use std::fmt;
 use std::future::IntoFuture;
@@ -11,15 +11,16 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::control::Control;
 
-/// How long to wait unless the caller says otherwise.
+/// The default time to wait for workers.
 const DEADLINE: Duration = Duration::from_secs(60);
 
-/// The pauses between two lists of the workers: each is twice as long as the one before.
+/// The initial backoff between listings of the workers. It doubles up to [`BACKOFF_MAX`].
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
 impl Control {
-    /// Waits until so many workers of the cluster meet the requirements, such as before the first task. Returns their names.
+    /// Waits until at least `count` workers meet the requirements, and returns their names. Useful before
+    /// starting the first task.
     ///
     /// ```no_run
     /// # use phalanx::{Control, Requirements, TooFewWorkers};
@@ -30,18 +31,19 @@ impl Control {
     /// # }
     /// ```
     ///
-    /// It waits for a minute unless [`within`](WaitForWorkers::within) says otherwise. Control nodes are workers too; they count if they
-    /// meet the requirements.
+    /// The default timeout is one minute; change it with [`within`](WaitForWorkers::within). Control nodes
+    /// are workers too, and count if they meet the requirements.
     ///
     /// # Errors
-    /// [`TooFewWorkers`] says how many there are, and why the others do not fit.
+    /// On timeout, returns [`TooFewWorkers`] with the eligible workers and the reasons why the others are not
+    /// eligible.
     pub fn wait_for_workers(&self, requirements: &Requirements, count: usize) -> WaitForWorkers {
         WaitForWorkers { control: self.clone(), requirements: requirements.clone(), count, within: DEADLINE }
     }
 }
 
-/// A wait for workers that is about to begin: see [`Control::wait_for_workers`]. Await it.
-#[must_use = "it waits once it is awaited"]
+/// A builder for waiting for workers, created by [`Control::wait_for_workers`]. Await it to start waiting.
+#[must_use = "nothing happens until it is awaited"]
 pub struct WaitForWorkers {
     control: Control,
     requirements: Requirements,
@@ -50,7 +52,7 @@ pub struct WaitForWorkers {
 }
 
 impl WaitForWorkers {
-    /// How long to wait.
+    /// Sets the timeout. The default is one minute.
     pub fn within(mut self, time: Duration) -> Self {
         self.within = time;
         self
@@ -86,17 +88,17 @@ impl IntoFuture for WaitForWorkers {
     }
 }
 
-/// Why [`Control::wait_for_workers`] has waited in vain.
+/// The error returned when [`Control::wait_for_workers`] times out.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct TooFewWorkers {
-    /// How many workers were wanted.
+    /// The number of workers that were required.
     pub wanted: usize,
     /// The workers that meet the requirements.
     pub fitting: Vec<NodeId>,
-    /// Why the other workers do not; `None` if there are no others.
+    /// The reasons why the other workers do not meet the requirements, or `None` if there are no others.
     pub others: Option<NeverPlaceable>,
-    /// The control nodes that did not answer: this node does not know their workers.
+    /// The control nodes that did not respond, whose workers are therefore not counted.
     pub silent: Vec<NodeId>,
 }
 
@@ -112,7 +114,7 @@ impl fmt::Display for TooFewWorkers {
             None => f.write_str("there are no others")?,
         }
         for control in silent {
-            write!(f, "; {control} did not say which workers it has")?;
+            write!(f, "; control node {control} did not report its workers")?;
         }
         Ok(())
     }

@@ -1,7 +1,7 @@
-//! A store in a file: a redb database, which is opened anew after each failure.
+//! A store backed by a redb database file, which is reopened after each failure.
 //!
-//! redb takes no further order once the system has refused it a read or a write, so that a disk that was full for a moment would be full
-//! for as long as the process lives.
+//! redb rejects all further operations after an I/O error. Without reopening, a briefly full disk would break
+//! the store until the process exits.
 
 use std::fmt;
 use std::fs;
@@ -19,49 +19,50 @@ use super::{Store, StoreError, private};
 
 const VALUES: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("values");
 
-/// How many damaged files stand beside a store at most, each under a name of its own.
+/// The maximum number of damaged files kept next to a store, each under a numbered name.
 const DAMAGED_MAX: u32 = 1_000;
 
-/// Why a file is of no use as a store. [`StoreError`] holds it where a [`FileStore`] fails.
+/// The reason why a [`FileStore`] cannot use its file. It is returned inside a [`StoreError`].
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum FileStoreError {
-    /// Another process has it open, or another [`FileStore`] of this one.
+    /// Another process, or another [`FileStore`] in this process, has the file open.
     #[error(
-        "{}: another process has this store open: end that one, or give each node a store of its own",
+        "{}: another process has this store open; stop that process, or give each node its own store",
         path.display()
     )]
     #[non_exhaustive]
     InUse {
-        /// Which file.
+        /// The path of the store file.
         path: PathBuf,
     },
-    /// It is another program's, or what was written to it is not there. It is left where it is.
+    /// The file is corrupt or belongs to another program. It is left in place.
     #[error(
-        "{}: no store, or a damaged one ({reason}): put a copy of it back, or move the file away to begin with an empty store",
+        "{}: the file is damaged or is not a store ({reason}); restore it from a backup, or move the \
+         file away to start with an empty store",
         path.display()
     )]
     #[non_exhaustive]
     Damaged {
-        /// Which file.
+        /// The path of the store file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// A description of the damage.
         reason: String,
     },
-    /// The system refuses to read or write it, which may pass.
+    /// Reading or writing the file failed. The error may be temporary.
     #[error("{}: {error}", path.display())]
     #[non_exhaustive]
     Refused {
-        /// Which file.
+        /// The path of the store file.
         path: PathBuf,
-        /// What the system says.
+        /// The underlying I/O error.
         #[source]
         error: io::Error,
     },
 }
 
 impl FileStoreError {
-    /// Whether the file itself is as good as before.
+    /// Returns whether the disk is full or read-only, in which case the open file is still usable.
     fn is_want_of_room(&self) -> bool {
         use ErrorKind::{FileTooLarge, QuotaExceeded, ReadOnlyFilesystem, StorageFull};
         let kinds = [FileTooLarge, QuotaExceeded, ReadOnlyFilesystem, StorageFull];
@@ -75,32 +76,33 @@ impl From<FileStoreError> for StoreError {
     }
 }
 
-/// Opens the file under a database.
+/// A function that opens the file that backs the database.
 type OpenFile = dyn Fn(&Path) -> io::Result<Box<dyn StorageBackend>> + Send + Sync;
 
-/// A store in a file (a redb database). One process at a time.
+/// A [`Store`] backed by a redb database file. Only one process can have it open at a time.
 ///
-/// After a failure it opens the file anew, so that it works again as soon as the disk does.
+/// The store reopens the file after a failure, so it recovers as soon as the disk does.
 pub struct FileStore {
     path: PathBuf,
     open_file: Box<OpenFile>,
     opened: RwLock<Opened>,
 }
 
-/// What is open. The order is that of closing.
+/// The open database and its file. The fields are declared in the order in which they must close.
 #[derive(Default)]
 struct Opened {
     database: Option<Database>,
     file: Option<HeldFile>,
-    /// Grows with each opening: of those who meet the same failure, one opens the file anew.
+    /// Incremented on each reopen, so that only one of the threads that see the same failure reopens the
+    /// file.
     number: u64,
 }
 
-/// What becomes of an order to a database.
+/// The reason why a database operation failed.
 enum Failed {
-    /// Another one's failure has closed the database, or it could not be opened then.
+    /// An earlier failure closed the database, or it could not be reopened afterwards.
     Closed,
-    /// This is the failure.
+    /// This operation itself failed.
     Here(redb::Error),
 }
 
@@ -114,10 +116,12 @@ impl<E: Into<redb::Error>> From<E> for Failed {
 }
 
 impl FileStore {
-    /// Opens the file, or makes it. Its folder must be there. On Unix the file is for its owner alone from then on.
+    /// Opens or creates the store file. Its directory must exist. On Unix, the file is made accessible only
+    /// to its owner.
     ///
     /// # Errors
-    /// [`StoreError`] with a [`FileStoreError`] when the file cannot be opened, is not a store, or is another process's.
+    /// Returns a [`StoreError`] that wraps a [`FileStoreError`] if the file cannot be opened, is not a store,
+    /// or is in use by another process.
     pub fn open(path: impl AsRef<Path>) -> Result<Self, StoreError> {
         let open_file = |path: &Path| {
             let file = FileBackend::new(private::open(path)?).map_err(io::Error::other)?;
@@ -126,11 +130,12 @@ impl FileStore {
         Ok(Self::over(path.as_ref(), Box::new(open_file))?)
     }
 
-    /// Opens the file as [`open`](Self::open) does. One that is damaged, or no store, is moved aside, and an empty store takes its
-    /// place; then the second value says where the damaged one is. For nodes that need no store to be of use, such as workers.
+    /// Opens the file like [`open`](Self::open), but moves it aside and creates an empty store if it is
+    /// damaged or is not a store. The second return value is then the new path of the damaged file. Use this
+    /// for nodes that can work without their stored state, such as workers.
     ///
     /// # Errors
-    /// [`StoreError`] when the file cannot be opened or moved, or is another process's.
+    /// Returns [`StoreError`] if the file cannot be opened or moved, or is in use by another process.
     pub fn open_or_replace(path: impl AsRef<Path>) -> Result<(Self, Option<PathBuf>), StoreError> {
         let path = path.as_ref();
         let error = match Self::open(path) {
@@ -150,7 +155,7 @@ impl FileStore {
         Ok(store)
     }
 
-    /// Carries out an order. One that finds the database closed by another one's failure is carried out once it is open again.
+    /// Runs a database operation. If an earlier failure closed the database, retries once after reopening it.
     fn run<T>(&self, order: impl Fn(&Database) -> Result<T, Failed>) -> Result<T, StoreError> {
         let mut outcome = self.attempt(&order)?;
         if matches!(outcome, Err(Failed::Closed)) {
@@ -159,7 +164,7 @@ impl FileStore {
         Ok(outcome.map_err(|failed| self.failed(failed))?)
     }
 
-    /// Carries out an order once, and opens the file anew where it fails.
+    /// Runs a database operation once, and reopens the file if it fails.
     fn attempt<T>(
         &self,
         order: impl Fn(&Database) -> Result<T, Failed>,
@@ -170,7 +175,8 @@ impl FileStore {
         };
         if let Err(failed) = &outcome {
             let reopened = self.reopen(number);
-            // One that has failed itself says so; that the file cannot be opened is told to the next one.
+            // An operation that failed itself returns its own error. A failure to reopen is reported to the
+            // next operation.
             if matches!(failed, Failed::Closed) {
                 reopened?;
             }
@@ -178,7 +184,7 @@ impl FileStore {
         Ok(outcome)
     }
 
-    /// Opens the file anew, unless that has been done since the opening of this number.
+    /// Reopens the database, unless another thread has done so since `epoch`.
     fn reopen(&self, number: u64) -> Result<(), FileStoreError> {
         let mut opened = self.opened.write().unwrap_or_else(PoisonError::into_inner);
         if opened.number != number {
@@ -186,7 +192,8 @@ impl FileStore {
         }
         opened.number += 1;
         opened.database = None;
-        // First without letting go of the file and its lock. It may be of no use any more, as after its disk was away.
+        // First try to keep the open file and its lock. The handle may be stale, for example after the disk
+        // was detached.
         if let Some(file) = opened.file.take() {
             match self.database(&file) {
                 Ok(database) => {
@@ -209,7 +216,7 @@ impl FileStore {
     fn database(&self, file: &HeldFile) -> Result<Database, FileStoreError> {
         let create = || {
             let mut builder = Database::builder();
-            // Otherwise it trusts a file that was closed in order, and may panic where that is damaged.
+            // Without the check, redb trusts a cleanly closed file and may panic if it is damaged.
             builder.set_check_integrity_on_open(true).create_with_backend(file.clone())
         };
         let created = match create() {
@@ -224,14 +231,14 @@ impl FileStore {
         let database = created.map_err(|error| self.unusable(error))?;
         match is_store(&database) {
             Ok(true) => Ok(database),
-            Ok(false) => Err(self.damaged("it is another program's database".to_owned())),
+            Ok(false) => Err(self.damaged("the database belongs to another program".to_owned())),
             Err(failed) => Err(self.failed(failed)),
         }
     }
 
     fn failed(&self, failed: Failed) -> FileStoreError {
         match failed {
-            Failed::Closed => self.refused(io::Error::other("its disk fails again and again")),
+            Failed::Closed => self.refused(io::Error::other("the disk keeps failing")),
             Failed::Here(redb::Error::Io(error)) => self.refused(error),
             Failed::Here(redb::Error::Corrupted(reason)) => self.damaged(reason),
             Failed::Here(error) => self.refused(io::Error::other(error)),
@@ -260,7 +267,7 @@ impl FileStore {
     }
 }
 
-/// Gives a damaged file a name that no other one has.
+/// Renames a damaged file to the first unused `<path>.damaged-N`, and returns the new path.
 fn move_aside(path: &Path) -> io::Result<PathBuf> {
     let name = |number| {
         let mut name = path.as_os_str().to_owned();
@@ -268,12 +275,14 @@ fn move_aside(path: &Path) -> io::Result<PathBuf> {
         PathBuf::from(name)
     };
     let free = (1..=DAMAGED_MAX).map(name).find(|name| fs::symlink_metadata(name).is_err());
-    let free = free.ok_or_else(|| io::Error::other("too many damaged files are beside it: remove them"))?;
+    let free =
+        free.ok_or_else(|| io::Error::other("too many damaged store files in this directory; remove them"))?;
     fs::rename(path, &free)?;
     Ok(free)
 }
 
-/// Whether a database is one of these, rather than one that another program has made. An empty one is.
+/// Returns whether the database is a Phalanx store and not another program's. An empty database counts as a
+/// store.
 fn is_store(database: &Database) -> Result<bool, Failed> {
     let transaction = database.begin_read()?;
     let mut is_empty = true;

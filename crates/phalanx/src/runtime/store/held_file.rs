@@ -1,4 +1,4 @@
-//! The file under a database: it stays open, and locked, while the database over it is closed and opened anew.
+//! A database file that stays open and locked while the database is closed and reopened.
 
 use std::fmt::Debug;
 use std::io;
@@ -7,22 +7,23 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use redb::{BackendError, StorageBackend};
 
-/// How long a page of a database is. The first one says what the file is.
+/// The size of a database page. The first page holds the header.
 const PAGE_BYTES: usize = 4_096;
 
-/// How long the mark is that every database begins with.
+/// The length of the magic number at the start of every database.
 const MARK_BYTES: usize = 9;
 
 type Range = (Bound<u64>, Bound<u64>);
 
-/// A file for one database after the other. It is closed with the last clone.
+/// A file shared by successive database instances. It is closed when the last clone is dropped.
 #[derive(Debug, Clone)]
 pub(super) struct HeldFile(Arc<Inner>);
 
 #[derive(Debug)]
 struct Inner {
     file: Box<dyn StorageBackend>,
-    /// What the first database has locked, so that no other process comes in between it and the next one.
+    /// The ranges that the first database instance locked. They stay locked, so that no other process can
+    /// take the file during a reopen.
     locked: Mutex<Vec<Range>>,
 }
 
@@ -31,8 +32,9 @@ impl HeldFile {
         Self(Arc::new(Inner { file, locked: Mutex::default() }))
     }
 
-    /// Whether no value has ever been in it: a database marks the file's beginning when the rest of its first form is written, and its
-    /// values go to later pages. So a full disk leaves it, or the end of the process, in the middle of the very first start.
+    /// Returns whether the file has never held a value, as when a full disk or a crash interrupted its
+    /// creation. redb writes the magic number last when it creates a database, and stores values in later
+    /// pages.
     pub(super) fn is_unused(&self) -> io::Result<bool> {
         let len = self.0.file.len()?;
         let mut page = [0; PAGE_BYTES];
@@ -48,7 +50,7 @@ impl HeldFile {
         Ok(true)
     }
 
-    /// Makes it an empty file.
+    /// Truncates the file to zero length.
     pub(super) fn clear(&self) -> io::Result<()> {
         self.0.file.set_len(0)
     }
@@ -56,7 +58,7 @@ impl HeldFile {
 
 impl Drop for Inner {
     fn drop(&mut self) {
-        // The system gives a file and its locks back all the same.
+        // The OS releases the file and its locks even if this fails.
         let _ = self.file.close();
     }
 }

@@ -1,4 +1,4 @@
-//! What outlives the process: a few named values, whole or absent.
+//! A node's persistent state: a few named values, each written atomically.
 
 mod file;
 mod held_file;
@@ -11,34 +11,36 @@ use std::sync::{Mutex, PoisonError};
 
 pub use file::{FileStore, FileStoreError};
 
-/// Why a value could not be read or written. What was there before is still there.
+/// An error reading or writing a value in a [`Store`]. The previous value is unchanged.
 #[derive(Debug, thiserror::Error)]
 #[error("the store failed: {0}")]
 pub struct StoreError(#[source] pub Box<dyn std::error::Error + Send + Sync>);
 
-/// A few named values. A write that has returned survives the process.
+/// A node's persistent storage for a few named values. A successful write survives a restart of the process.
 ///
-/// A failure may pass: a node asks again later, and a store that could not write while its disk was full must write once there is room.
+/// Failures may be temporary, and the node retries later. A store that failed to write because its disk was
+/// full must work again once space is available.
 pub trait Store: Send + Sync + 'static {
-    /// The value of a name, if there is one.
+    /// Returns the value stored under `name`, if any.
     ///
     /// # Errors
-    /// [`StoreError`] when the store cannot be read.
+    /// Returns [`StoreError`] if the store cannot be read.
     fn read(&self, name: &str) -> Result<Option<Vec<u8>>, StoreError>;
 
-    /// Sets the value of a name.
+    /// Stores `value` under `name`.
     ///
     /// # Errors
-    /// [`StoreError`] when it was not written; the value before stays.
+    /// Returns [`StoreError`] if the value was not written. The previous value is unchanged.
     fn write(&self, name: &str, value: &[u8]) -> Result<(), StoreError>;
 
-    /// Whether values survive the process. A node whose store is not durable refuses a persistent drain.
+    /// Returns whether values survive a restart of the process. A node whose store is not durable refuses a
+    /// persistent drain.
     fn is_durable(&self) -> bool {
         true
     }
 }
 
-/// A store that forgets when the process ends.
+/// An in-memory [`Store`]. Its values are lost when the process exits.
 #[derive(Debug, Default)]
 pub struct MemoryStore(Mutex<BTreeMap<String, Vec<u8>>>);
 

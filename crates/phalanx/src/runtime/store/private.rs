@@ -1,11 +1,12 @@
-//! The file of a store is for its owner alone: bodies of jobs are in it, and may hold passwords.
+//! Restricts a store file to its owner, because it contains job specs, which may hold passwords.
 
 use std::fs::{File, OpenOptions};
 use std::io;
 use std::path::Path;
 
-/// Opens the file, or makes it. Whatever the umask was, and is, no other user can read it. One that stays open to others is told: it may be
-/// another user's, or on a disk without modes, and is as good as before for all that.
+/// Opens or creates the file so that only its owner can read it, regardless of the umask. If access cannot be
+/// restricted (the file belongs to another user, or the file system has no permissions), logs a warning and
+/// returns the file anyway.
 pub(super) fn open(path: &Path) -> io::Result<File> {
     let mut options = OpenOptions::new();
     options.read(true).write(true).create(true).truncate(false);
@@ -16,7 +17,8 @@ pub(super) fn open(path: &Path) -> io::Result<File> {
     if let Err(error) = unix::narrow(&file) {
         tracing::warn!(
             store = %path.display(), %error,
-            "other users of this machine may read the store: let it belong to this user, on a disk that keeps the modes of files"
+            "other users of this machine can read the store; make this user its owner, and keep it on a \
+             file system that supports permissions"
         );
     }
     Ok(file)
@@ -28,22 +30,22 @@ mod unix {
     use std::io;
     use std::os::unix::fs::PermissionsExt;
 
-    /// The owner may read and write it.
+    /// Read and write permission for the owner only.
     pub(super) const MODE: u32 = 0o600;
-    /// What others than the owner may do.
+    /// The permission bits for group and others.
     const OTHERS: u32 = 0o077;
 
-    /// Takes from others what an earlier version, or the umask, has left them.
+    /// Removes any group and other permissions that an earlier version or the umask left on the file.
     pub(super) fn narrow(file: &File) -> io::Result<()> {
         let mode = || Ok::<_, io::Error>(file.metadata()?.permissions().mode());
         if mode()? & OTHERS == 0 {
             return Ok(());
         }
         file.set_permissions(Permissions::from_mode(MODE))?;
-        // A disk without modes may take the order and do nothing.
+        // A file system without permissions may accept the change and ignore it.
         match mode()? & OTHERS {
             0 => Ok(()),
-            _ => Err(io::Error::other("its disk keeps no modes of files")),
+            _ => Err(io::Error::other("the file system does not support permissions")),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Stores on disks that fail, and files that are no stores.
+//! Tests of stores on failing disks, and of files that are not valid stores.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -16,16 +16,16 @@ use redb::{BackendError, Database, StorageBackend, TableDefinition};
 use super::file::{FileStore, FileStoreError};
 use super::{MemoryStore, Store, StoreError};
 
-/// How many orders a disk carries out that has room.
+/// The `remaining_ops` of a disk that never fills up.
 const ENDLESS: u32 = u32::MAX;
 
-/// A disk that has room for some more orders, and whose open files may be lost.
+/// A simulated disk that fills up after a number of write operations, and whose open files can become stale.
 #[derive(Debug)]
 struct Disk {
     room: AtomicU32,
-    /// How many files were opened.
+    /// The number of times a file was opened.
     opened: AtomicU32,
-    /// Whether files that are open now are of no use any more, as after their disk was away.
+    /// Whether the first file handle is stale, as after the disk was detached.
     is_renewed: AtomicBool,
 }
 
@@ -40,7 +40,7 @@ impl Disk {
         self.room.store(orders, Ordering::Relaxed);
     }
 
-    /// A store on this disk, over what `file` gives for each opening.
+    /// Creates a store on this disk that calls `file` each time it opens its file.
     fn store(
         self: &Arc<Self>,
         path: &Path,
@@ -54,7 +54,7 @@ impl Disk {
         FileStore::over(path, Box::new(open)).unwrap()
     }
 
-    /// A store on this disk, in memory.
+    /// Creates a store on this disk, backed by memory.
     fn in_memory(self: &Arc<Self>, file: &Arc<InMemoryBackend>) -> FileStore {
         let file = file.clone();
         self.store(Path::new("memory"), move || file.clone())
@@ -71,12 +71,12 @@ struct Faulty {
 impl Faulty {
     fn check(&self) -> io::Result<()> {
         if self.disk.is_renewed.load(Ordering::Relaxed) && self.number == 0 {
-            return Err(io::Error::other("the disk was away"));
+            return Err(io::Error::other("the disk was detached"));
         }
         Ok(())
     }
 
-    /// Whether there is room for one more order.
+    /// Counts one write operation, and fails if the disk is full.
     fn change(&self) -> io::Result<()> {
         self.check()?;
         let less = |room| if room == ENDLESS { Some(room) } else { u32::checked_sub(room, 1) };
@@ -142,7 +142,7 @@ fn both_stores_keep_values_and_the_file_outlives_its_handle() {
     assert_eq!(FileStore::open(&path).unwrap().read("a").unwrap().as_deref(), Some(&b"22"[..]));
 }
 
-/// A value that fills some pages, so that a write of it may end in the middle.
+/// Returns a value that can span several pages, so that a write can fail partway.
 fn value(byte: u8) -> Vec<u8> {
     vec![byte; 1 + usize::from(byte) * 100]
 }
@@ -150,7 +150,7 @@ fn value(byte: u8) -> Vec<u8> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(16))]
 
-    /// A name and a value, and after how many orders the disk is full.
+    /// Each write has a name, a value, and optionally the number of operations after which the disk is full.
     #[test]
     fn after_any_failures_the_store_holds_whole_values_and_the_last_good_ones(
         writes in prop::collection::vec((0..3_u8, any::<u8>(), prop::option::of(0..12_u32)), 1..16),
@@ -162,7 +162,7 @@ proptest! {
             let (name, value) = (name.to_string(), value(byte));
             disk.set_room(room.unwrap_or(ENDLESS));
             let written = store.write(&name, &value);
-            prop_assert!(written.is_ok() || room.is_some(), "a good disk refuses: {:?}", written);
+            prop_assert!(written.is_ok() || room.is_some(), "a write to a healthy disk failed: {:?}", written);
             disk.set_room(ENDLESS);
             let possible = possible.entry(name.clone()).or_insert_with(|| [None].into());
             if written.is_ok() {
@@ -170,10 +170,10 @@ proptest! {
             }
             possible.insert(Some(value));
             let read = store.read(&name).unwrap();
-            prop_assert!(possible.contains(&read), "neither the value before nor the one that was refused");
+            prop_assert!(possible.contains(&read), "read neither the previous value nor that of the failed write");
             *possible = [read].into();
         }
-        // Another process finds the same.
+        // A reopened store has the same values.
         drop(store);
         store = disk.in_memory(&file);
         for (name, possible) in possible {
@@ -218,7 +218,8 @@ fn damaged(error: &StoreError) -> bool {
     matches!(error.0.downcast_ref(), Some(FileStoreError::Damaged { .. }))
 }
 
-/// Makes a store with a value, changes its file, and says why it is refused.
+/// Creates a store, damages its file with `change`, checks that it is rejected and replaceable, and returns
+/// the error message.
 fn refusal(change: impl FnOnce(&Path)) -> String {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("node.redb");
@@ -226,15 +227,15 @@ fn refusal(change: impl FnOnce(&Path)) -> String {
     change(&path);
     let error = FileStore::open(&path).unwrap_err();
     assert!(damaged(&error), "{error}");
-    assert!(damaged(&FileStore::open(&path).unwrap_err()), "it is left where it is");
+    assert!(damaged(&FileStore::open(&path).unwrap_err()), "the damaged file must be left in place");
 
     let inode = |path: &Path| fs::metadata(path).unwrap().ino();
     let before = inode(&path);
     let (store, moved) = FileStore::open_or_replace(&path).unwrap();
     keeps(&store);
-    assert_eq!(inode(&moved.unwrap()), before, "it is kept beside the new one");
+    assert_eq!(inode(&moved.unwrap()), before, "the damaged file must be kept next to the new one");
     drop(store);
-    assert_eq!(FileStore::open_or_replace(&path).unwrap().1, None, "a good store stays");
+    assert_eq!(FileStore::open_or_replace(&path).unwrap().1, None, "an intact store must not be replaced");
     error.to_string()
 }
 
@@ -273,7 +274,7 @@ fn a_store_whose_making_was_cut_short_is_made_anew() {
             let file = Arc::new(FileBackend::new(file).unwrap());
             Ok(Box::new(Faulty { file, disk: disk.clone(), number: 0 }) as Box<dyn StorageBackend>)
         };
-        // Whether there was room enough does not matter.
+        // Creation may or may not succeed before the disk fills up.
         let _ = FileStore::over(&path, Box::new(open));
         keeps(&FileStore::open(&path).unwrap());
         fs::remove_file(&path).unwrap();
@@ -292,7 +293,7 @@ fn a_store_is_for_its_owner_alone_also_one_that_was_open_to_others() {
     assert_eq!(mode(), 0o600);
 }
 
-/// A store that was written to, and which values it has had.
+/// The values written to a sample store, and the resulting file contents.
 static USED: LazyLock<(Vec<Vec<u8>>, Vec<u8>)> = LazyLock::new(|| {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("node.redb");
@@ -306,7 +307,7 @@ static USED: LazyLock<(Vec<Vec<u8>>, Vec<u8>)> = LazyLock::new(|| {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
-    /// Bytes that a disk has lost or turned, anywhere.
+    /// Overwrites arbitrary byte ranges of the file.
     #[test]
     fn a_damaged_file_is_refused_or_has_whole_values(
         holes in prop::collection::vec((any::<prop::sample::Index>(), 1..5_000_usize, any::<u8>()), 1..4),
@@ -323,7 +324,7 @@ proptest! {
         match FileStore::open(&path) {
             Ok(store) => {
                 let read = store.read("a").unwrap();
-                prop_assert!(read.is_none_or(|read| values.contains(&read)), "a value that was never written");
+                prop_assert!(read.is_none_or(|read| values.contains(&read)), "read a value that was never written");
             }
             Err(error) => prop_assert!(damaged(&error), "{}", error),
         }

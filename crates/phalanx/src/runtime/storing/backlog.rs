@@ -1,4 +1,4 @@
-//! What is not stored yet, and when it is tried again. It does no I/O.
+//! Tracks the values that are not stored yet and schedules their retries, without doing any I/O.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -6,19 +6,19 @@ use std::time::Duration;
 use bytes::Bytes;
 use phalanx_base::planted;
 
-/// The pause after a failure, which doubles with each further one.
+/// The backoff after the first failed write. It doubles with each further failure.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
-/// The longest of these pauses: a person who has made room wants to see that it helps.
+/// The maximum backoff. It is short so that an operator who frees disk space soon sees the effect.
 pub(super) const RETRY_PAUSE_MAX: Duration = Duration::from_secs(30);
 
-/// What is not stored yet: the newest value of each name.
+/// The values that are not stored yet. Only the newest value is kept for each name.
 #[derive(Default)]
 pub(super) struct Backlog {
     waiting: BTreeMap<&'static str, Waiting>,
     is_writing: bool,
     is_pausing: bool,
-    /// How many pauses there were since something was stored.
+    /// The number of backoffs since the last successful write.
     pauses: u32,
 }
 
@@ -35,23 +35,23 @@ enum Stage {
 }
 
 impl Backlog {
-    /// Whether the values are being written now.
+    /// Returns whether a writer is running.
     pub(super) fn is_writing(&self) -> bool {
         self.is_writing
     }
 
-    /// The names of the values that are not stored yet.
+    /// Returns the names of the values that are not stored yet.
     pub(super) fn names(&self) -> Vec<&'static str> {
         self.waiting.keys().copied().collect()
     }
 
-    /// Says whether writing is to begin.
+    /// Queues a value. Returns whether the caller must start a writer.
     pub(super) fn put(&mut self, name: &'static str, value: Bytes) -> bool {
         self.waiting.insert(name, Waiting { value, stage: Stage::New });
         !std::mem::replace(&mut self.is_writing, true)
     }
 
-    /// Lets everything be tried again. Says whether writing is to begin.
+    /// Requeues all failed values. Returns whether the caller must start a writer.
     pub(super) fn retry(&mut self) -> bool {
         self.is_pausing = false;
         self.forgive();
@@ -67,14 +67,15 @@ impl Backlog {
         self.waiting.values().any(|waiting| waiting.stage == Stage::New)
     }
 
-    /// What to write next.
+    /// Returns the next value to write, and marks it as in flight.
     pub(super) fn take(&mut self) -> Option<(&'static str, Bytes)> {
         let (name, next) = self.waiting.iter_mut().find(|(_, waiting)| waiting.stage == Stage::New)?;
         next.stage = Stage::UnderWay;
         Some((name, next.value.clone()))
     }
 
-    /// What was taken under this name was stored, or was not. A newer value may have taken its place meanwhile, which is still new.
+    /// Records the result of writing the in-flight value for `name`. A newer value that replaced it in the
+    /// meantime stays queued.
     pub(super) fn handle_written(&mut self, name: &'static str, is_stored: bool) {
         let taken = self.waiting.get_mut(name).filter(|waiting| waiting.stage == Stage::UnderWay);
         if let Some(taken) = taken {
@@ -84,13 +85,13 @@ impl Backlog {
             }
         }
         if is_stored {
-            // There may be room for the others too.
+            // The disk may now have space for the failed values too.
             self.pauses = 0;
             self.forgive();
         }
     }
 
-    /// Ends the writing, unless there is more to write.
+    /// Marks the writer as stopped unless more values are queued. Returns whether it stopped.
     pub(super) fn end(&mut self) -> bool {
         self.is_writing = self.has_new();
         !self.is_writing
@@ -100,7 +101,8 @@ impl Backlog {
         self.waiting.values().any(|waiting| waiting.stage == Stage::Failed)
     }
 
-    /// How long to wait before the next attempt, where one is needed and none is waited for.
+    /// Starts a backoff and returns its length. Returns `None` if no write has failed or a retry is already
+    /// scheduled.
     pub(super) fn begin_pause(&mut self) -> Option<Duration> {
         if !self.is_behind() || std::mem::replace(&mut self.is_pausing, true) {
             return None;

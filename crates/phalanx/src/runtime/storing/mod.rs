@@ -1,6 +1,6 @@
-//! Brings to the store what a node wants stored, and tries again where that fails: a full disk has room again some time.
+//! Writes a node's values to its store in the background, and retries after failures such as a full disk.
 //!
-//! The `backlog` decides what is written next, and when; here it is done.
+//! `backlog` decides what to write next and when. This module does the I/O.
 
 mod backlog;
 #[cfg(test)]
@@ -22,7 +22,7 @@ use super::spawn::NodeSpawn;
 use super::store::{Store, StoreError};
 use backlog::Backlog;
 
-/// The one way in which a running node writes to its store. Cheap to clone.
+/// The handle through which a running node makes all writes to its store. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Storing(Arc<Inner>);
 
@@ -32,9 +32,9 @@ struct Inner {
     wall_clock: Arc<dyn WallClock>,
     notices: NoticeBoard,
     backlog: Mutex<Backlog>,
-    /// Changes when everything was stored or has failed.
+    /// Signalled when every pending value has been written or has failed.
     rests: watch::Sender<()>,
-    /// How many writes have failed.
+    /// The number of failed writes.
     errors: AtomicU64,
 }
 
@@ -55,13 +55,15 @@ impl Storing {
         self.0.backlog.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Stores a value soon, in the place of what waits under its name. A node that stops waits for the first attempt.
+    /// Queues a value for writing, replacing any pending value with the same name. A stopping node waits for
+    /// the first attempt.
     pub(crate) fn keep(&self, name: &'static str, value: impl Into<Bytes>) {
         let begins = self.backlog().put(name, value.into());
         self.write_if(begins);
     }
 
-    /// As [`keep`](Self::keep). The future reports whether this value, or a later one of its name, has reached the store.
+    /// Queues a value like [`put`](Self::put). The future resolves to whether this value, or a later one with
+    /// the same name, reached the store.
     pub(crate) fn keep_confirmed(&self, name: &'static str, value: Bytes) -> BoxFuture<'static, bool> {
         let (storing, errors) = (self.clone(), self.errors());
         self.keep(name, value);
@@ -77,33 +79,33 @@ impl Storing {
         })
     }
 
-    /// How many writes have failed since the start.
+    /// Returns the number of failed writes since the node started.
     pub(crate) fn errors(&self) -> u64 {
         self.0.errors.load(Ordering::Relaxed)
     }
 
-    /// Waits until everything was stored, or has failed.
+    /// Waits until every pending value has been written or has failed.
     pub(crate) async fn attempted(&self) {
         let mut rests = self.0.rests.subscribe();
         while self.backlog().is_writing() {
-            // The sender lives as long as this.
+            // Cannot fail, because `self` owns the sender.
             let _ = rests.changed().await;
         }
     }
 
-    /// Whether the last value of this name is not stored.
+    /// Returns whether the latest value for `name` has not been stored yet.
     pub(crate) fn is_behind(&self, name: &str) -> bool {
         self.backlog().names().contains(&name)
     }
 
-    /// Tries for the last time what has failed: the node is about to stop.
+    /// Retries failed writes one last time before the node stops.
     pub(crate) async fn finish(&self) {
         let begins = self.backlog().retry();
         self.write_if(begins);
         self.attempted().await;
         let left = self.backlog().names();
         if !left.is_empty() {
-            tracing::error!(?left, "the node stops, and its last changes are not stored");
+            tracing::error!(?left, "the node is stopping, but its last changes could not be stored");
         }
     }
 
@@ -114,11 +116,11 @@ impl Storing {
         }
     }
 
-    /// Tries everything that waits, and what comes meanwhile.
+    /// Tries to write every pending value, including those queued in the meantime.
     fn write(&self) {
         let mut last_error = None;
         loop {
-            // Not in the condition: it would hold the lock for as long as the disk takes.
+            // Not in the `if let`, which would hold the lock during the disk write.
             let next = self.backlog().take();
             if let Some((name, value)) = next {
                 let written = write(self.0.store.as_ref(), name, &value);
@@ -127,7 +129,8 @@ impl Storing {
                 last_error = written.err().or(last_error);
                 continue;
             }
-            // Before the end of the writing, so that no other writer tells the contrary meanwhile.
+            // Report before clearing the writing flag, so that this cannot overwrite the next writer's
+            // report.
             self.tell(last_error.take());
             if self.backlog().end() {
                 break;
@@ -147,7 +150,7 @@ impl Storing {
         }));
     }
 
-    /// Says whether the store is behind: in the log once, however often it is tried.
+    /// Raises or clears the `StoreBehind` notice. Logs once per outage, not once per retry.
     fn tell(&self, error: Option<StoreError>) {
         let (is_behind, notices) = (self.backlog().is_behind(), &self.0.notices);
         if !is_behind {
@@ -167,8 +170,8 @@ impl Storing {
     }
 }
 
-/// Writes a value. A store that panics has failed, and is asked again like any other.
+/// Writes a value. A panic in the store counts as a failed write, and is retried like one.
 fn write(store: &dyn Store, name: &str, value: &[u8]) -> Result<(), StoreError> {
     let caught = catch_unwind(AssertUnwindSafe(|| store.write(name, value)));
-    caught.unwrap_or_else(|_| Err(StoreError("it has panicked".into())))
+    caught.unwrap_or_else(|_| Err(StoreError("the store implementation panicked".into())))
 }

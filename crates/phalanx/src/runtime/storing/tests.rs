@@ -1,4 +1,4 @@
-//! A node whose store has no room, panics, or is well again.
+//! Tests of a store that fills up, panics and recovers.
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
@@ -12,10 +12,10 @@ use super::backlog::RETRY_PAUSE_MAX;
 use super::*;
 use crate::runtime::store::MemoryStore;
 
-/// Far longer than the longest pause.
+/// Much longer than the maximum backoff.
 const PATIENCE: Duration = Duration::from_secs(100);
 
-/// Starts everything on the runtime of the test, whose time passes when nothing else does.
+/// A spawner that runs everything on the test's runtime, whose paused clock advances when it is idle.
 struct Here;
 
 impl Spawn for Here {
@@ -35,12 +35,12 @@ impl Spawn for Here {
 #[derive(Clone, Copy, PartialEq, Debug)]
 enum Health {
     Good,
-    /// There is room for short values only.
+    /// Only values of at most one byte can be written.
     Full,
     Panics,
 }
 
-/// A store that is not always of use, and counts how often it is asked to write.
+/// A store that fails on demand and counts write attempts.
 struct Frail {
     values: MemoryStore,
     state: Mutex<(Health, u32)>,
@@ -75,7 +75,7 @@ impl Store for Frail {
     }
 }
 
-/// Once for all cases, since it starts threads.
+/// Shared by all test cases, because creating it starts threads.
 static REAL: LazyLock<Environment> = LazyLock::new(|| Environment::real().unwrap());
 
 struct Bench {
@@ -94,7 +94,7 @@ fn bench() -> Bench {
 }
 
 impl Bench {
-    /// Waits until the node says nothing of its store any more.
+    /// Waits until the `StoreBehind` notice is cleared.
     async fn caught_up(&mut self) {
         let caught_up = self.notices.wait_for(|notices| notices.is_empty());
         timeout(PATIENCE, caught_up).await.expect("the store is still behind").unwrap();
@@ -121,14 +121,18 @@ async fn what_a_full_disk_has_refused_is_stored_when_it_has_room() {
     bench.store.set(Health::Full);
     bench.storing.keep("a", &b"second"[..]);
     bench.storing.keep("b", &b"s"[..]);
-    assert_eq!(bench.store.read("b").unwrap(), b"s", "what fits is stored meanwhile");
+    assert_eq!(bench.store.read("b").unwrap(), b"s", "a value that fits must still be stored");
     let told = bench.notices.borrow_and_update().clone();
     let [Notice::StoreBehind { since_unix_ms, reason }] = &told[..] else { panic!("{told:?}") };
     assert!(reason.contains("no room"), "{reason}");
     sleep(PATIENCE).await;
     let later = bench.notices.borrow_and_update().clone();
-    assert_eq!(later[0].store_behind_since(), Some(*since_unix_ms), "since the first failure");
-    assert_eq!(bench.store.read("a").unwrap(), b"first", "the value before stays");
+    assert_eq!(
+        later[0].store_behind_since(),
+        Some(*since_unix_ms),
+        "the notice must keep the time of the first failure"
+    );
+    assert_eq!(bench.store.read("a").unwrap(), b"first", "the previous value must be unchanged");
     bench.store.set(Health::Good);
     bench.caught_up().await;
     assert_eq!(bench.store.read("a").unwrap(), b"second");
@@ -141,7 +145,7 @@ async fn a_disk_that_stays_full_is_asked_seldom() {
     bench.storing.keep("a", &b"value"[..]);
     sleep(Duration::from_secs(3_600)).await;
     let asked = bench.store.state.lock().unwrap().1;
-    assert!((100..=130).contains(&asked), "{asked} times in an hour");
+    assert!((100..=130).contains(&asked), "{asked} attempts in an hour");
 }
 
 #[tokio::test(start_paused = true)]
@@ -157,7 +161,7 @@ async fn a_node_that_stops_tries_once_more_and_a_store_that_panics_has_failed() 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
-    /// A name, a value, how the store is then, and how many seconds pass.
+    /// Each change has a name, a value, the store's health, and the seconds to sleep afterwards.
     #[test]
     fn after_any_failures_the_store_holds_the_last_value_of_each_name(
         changes in prop::collection::vec((

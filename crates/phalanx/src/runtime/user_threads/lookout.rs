@@ -1,4 +1,4 @@
-//! Sees when the user's threads do not answer, lets others take over, and tells people where handlers are to blame.
+//! Detects unresponsive user threads, switches to spare threads, and warns if handlers are the cause.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -9,24 +9,24 @@ use tokio::time::sleep;
 use super::Shared;
 use super::pool::Pool;
 
-/// How long work may wait before the threads count as blocked, and how often they are looked at then: what a person hardly
-/// notices, and far more than a busy thread needs to come to its next piece of work.
+/// How long queued tasks may wait before the threads count as blocked, and how often that is checked. It is
+/// barely noticeable to a person, yet much longer than a busy thread needs to reach its next task.
 pub(super) const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// For how many looks in a row each thread must have been inside the same piece of the user's code before people are told: where the
-/// machine has too much to do, a quick handler may be held up in the middle, too.
+/// The number of consecutive checks for which every thread must be inside the same poll of user code before a
+/// warning is logged. On an overloaded machine, even a quick handler can be preempted for a while.
 const BLOCKED_LOOKS: u32 = 5;
 
-/// Tells people when handlers block all of the first threads, once each time.
+/// Detects when handlers block all threads of the primary pool, once per occurrence.
 #[derive(Default)]
 pub(super) struct Blame {
-    /// How many turns had ended at the last look, where each thread had one.
+    /// The number of completed polls at the last check, if every thread was inside a poll.
     taken: Option<u64>,
     looks: u32,
 }
 
 impl Blame {
-    /// Says whether it is time to tell.
+    /// Records one check. Returns whether to log the warning now.
     pub(super) fn look(&mut self, taken: Option<u64>) -> bool {
         let goes_on = taken.is_some() && taken == self.taken;
         self.taken = taken;
@@ -35,7 +35,7 @@ impl Blame {
     }
 }
 
-/// Looks after the threads while work waits or spare ones are in use.
+/// Monitors the threads while tasks are queued or a spare thread is active.
 pub(super) async fn watch(shared: Arc<Shared>) {
     let looked = |shared: &Shared| {
         let queue = shared.queue();
@@ -47,9 +47,7 @@ pub(super) async fn watch(shared: Arc<Shared>) {
         sleep(LOOK_INTERVAL).await;
         let (waits, present, begun_since) = looked(&shared);
         if blame.look(shared.pools().first().and_then(Pool::all_taken)) {
-            tracing::warn!(
-                "handlers block all threads for the user's code: wrap what blocks in `cx.blocking`"
-            );
+            tracing::warn!("handlers are blocking all user threads; wrap blocking code in `cx.blocking`");
         }
         if waits && begun_since == begun {
             if let Some(pool) = shared.pools().get(present) {
@@ -60,7 +58,7 @@ pub(super) async fn watch(shared: Arc<Shared>) {
             shared.choose();
         } else if !waits {
             shared.is_watched.store(false, Ordering::Release);
-            // What came in between has seen that a task looks after it.
+            // A task queued just before the flag was cleared did not start a new watchdog.
             if shared.queue().waiting.is_empty() || shared.is_watched.swap(true, Ordering::AcqRel) {
                 return;
             }

@@ -1,17 +1,17 @@
-//! Threads for the user's code, and more of them while all are blocked.
+//! A thread pool for user code, which adds spare threads while all others are blocked.
 //!
-//! Work waits in one queue, and a few *runners* take it from there: each begins a piece, and lets go of it when it does not end at
-//! once, as a task of its own. So a handler that answers without waiting costs no task and no wake-up, and what comes
-//! together is run together.
+//! Tasks wait in one queue, from which a few *runners* take them. A runner polls each task once, and spawns
+//! it as a tokio task only if it is still pending. A handler that responds without waiting therefore costs no
+//! spawn and no wake-up, and tasks that arrive together run as a batch.
 //!
-//! A handler should wrap what blocks in `cx.blocking`. One that does not holds up the thread it is on, and only what it has
-//! begun: what waits is taken by the other runners, and when all of them are blocked, by those of a spare thread.
+//! Handlers should wrap blocking code in `cx.blocking`. A handler that does not blocks only its own thread
+//! and task. The other runners take the queued tasks, and if they are all blocked, a spare thread does.
 //!
-//! Threads that do not answer need not be blocked: on a machine that has too much to do they are late, and handlers are not to blame. A
-//! spare one does no harm then; but people are told only where each thread has been inside the same piece of the user's code all
-//! the time.
+//! Unresponsive threads are not necessarily blocked by handlers: they may be starved on an overloaded
+//! machine. A spare thread does no harm in that case, but a warning is logged only if every thread has stayed
+//! inside the same poll of user code.
 //!
-//! A `pool` is one runtime, the `runner` begins what waits, and the `lookout` sees when threads do not answer.
+//! A `pool` is one runtime, a `runner` starts queued tasks, and the `watchdog` detects unresponsive threads.
 
 mod lookout;
 mod pool;
@@ -30,46 +30,46 @@ use lookout::watch;
 use pool::{Pool, Turns, add};
 use runner::Runner;
 
-/// How much work waits for a thread: every call and task that a worker takes at one time, a few times over. What finds no
-/// room becomes a task of the first threads.
+/// The maximum length of the task queue: several times the number of calls and tasks that a worker accepts at
+/// once. Further tasks are spawned directly on the active pool.
 const WAITING_MAX: usize = 65_536;
 
-/// The threads. Dropping it ends them without waiting for what blocks.
+/// The threads that run user code. Dropping this shuts them down without waiting for blocked code.
 pub(crate) struct UserThreads {
     system: Handle,
     shared: Arc<Shared>,
 }
 
 struct Shared {
-    /// Taken before `pools` where both are.
+    /// Lock order: take `queue` before `pools`.
     queue: Mutex<Queue>,
     pools: Mutex<Vec<Pool>>,
-    /// Whether a task looks after it.
+    /// Whether the watchdog task is running.
     is_watched: AtomicBool,
 }
 
 struct Queue {
     waiting: VecDeque<Work>,
-    /// How much work has been begun.
+    /// The number of tasks that runners have started.
     begun: u64,
-    /// Where runners are started.
+    /// The runtime of the active pool, on which runners are spawned.
     present: Handle,
-    /// Which pool that is.
+    /// The index of the active pool.
     present_number: usize,
-    /// The turns on it.
+    /// The poll counters of the active pool.
     turns: Arc<Turns>,
-    /// How many runners there may be on it: one a thread.
+    /// The maximum number of runners on the active pool: one per thread.
     runners_max: usize,
-    /// How many of them there are, blocked or not.
+    /// The number of runners on the active pool, including blocked ones.
     runners: usize,
-    /// Grows when other threads take over: the runners of before are not counted any more.
+    /// Incremented when another pool becomes active. Runners from earlier epochs are no longer counted.
     shift: u64,
-    /// The threads end: nothing is begun any more.
+    /// Whether the threads are shutting down, so that no more tasks are started.
     is_over: bool,
 }
 
 impl UserThreads {
-    /// Starts one thread a core. What looks after them runs on `system`.
+    /// Starts one thread per core. The watchdog runs on `system`.
     pub(crate) fn start(system: Handle) -> std::io::Result<Self> {
         let first = Pool::new(&mut Builder::new_multi_thread())?;
         let queue = Queue {
@@ -118,7 +118,8 @@ impl UserThreads {
         }
     }
 
-    /// Starts work as a task of its own, without a runner: it has begun elsewhere, and waits for something.
+    /// Spawns a task directly, bypassing the queue. Used for tasks that were first polled elsewhere and are
+    /// pending.
     pub(crate) fn go_on(&self, work: Work) {
         let (present, turns) = {
             let queue = self.shared.queue();
@@ -127,12 +128,12 @@ impl UserThreads {
         drop(present.spawn(turns.run(work)));
     }
 
-    /// The runtime that user code finds itself in: its tasks, timers and sockets belong there.
+    /// Returns the runtime that user code runs in, which owns its tasks, timers and sockets.
     pub(crate) fn handle(&self) -> Handle {
         self.shared.queue().present.clone()
     }
 
-    /// How many spare ones there are, and how much waits.
+    /// Returns the number of spare threads and of queued tasks.
     pub(crate) fn threads(&self) -> Threads {
         let mut threads = Threads::default();
         threads.waiting = self.shared.queue().waiting.len() as u64;
@@ -140,7 +141,7 @@ impl UserThreads {
         threads
     }
 
-    /// Ends the threads without waiting for what blocks, and drops what waits.
+    /// Shuts the threads down without waiting for blocked code, and drops the queued tasks.
     pub(crate) fn end(&self) {
         let left = {
             let mut queue = self.shared.queue();
@@ -148,7 +149,8 @@ impl UserThreads {
             std::mem::take(&mut queue.waiting)
         };
         drop(left);
-        // A runtime must not be dropped where it would have to wait, which is where a node usually is.
+        // Dropping a runtime blocks, which is not allowed in the async context that this is usually called
+        // from.
         let pools: Vec<Pool> = self.shared.pools().drain(..).collect();
         for pool in pools {
             pool.runtime.shutdown_background();
@@ -171,7 +173,7 @@ impl Shared {
         self.pools.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Starts a runner for what waits, unless there are enough.
+    /// Spawns a runner if tasks are queued and the active pool has capacity for one.
     fn add_runner(self: &Arc<Self>, queue: &mut Queue) {
         if !queue.is_over && !queue.waiting.is_empty() && queue.runners < queue.runners_max {
             queue.runners += 1;
@@ -181,7 +183,7 @@ impl Shared {
         }
     }
 
-    /// The first pool that answers takes what comes, and what waits.
+    /// Makes the first responsive pool the active one, adding a spare pool if none responds.
     fn choose(self: &Arc<Self>) {
         let mut queue = self.queue();
         let mut pools = self.pools();

@@ -1,4 +1,4 @@
-//! A runtime of the user's threads, and when these run the user's code.
+//! A runtime for user code, with counters of its polls.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -7,24 +7,24 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use phalanx_base::Work;
 use tokio::runtime::{Builder, Runtime};
 
-/// How many spare threads there are: code that blocks more than these holds up other code.
+/// The maximum number of spare threads. Code that blocks more threads than this delays other code.
 const SPARES_MAX: usize = 32;
 
 pub(super) struct Pool {
     pub(super) runtime: Runtime,
-    /// Whether it has come to the last question for that.
+    /// Whether the pool has run its latest probe task.
     answers: Arc<AtomicBool>,
     pub(super) turns: Arc<Turns>,
 }
 
-/// When the threads of a pool run the user's code. A turn is one poll of it.
+/// Counts the polls of user code on a pool's threads.
 #[derive(Default)]
 pub(super) struct Turns {
     under_way: AtomicUsize,
     ended: AtomicU64,
 }
 
-/// A turn that is under way.
+/// A guard that counts a poll as in flight until it is dropped.
 pub(super) struct Turn<'a>(&'a Turns);
 
 impl Turns {
@@ -33,7 +33,7 @@ impl Turns {
         Turn(self)
     }
 
-    /// Gives the user's code its turns, and counts them.
+    /// Runs a task to completion, counting its polls.
     pub(super) async fn run(self: Arc<Self>, mut work: Work) {
         poll_fn(|cx| {
             let _turn = self.begin();
@@ -42,7 +42,7 @@ impl Turns {
         .await;
     }
 
-    /// How many turns have ended, where each thread has one now.
+    /// Returns the number of completed polls if every thread is currently inside a poll.
     fn all_taken(&self, threads: usize) -> Option<u64> {
         let ended = self.ended.load(Ordering::Acquire);
         (self.under_way.load(Ordering::Acquire) >= threads).then_some(ended)
@@ -62,7 +62,7 @@ impl Pool {
         Ok(Self { runtime, answers: Arc::new(AtomicBool::new(true)), turns: Arc::default() })
     }
 
-    /// As [`Turns::all_taken`] for the threads that there are.
+    /// Calls [`PollCounters::polls_if_all_busy`] with this pool's thread count.
     pub(super) fn all_taken(&self) -> Option<u64> {
         self.turns.all_taken(self.runtime.metrics().num_workers())
     }
@@ -78,9 +78,10 @@ impl Pool {
     }
 }
 
-/// Adds a spare pool; says which it is, unless there are too many or the system refuses.
+/// Adds a spare pool and returns its index. Returns `None` if the limit is reached or its thread cannot be
+/// started.
 pub(super) fn add(pools: &mut Vec<Pool>) -> Option<usize> {
-    // Before the first one there are none: the threads have ended.
+    // An empty list means that the threads have been shut down.
     if pools.is_empty() || pools.len() > SPARES_MAX {
         return None;
     }
@@ -88,7 +89,7 @@ pub(super) fn add(pools: &mut Vec<Pool>) -> Option<usize> {
     pools.push(spare);
     tracing::debug!(
         spares = pools.len() - 1,
-        "the threads for the user's code do not answer: a spare one takes over"
+        "the user threads are unresponsive; switching to a spare thread"
     );
     Some(pools.len() - 1)
 }

@@ -1,4 +1,4 @@
-//! Begins what waits for the user's threads, and lets go of what does not end at once.
+//! Polls queued user tasks once, and spawns those that are still pending.
 
 use std::sync::Arc;
 
@@ -9,10 +9,10 @@ use tokio::task::yield_now;
 use super::pool::Turns;
 use super::{Queue, Shared};
 
-/// How much work a runner begins before it lets the tasks of its thread have their turn.
+/// The number of tasks that a runner starts before it yields to the other tasks on its thread.
 const BURST_MAX: usize = 32;
 
-/// Begins what waits.
+/// A tokio task that takes user tasks from the queue and starts them.
 pub(super) struct Runner {
     pub(super) shared: Arc<Shared>,
     pub(super) turns: Arc<Turns>,
@@ -29,7 +29,7 @@ impl Runner {
                 let has_ended = (&mut work).now_or_never().is_some();
                 drop(turn);
                 if !has_ended {
-                    // It is polled once more there, which tells it whom to wake.
+                    // The spawned task is polled again, which registers its real waker.
                     tokio::spawn(self.turns.clone().run(work));
                 }
             }
@@ -37,8 +37,8 @@ impl Runner {
         }
     }
 
-    /// What to do next; where there is nothing the runner ends. What waits behind it has another runner first, since this one
-    /// may block.
+    /// Takes the next queued task, or returns `None` to end the runner. If more tasks are queued, spawns
+    /// another runner first, because this one may block.
     fn next(&mut self) -> Option<Work> {
         let shared = self.shared.clone();
         let mut queue = shared.queue();
@@ -60,7 +60,7 @@ impl Runner {
 
 impl Drop for Runner {
     fn drop(&mut self) {
-        // One that a panic has ended leaves its place to another.
+        // A runner that ended by panicking must be replaced.
         if self.is_counted {
             let shared = self.shared.clone();
             let mut queue = shared.queue();

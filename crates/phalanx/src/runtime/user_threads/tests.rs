@@ -1,4 +1,4 @@
-//! The user's threads while code blocks them, and while they are late.
+//! Tests of the user threads when they are blocked or starved.
 
 use std::sync::mpsc;
 use std::time::Duration;
@@ -8,7 +8,6 @@ use tokio::time::sleep;
 use super::lookout::{Blame, LOOK_INTERVAL};
 use super::*;
 
-/// Far more than anything here takes.
 const PATIENCE: Duration = Duration::from_secs(20);
 
 #[tokio::test(flavor = "multi_thread")]
@@ -18,7 +17,7 @@ async fn what_comes_while_every_thread_blocks_runs_on_spare_ones() {
     let blocked = Arc::new(Mutex::new(blocked));
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let (done, ended) = async_channel::bounded(1_024);
-    // More than there are threads, and than the first spare one.
+    // Block all primary threads and more than one spare thread.
     for _ in 0..cores + 2 {
         let (blocked, done) = (blocked.clone(), done.clone());
         threads.spawn(Box::pin(async move {
@@ -34,7 +33,7 @@ async fn what_comes_while_every_thread_blocks_runs_on_spare_ones() {
         let first = tokio::time::timeout(PATIENCE, ended.recv()).await.unwrap();
         assert_eq!(first.unwrap(), "free");
     }
-    assert!(threads.shared.pools()[0].all_taken().is_some(), "and handlers are to blame");
+    assert!(threads.shared.pools()[0].all_taken().is_some(), "the blocking must be attributed to handlers");
     drop(release);
     for _ in 0..cores + 2 {
         let last = tokio::time::timeout(PATIENCE, ended.recv()).await.unwrap();
@@ -47,10 +46,11 @@ async fn what_comes_while_every_thread_blocks_runs_on_spare_ones() {
     };
     tokio::time::timeout(PATIENCE, free)
         .await
-        .expect("the first threads take over again, and nobody watches");
+        .expect("the primary pool should become active again, and the watchdog should stop");
 }
 
-/// As on a machine that has too much to do: the threads do not come to what waits, and run none of the user's code.
+/// Simulates an overloaded machine: the threads do not reach the queued tasks, but are not running user code
+/// either.
 #[tokio::test(flavor = "multi_thread")]
 async fn threads_that_are_late_are_not_blamed_on_handlers() {
     let threads = UserThreads::start(Handle::current()).unwrap();
@@ -73,8 +73,8 @@ async fn threads_that_are_late_are_not_blamed_on_handlers() {
     let (done, ended) = async_channel::bounded(1);
     threads.spawn(Box::pin(async move { done.try_send(()).unwrap() }));
     tokio::time::timeout(PATIENCE, ended.recv()).await.unwrap().unwrap();
-    assert!(threads.shared.pools().len() > 1, "a spare one has run it");
-    assert_eq!(all_taken(), None, "and there is nobody to blame");
+    assert!(threads.shared.pools().len() > 1, "a spare thread must have run the task");
+    assert_eq!(all_taken(), None, "the delay must not be attributed to handlers");
     drop(release);
 }
 
@@ -84,7 +84,7 @@ fn handlers_are_blamed_once_and_only_for_what_lasts() {
     let looks = |blame: &mut Blame, taken| (0..20).filter(|_| blame.look(taken)).count();
     assert_eq!(looks(&mut blame, None), 0);
     assert_eq!(looks(&mut blame, Some(7)), 1);
-    // Each look finds other turns: they are quick.
+    // The count changes between checks, so the polls are short.
     assert!((8..30).all(|ended| !blame.look(Some(ended))));
     assert_eq!(looks(&mut blame, Some(30)), 1);
 }
@@ -101,5 +101,5 @@ async fn nobody_looks_after_threads_that_have_nothing_to_do() {
         }
     };
     tokio::time::timeout(PATIENCE, idle).await.unwrap();
-    assert_eq!(threads.shared.pools().len(), 1, "and there is no spare one");
+    assert_eq!(threads.shared.pools().len(), 1, "no spare thread must be started");
 }

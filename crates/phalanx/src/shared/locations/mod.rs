@@ -1,7 +1,8 @@
-//! Where the proxy of each worker is, as all control nodes know it.
+//! The replicated directory of which control node hosts each worker.
 //!
-//! Who hosts a worker writes it down under the worker's name, ordered by the worker's boot and the fence: the latest is right,
-//! whatever comes late. So a worker that moves costs one write; who had it before leaves its own record to the greater one.
+//! A worker's host writes a record under the worker's name, ordered by the worker's generation and fence, so
+//! the latest record wins regardless of arrival order. A move therefore costs one write: the former host lets
+//! its record be superseded.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::future::{pending, ready};
@@ -22,11 +23,12 @@ use super::tables::{Declared, Mirror, table};
 use crate::link::links::SharedLinks;
 use crate::runtime::timer::until;
 
-/// The greatest boot and fence wins. A record has no content: whose log it stands in says where the worker is.
+/// The table of worker locations. The greatest generation and fence wins. Records are empty, because the
+/// origin of the log that holds a record identifies the host.
 pub(crate) const TABLE: Declared = ("locations", Rule::Greatest);
 
-/// How many workers that are hosted here no more wait until their records are removed: as many as a shard has proxies. Of
-/// one more the oldest record stays, which costs one question.
+/// The maximum number of formerly hosted workers whose records await removal; equal to a shard's proxy limit.
+/// On overflow the oldest record is never removed, which costs one extra location query.
 const LOST_MAX: usize = 65_536;
 
 fn key_of(worker: &NodeId) -> Key {
@@ -37,12 +39,13 @@ fn order_of(generation: Generation, fence: Fence) -> Order {
     Order(generation.as_u64(), fence.0)
 }
 
-/// Takes back at once where a worker was that has left in order: else another node would miss it once this one is gone.
+/// Returns the write that removes the location of a worker that left gracefully. Without it, other nodes
+/// would list the worker as missing once this node is gone.
 pub(crate) fn left(worker: &NodeId, generation: Generation, fence: Fence) -> Ordered {
     Ordered { key: key_of(worker), order: order_of(generation, fence), value: None }
 }
 
-/// The boot that hosts each worker, and how many each of them hosts.
+/// The host of each worker, and the number of workers per host.
 #[derive(Default)]
 struct Hosts {
     of: BTreeMap<NodeId, (Boot, Order)>,
@@ -69,16 +72,17 @@ impl Hosts {
     }
 }
 
-/// Who hosts whom, as this node knows it: ready for each call.
+/// The local copy of the location table, used to route calls.
 #[derive(Default)]
 pub(crate) struct Locations {
     hosts: RwLock<Hosts>,
-    /// The workers for which calls wait until they are elsewhere. All that wait for one go on in the order in which they came; receivers
-    /// of tokio's `watch` would in any.
+    /// The workers that calls are waiting on to move. `Notify` wakes the waiters in arrival order, whereas
+    /// tokio's `watch` would wake them in arbitrary order.
     waited_for: Mutex<BTreeMap<NodeId, Arc<Notify>>>,
 }
 
-/// For how many workers calls wait at one time: for all of a shard. Those for one more ask around now and then.
+/// The maximum number of workers that calls can wait on; equal to a shard's proxy limit. Calls for further
+/// workers poll the other control nodes instead.
 const WAITED_FOR_MAX: usize = 65_536;
 
 impl Locations {
@@ -90,12 +94,12 @@ impl Locations {
         self.hosts.write().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The boots that host workers, as they have written it down: also those that are gone since.
+    /// Returns the boots that are recorded as hosting workers, including boots that have since ended.
     pub(crate) fn boots(&self) -> Vec<Boot> {
         self.hosts.read().unwrap_or_else(PoisonError::into_inner).counts.keys().cloned().collect()
     }
 
-    /// The workers that a boot hosts, or did last: each with its own boot, and the fence.
+    /// Returns the workers whose last recorded host is `host`, each with its generation and fence.
     pub(crate) fn hosted_by(&self, host: &Boot) -> Vec<(NodeId, Generation, Fence)> {
         let hosts = self.hosts.read().unwrap_or_else(PoisonError::into_inner);
         let its = hosts.of.iter().filter(|(_, (of, _))| of == host);
@@ -105,13 +109,14 @@ impl Locations {
         .collect()
     }
 
-    /// The control node that hosts a worker, and the worker's boot.
+    /// Returns the control node that hosts a worker, and the worker's generation.
     pub(crate) fn host_of(&self, worker: &NodeId) -> Option<(NodeId, Generation)> {
         let hosts = self.hosts.read().unwrap_or_else(PoisonError::into_inner);
         hosts.of.get(worker).map(|(host, Order(boot, _))| (host.node.clone(), Generation::from_u64(*boot)))
     }
 
-    /// Resolves when something is said of a worker; `None` while calls wait for too many.
+    /// Returns a future that resolves when the worker's record changes, or `None` if too many workers are
+    /// being waited on.
     fn listen(&self, worker: &NodeId) -> Option<OwnedNotified> {
         let mut waited_for = self.waited_for();
         if waited_for.len() >= WAITED_FOR_MAX {
@@ -132,7 +137,7 @@ impl Directory for Locations {
 
     fn moved(&self, worker: &NodeId, known: Option<&NodeId>) -> BoxFuture<'static, ()> {
         let news = self.listen(worker);
-        // It may have moved just before.
+        // The worker may have moved before the listener was registered.
         if self.location(worker).as_ref() != known {
             return Box::pin(ready(()));
         }
@@ -164,21 +169,21 @@ impl Mirror for Locations {
     }
 }
 
-/// A worker that was hosted here until then.
+/// A worker that this node stopped hosting at time `at`.
 struct Lost {
     at: Instant,
     worker: NodeId,
     order: Order,
 }
 
-/// What follows from who is hosted here.
+/// Turns hosting changes into writes to the location table.
 #[derive(Default)]
 struct Records {
-    /// In the order in which they were lost.
+    /// The formerly hosted workers, oldest first.
     lost: VecDeque<Lost>,
 }
 
-/// Writes down whom this node hosts.
+/// The task that records which workers this node hosts.
 pub(crate) struct Locating {
     metadata: MetadataHandle,
     hosted: HostedChanges,
@@ -191,7 +196,7 @@ impl Locating {
         Self { metadata, hosted: HostedChanges::new(service), records: Records::default(), links }
     }
 
-    /// Writes until the node stops.
+    /// Updates the location table until the node stops.
     pub(crate) async fn run(mut self) {
         loop {
             let remove_at = self.records.remove_at();
@@ -200,7 +205,8 @@ impl Locating {
                 changes = self.hosted.next() => match changes {
                     Some(mut changes) => {
                         let links = self.links.lock();
-                        // A number that is made up would outrank each later record of that name. A node that calls the worker asks around.
+                        // An implausible generation would outrank all later records for that name. Callers
+                        // find such a worker by querying the control nodes.
                         changes.retain(|change| links.is_believed(change.generation(), Role::Worker));
                         drop(links);
                         self.records.take(Instant::now(), changes)
@@ -210,19 +216,21 @@ impl Locating {
                 () = until(remove_at) => self.records.removals(Instant::now()),
             };
             if let Err(error) = self.metadata.write_ordered(writes).await {
-                tracing::warn!(%error, "other control nodes have to ask where some workers are");
+                tracing::warn!(%error, "cannot record worker locations; other control nodes will have to query for these \
+                     workers");
             }
         }
     }
 }
 
 impl Records {
-    /// When there is something to remove.
+    /// Returns the time at which the next record is due for removal.
     fn remove_at(&self) -> Option<Instant> {
         self.lost.front().map(|lost| lost.at + LOST_PROXY_KEPT)
     }
 
-    /// What to write.
+    /// Returns the writes for newly hosted workers, and schedules removals for workers that are no longer
+    /// hosted.
     fn take(&mut self, now: Instant, changes: Vec<HostedChange>) -> Vec<Ordered> {
         let mut writes = Vec::new();
         for change in changes {
@@ -242,8 +250,8 @@ impl Records {
         writes
     }
 
-    /// Takes back what was written of workers that have not come back for as long as their proxies are kept. Where one is hosted
-    /// again, here or elsewhere, its record has a greater order and stays.
+    /// Returns removals for workers that have not returned within `LOST_PROXY_KEPT`. If a worker is hosted
+    /// again, here or elsewhere, its new record has a greater order and is unaffected.
     fn removals(&mut self, now: Instant) -> Vec<Ordered> {
         let mut removals = Vec::new();
         while let Some(lost) = self.lost.pop_front_if(|lost| lost.at + LOST_PROXY_KEPT <= now) {
@@ -253,7 +261,7 @@ impl Records {
     }
 }
 
-/// The copy of the table, empty as yet.
+/// Creates an empty local copy of the location table.
 pub(crate) fn directory() -> Arc<Locations> {
     Arc::default()
 }

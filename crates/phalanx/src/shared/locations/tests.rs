@@ -1,4 +1,4 @@
-//! Real control nodes, and a worker that is not where placement says.
+//! Tests with real control nodes and a worker that is not hosted by its owner.
 
 use super::*;
 use crate::{Config, Control, Secret, StaticPeers, SystemEntropy, Worker};
@@ -7,7 +7,7 @@ use phalanx_base::{Labels, NodeStatus, Usage};
 use phalanx_jobs::NodeSummary;
 use tokio::time::{Duration, sleep, timeout};
 
-/// How long anything here may take on a busy machine.
+/// A timeout that is long enough for any step on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(40);
 
 async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
@@ -16,7 +16,7 @@ async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
             sleep(Duration::from_millis(20)).await;
         }
     };
-    timeout(PATIENCE, looking).await.unwrap_or_else(|_| panic!("waited in vain: {what}"));
+    timeout(PATIENCE, looking).await.unwrap_or_else(|_| panic!("timed out waiting until {what}"));
 }
 
 fn id(name: &str) -> NodeId {
@@ -42,7 +42,7 @@ async fn whoever_waits_for_a_worker_hears_of_each_word_about_it() {
     assert!(locations.waited_for().is_empty());
 }
 
-/// Else a simulated cluster is another one each time.
+/// Otherwise simulations would not be deterministic.
 #[tokio::test]
 async fn calls_that_wait_for_one_worker_go_on_in_the_order_in_which_they_came() {
     const CALLS: usize = 32;
@@ -56,7 +56,7 @@ async fn calls_that_wait_for_one_worker_go_on_in_the_order_in_which_they_came() 
             })
         })
         .collect();
-    // The others have their turn, and wait.
+    // Let the spawned calls start waiting.
     tokio::task::yield_now().await;
     assert!(gone_on.lock().unwrap().is_empty());
     locations.changed("w", None);
@@ -90,26 +90,31 @@ impl Cluster {
         Self { secret, controls, worker }
     }
 
-    /// Kills the owner of the worker, and starts it again while a standby has the worker. Returns both.
+    /// Kills the worker's owner, and restarts it once a standby hosts the worker. Returns the names of the
+    /// owner and the standby.
     async fn put_at_standby(&mut self) -> (String, String) {
         let owner = self.host_after("nobody").await;
         drop(self.controls.remove(&owner));
         let standby = self.host_after(&owner).await;
         let again = control(&self.secret, &owner, addresses(&self.controls), 1).await;
         self.controls.insert(owner.clone(), again);
-        until("the owner is back for everybody", async || {
+        until("all nodes see the restarted owner", async || {
             let is_owner = |control: &Control| control.ownership().borrow().acting_owner(&id("w"));
             self.controls.values().all(|control| is_owner(control) == Some(id(&owner)))
         })
         .await;
-        assert_eq!(self.host_after(&owner).await, standby, "nothing has settled yet");
+        assert_eq!(
+            self.host_after(&owner).await,
+            standby,
+            "the worker must stay on the standby during the settle time"
+        );
         (owner, standby)
     }
 
-    /// The node that hosts the worker after another one did, once the directory of every control node names it.
+    /// Waits until every control node's directory names a host other than `former`, and returns that host.
     async fn host_after(&self, former: &str) -> String {
         let mut host = None;
-        until("everybody knows who hosts the worker", async || {
+        until("all nodes know the worker's host", async || {
             let Some(owner) = self.worker.owner().filter(|owner| owner.as_str() != former) else {
                 return false;
             };
@@ -122,7 +127,7 @@ impl Cluster {
         host.unwrap()
     }
 
-    /// Those who have not called the worker yet.
+    /// Returns the control nodes other than those in `not`.
     fn bystanders(&self, not: [&String; 2]) -> Vec<&Control> {
         self.controls.iter().filter(|(name, _)| !not.contains(name)).map(|(_, control)| control).collect()
     }
@@ -134,7 +139,7 @@ fn addresses(controls: &BTreeMap<String, Control>) -> Vec<std::net::SocketAddr> 
 
 async fn control(secret: &Secret, name: &str, peers: Vec<std::net::SocketAddr>, expected: usize) -> Control {
     let mut config = Config::local();
-    // Longer than the test: a worker stays where it is for as long as a node lives that hosts it.
+    // Longer than the test, so that a worker stays with its host while the host is alive.
     config.jobs.settle = Duration::from_secs(600);
     let builder = Control::builder("places", secret).id(name).listen("127.0.0.1:0").config(config);
     builder.discover(StaticPeers::new(peers)).expected_controls(expected).start().await.unwrap()
@@ -144,7 +149,7 @@ fn directory_of(control: &Control) -> Option<NodeId> {
     control.location_of(id("w"))
 }
 
-/// Asks the worker something, and says how many control nodes were asked where it is.
+/// Calls the worker, and returns the number of location queries that the call needed.
 async fn questions(control: &Control) -> u64 {
     let before = control.handles.service.locations_asked();
     let info = control.worker(id("w")).info().await.unwrap();
@@ -157,17 +162,22 @@ async fn a_worker_at_a_standby_is_found_with_one_question_and_a_lie_costs_little
     let mut cluster = Cluster::start(5).await;
     let (owner, standby) = cluster.put_at_standby().await;
     let bystanders = cluster.bystanders([&owner, &standby]);
-    let [honest, liar, deceived] = bystanders[..] else { panic!("three are left") };
-    assert_eq!(questions(honest).await, 1, "the standby is asked at once");
-    assert_eq!(questions(honest).await, 0, "and remembered");
+    let [honest, liar, deceived] = bystanders[..] else { panic!("expected three other control nodes") };
+    assert_eq!(questions(honest).await, 1, "the standby must be queried first");
+    assert_eq!(questions(honest).await, 0, "the location must be cached");
 
-    // A node pretends to host the worker in a boot that no other can outrank.
+    // A node falsely claims to host the worker, with an order that no other record can outrank.
     let lie = Ordered { key: key_of(&id("w")), order: Order(u64::MAX, u64::MAX), value: Some(Bytes::new()) };
     liar.node.control.as_ref().unwrap().metadata.write_ordered(vec![lie]).await.unwrap();
-    until("the lie is believed", async || directory_of(deceived) == Some(liar.id().clone())).await;
-    assert_eq!(questions(deceived).await, 4, "the liar, the owner, and then everybody");
+    until("the false record has replicated", async || directory_of(deceived) == Some(liar.id().clone()))
+        .await;
+    assert_eq!(
+        questions(deceived).await,
+        4,
+        "expected queries to the false host, the owner, then all others"
+    );
     let at_owner = &cluster.controls[&owner];
-    assert!(questions(at_owner).await <= 4, "the owner itself finds the worker too");
+    assert!(questions(at_owner).await <= 4, "the owner must also find the worker");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -183,14 +193,14 @@ async fn a_worker_that_moves_is_found_where_it_is() {
     }
 }
 
-/// Else the others would miss it if its host were gone a moment later.
+/// Otherwise the other nodes would list the worker as missing if its host failed a moment later.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_place_of_a_worker_that_leaves_in_order_is_taken_back_at_once() {
     let cluster = Cluster::start(2).await;
     cluster.host_after("nobody").await;
     cluster.worker.shutdown().await;
-    // Those of lost workers stay for two minutes, which is longer than this waits.
-    until("no control node has a place for it", async || {
+    // Records of lost workers are kept for two minutes, which is longer than this timeout.
+    until("no control node has a location for the worker", async || {
         cluster.controls.values().all(|control| directory_of(control).is_none())
     })
     .await;
@@ -223,7 +233,7 @@ fn a_record_is_taken_back_when_its_worker_stays_away_and_not_before() {
     assert_eq!(wrote(&began), [("a".to_owned(), 3, true), ("b".to_owned(), 1, true)]);
     assert_eq!(records.remove_at(), None);
     let ended = HostedChange::Ended(id("a"), Generation::from_u64(7), Fence(3));
-    assert!(records.take(start, vec![ended]).is_empty(), "whoever has it now says so");
+    assert!(records.take(start, vec![ended]).is_empty(), "only the new host must write a record");
     let kept_until = start + LOST_PROXY_KEPT;
     assert_eq!(records.remove_at(), Some(kept_until));
     assert!(records.removals(kept_until - Duration::from_millis(1)).is_empty());
@@ -238,5 +248,5 @@ fn no_more_lost_workers_wait_than_are_allowed() {
         |number: usize| HostedChange::Ended(id(&format!("w{number}")), Generation::from_u64(7), Fence(1));
     records.take(Instant::now(), (0..=LOST_MAX).map(lost).collect());
     assert_eq!(records.lost.len(), LOST_MAX);
-    assert_eq!(records.lost[0].worker, id("w1"), "the oldest goes");
+    assert_eq!(records.lost[0].worker, id("w1"), "the oldest entry must be dropped");
 }

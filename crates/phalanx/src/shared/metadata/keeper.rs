@@ -1,5 +1,5 @@
-//! The task that owns what all control nodes know: it takes in what peers, writers and time bring, sends what the core has to say, and
-//! stores what must outlive a stop of the whole cluster.
+//! The I/O driver of the metadata core. It feeds the core with peer messages, writes and time, sends its
+//! output, and persists the state that must survive a full cluster restart.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,17 +22,18 @@ use crate::shared::cluster::control_nodes;
 use crate::shared::knowledge::Knowledge;
 use crate::shared::tables::Tables;
 
-/// How much waits for the task that keeps it: the answers of every control node of a large cluster.
+/// The capacity of the driver's inbox: enough for a response from every control node of a large cluster.
 const INBOX_MAX: usize = 1_024;
 
-/// How often what has changed is stored: seldom enough for a disk, often enough for the stop of a whole cluster.
+/// The minimum delay before changes are persisted: short enough for a full cluster stop, without loading the
+/// disk.
 const STORE_PAUSE: Duration = Duration::from_secs(2);
 
-/// How much of it a node writes in a second, since it writes all of it each time: after the loss of ten thousand workers that is
-/// twenty megabytes for each change.
+/// The limit on the rate at which metadata is persisted. Each write is a full snapshot, which is twenty
+/// megabytes after ten thousand workers are lost.
 const STORED_BYTES_PER_SECOND: u64 = 1_000_000;
 
-/// Makes the handle, and the work behind it.
+/// Creates the metadata handle and its driver, restoring the stored snapshot if there is one.
 pub(crate) fn start(
     base: &Base,
     view: watch::Receiver<Arc<ClusterView>>,
@@ -48,11 +49,11 @@ pub(crate) fn start(
     match environment.store.read(stored::METADATA) {
         Ok(Some(snapshot)) => {
             if let Err(error) = core.restore(now, wall_clock.unix_ms(), &snapshot) {
-                tracing::warn!(%error, "what the store remembers of the cluster's jobs is not used");
+                tracing::warn!(%error, "cannot restore the stored cluster metadata; ignoring it");
             }
         }
         Ok(None) => {}
-        Err(error) => tracing::warn!(%error, "what the store remembers of the cluster's jobs cannot be read"),
+        Err(error) => tracing::warn!(%error, "cannot read the cluster metadata from the store"),
     }
     let keeper = Keeper {
         core,
@@ -70,7 +71,7 @@ pub(crate) fn start(
     (MetadataHandle { inbox, changes, knowledge }, keeper)
 }
 
-/// The task that owns the core.
+/// The task that owns the metadata core.
 pub(crate) struct Keeper {
     core: Metadata,
     input: mpsc::Receiver<Input>,
@@ -86,11 +87,11 @@ pub(crate) struct Keeper {
 }
 
 impl Keeper {
-    /// Keeps what is known until the node stops.
+    /// Drives the metadata core until the node stops.
     pub(crate) async fn run(mut self) {
         self.handle_view();
         loop {
-            // Before it answers more: a reader may rest on who is there.
+            // Apply membership changes before handling more input, because readers may depend on them.
             if self.view.has_changed().unwrap_or(false) {
                 self.handle_view();
             }
@@ -105,7 +106,8 @@ impl Keeper {
                 },
                 changed = self.view.changed() => match changed {
                     Ok(()) => self.handle_view(),
-                    // The node has left its cluster. What it has confirmed since it was told to store outlives it too.
+                    // The node has left the cluster. Persist any writes that it acknowledged since the last
+                    // snapshot.
                     Err(_) => {
                         if self.store_at.is_some() {
                             self.keep();
@@ -138,12 +140,14 @@ impl Keeper {
             Input::Message(from, bytes) => match Message::decode(&bytes) {
                 Ok(message) => {
                     if let Err(refused) = self.core.handle_message(now, unix_ms, &from, message) {
-                        tracing::debug!(%refused, "a part of what a control node knows was not taken");
+                        tracing::debug!(%refused, "rejected some metadata from a control node");
                     }
                 }
-                Err(error) => tracing::warn!(%from, %error, "what a control node knows cannot be read"),
+                Err(error) => {
+                    tracing::warn!(%from, %error, "cannot decode a metadata message from a control node")
+                }
             },
-            // A writer that went away has written all the same.
+            // The write takes effect even if the caller has stopped waiting.
             Input::Set(key, value, reply) => {
                 let _ = reply.send(self.core.set(now, unix_ms, &key, value).map(drop));
             }
@@ -174,7 +178,7 @@ impl Keeper {
         }
     }
 
-    /// Tells of the first that was not written for another reason than that it is out of date.
+    /// Applies the writes, and returns the first error other than `Outranked`.
     fn write_ordered(&mut self, writes: Vec<Ordered>) -> Result<(), WriteError> {
         let (now, unix_ms) = self.now();
         let mut outcome = Ok(());
@@ -204,7 +208,7 @@ impl Keeper {
         }
     }
 
-    /// Stores what must outlive the stop of a whole cluster.
+    /// Queues a snapshot of the state that must survive a full cluster restart.
     fn keep(&mut self) {
         let snapshot = self.snapshot();
         self.storing.keep(stored::METADATA, snapshot);
@@ -227,18 +231,20 @@ impl Keeper {
         self.known.send_replace(knowledge);
         match (before.clock_ahead_minutes, knowledge.complaint()) {
             (None, Some(complaint)) => {
-                tracing::warn!(node = %self.core.boot().node, "the wall clock of this node is off: {complaint}");
+                tracing::warn!(node = %self.core.boot().node, "clock skew detected on this node: {complaint}");
             }
-            (Some(_), None) => tracing::info!(node = %self.core.boot().node, "the wall clock is right again"),
+            (Some(_), None) => {
+                tracing::info!(node = %self.core.boot().node, "the wall clock agrees with the other control nodes again")
+            }
             _ => {}
         }
     }
 
-    /// Sends what the core has to say, and tells readers.
+    /// Sends the core's outgoing messages, notifies readers of changes, and schedules a snapshot if needed.
     fn drain(&mut self) {
         while let Some(transmit) = self.core.poll_transmit() {
             if let Some((_, queue)) = self.peers.get(&transmit.to) {
-                // One that does not read asks for it later.
+                // If the queue is full, the peer requests the data later.
                 let _ = queue.try_send(transmit.message.encode());
             }
         }
@@ -257,7 +263,7 @@ impl Keeper {
     }
 }
 
-/// How long a node waits with the next change once it has stored this much.
+/// Returns the delay before the next snapshot, given that the last one had `bytes` bytes.
 fn store_pause(bytes: usize) -> Duration {
     STORE_PAUSE.max(Duration::from_secs(bytes as u64 / STORED_BYTES_PER_SECOND))
 }

@@ -1,7 +1,8 @@
-//! Keeps what all control nodes know, and passes it between them over the links there are.
+//! Holds the cluster metadata and replicates it between control nodes over their existing links.
 //!
-//! One task owns the core, the [`keeper`]; readers and writers ask it by the handle that is here. Messages to a peer wait in a short queue
-//! of its link, and are dropped where it is full: what is lost is asked for.
+//! One task, the [`driver`], owns the metadata core. Readers and writers reach it through a
+//! [`MetadataHandle`]. Each peer has a short outgoing queue. Messages are dropped when it is full, and the
+//! peer requests the missing data later.
 
 mod keeper;
 
@@ -18,10 +19,10 @@ use tokio::sync::{mpsc, oneshot, watch};
 use super::knowledge::Knowledge;
 pub(crate) use keeper::start;
 
-/// How many messages wait for one peer: with the largest ones, four megabytes.
+/// The capacity of a peer's outgoing queue: four megabytes with messages of the maximum size.
 const WAITING_MAX: usize = 16;
 
-/// What the handle asks of the keeper.
+/// A message from a [`MetadataHandle`] to the driver.
 enum Input {
     LinkUp(Boot, LinkNumber, mpsc::Sender<Bytes>),
     LinkLost(NodeId, LinkNumber),
@@ -33,38 +34,39 @@ enum Input {
     Read(Table, oneshot::Sender<Vec<(Key, Bytes)>>),
     Store(oneshot::Sender<BoxFuture<'static, bool>>),
     Status(oneshot::Sender<Status>),
-    /// Nothing but that time has passed.
+    /// Makes the driver process the current time, then reply.
     Time(oneshot::Sender<()>),
 }
 
-/// A value, or a removal, with its order: for a table where the greatest wins.
+/// A write or removal with an explicit order, for tables in which the greatest order wins.
 pub(crate) struct Ordered {
     pub(crate) key: Key,
     pub(crate) order: Order,
-    /// Nothing to remove what is there, unless its order is greater.
+    /// The new value, or `None` to remove the record unless its order is greater.
     pub(crate) value: Option<Bytes>,
 }
 
-/// A way to what all control nodes know. Cheap to clone.
+/// A handle for reading and writing the cluster metadata. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct MetadataHandle {
     inbox: mpsc::Sender<Input>,
-    /// Grows with each change of a table without a mirror.
+    /// A counter that increases with each change to a table that has no mirror.
     changes: watch::Receiver<u64>,
     knowledge: watch::Receiver<Knowledge>,
 }
 
-/// Why something was not written.
+/// An error writing to the cluster metadata.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum SetError {
     #[error(transparent)]
     Write(#[from] WriteError),
-    #[error("the node stops")]
+    #[error("the node is stopping")]
     Stopped,
 }
 
 impl MetadataHandle {
-    /// A link to a control node is up. Returns the work of sending to it, which ends with the link.
+    /// Registers a new link to a control node. Returns the future that sends metadata over the link until it
+    /// closes.
     pub(crate) async fn link_up(
         &self,
         carrier: Arc<dyn Carrier>,
@@ -78,7 +80,7 @@ impl MetadataHandle {
         self.tell(Input::LinkLost(peer.clone(), link)).await;
     }
 
-    /// Reads what a control node tells, until the stream ends.
+    /// Reads metadata messages from a control node until the stream ends.
     pub(crate) async fn read(self, from: NodeId, mut stream: Stream) {
         while let Ok(Some(frame)) = stream.source.next().await {
             if frame.kind != Kind::Metadata as u8 {
@@ -88,7 +90,7 @@ impl MetadataHandle {
         }
     }
 
-    /// Writes a value. Readers here see it when this returns, and other control nodes a moment later.
+    /// Writes a value. Local readers see it when this returns, and other control nodes shortly afterwards.
     pub(crate) async fn set(&self, key: Key, value: Bytes) -> Result<(), SetError> {
         let (reply, answer) = oneshot::channel();
         self.tell(Input::Set(key, value, reply)).await;
@@ -101,7 +103,7 @@ impl MetadataHandle {
         Ok(answer.await.map_err(|_| SetError::Stopped)??)
     }
 
-    /// Writes as many as are there, in their order. What is outranked is out of date, and not written.
+    /// Applies the writes in sequence, skipping those that an existing record outranks.
     pub(crate) async fn write_ordered(&self, writes: Vec<Ordered>) -> Result<(), SetError> {
         if writes.is_empty() {
             return Ok(());
@@ -111,14 +113,14 @@ impl MetadataHandle {
         Ok(answer.await.map_err(|_| SetError::Stopped)??)
     }
 
-    /// The value of a key. Nothing once the node stops.
+    /// Returns the value of a key, or `None` if it has none or the node is stopping.
     pub(crate) async fn value(&self, key: Key) -> Option<Bytes> {
         let (reply, answer) = oneshot::channel();
         self.tell(Input::Value(key, reply)).await;
         answer.await.ok().flatten()
     }
 
-    /// The values of a table, by name. Nothing once the node stops.
+    /// Returns a table's entries, sorted by name. The result is empty if the node is stopping.
     pub(crate) async fn table(&self, table: Table) -> Vec<(Key, Bytes)> {
         let (reply, answer) = oneshot::channel();
         self.tell(Input::Read(table, reply)).await;
@@ -133,32 +135,32 @@ impl MetadataHandle {
         stored.await
     }
 
-    /// How much there is.
+    /// Returns statistics about the metadata that this node holds.
     pub(crate) async fn status(&self) -> Status {
         let (reply, answer) = oneshot::channel();
         self.tell(Input::Status(reply)).await;
         answer.await.unwrap_or_default()
     }
 
-    /// Changes whenever anything has changed for readers, in a table without a mirror.
+    /// Returns a receiver that is notified whenever a table without a mirror changes.
     pub(crate) fn changes(&self) -> watch::Receiver<u64> {
         self.changes.clone()
     }
 
-    /// How much of what all control nodes know this one knows.
+    /// Returns a receiver for the sync state of this node's metadata.
     pub(crate) fn knowledge(&self) -> watch::Receiver<Knowledge> {
         self.knowledge.clone()
     }
 
-    /// Waits until this node has asked the others what they know: for a caller that does something that cannot be taken back, and must
-    /// not rest on what this node remembers and the others know better.
+    /// Waits until this node has synced with the other control nodes. Call this before an irreversible action
+    /// that must not be based on stale metadata.
     pub(crate) async fn has_asked(&self) {
-        // A node that has stopped does nothing more.
+        // An error means that the node has stopped, and will not act anyway.
         let _ = self.knowledge().wait_for(|knowledge| knowledge.has_asked).await;
     }
 
-    /// As [`has_asked`](Self::has_asked), for a caller that may have stood still with the whole node: only once the time is taken in is it
-    /// known that others have to be asked anew.
+    /// Like [`wait_synced`](Self::wait_synced), for callers that may have been suspended with the whole node.
+    /// The core must process the current time first to notice that it needs to sync again.
     pub(crate) async fn has_caught_up(&self) {
         let (reply, answer) = oneshot::channel();
         self.tell(Input::Time(reply)).await;
@@ -167,7 +169,7 @@ impl MetadataHandle {
     }
 
     async fn tell(&self, input: Input) {
-        // A node that stops keeps nothing.
+        // Input is dropped if the node is stopping.
         let _ = self.inbox.send(input).await;
     }
 }

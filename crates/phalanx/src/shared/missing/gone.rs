@@ -1,4 +1,5 @@
-//! Control nodes that are gone, and whose workers have no host: the other control nodes say that these are missing.
+//! Tracks dead control nodes that are still recorded as hosts, so that the other control nodes can report
+//! their workers as missing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -6,18 +7,20 @@ use std::time::Duration;
 use phalanx_base::{Boot, NodeId};
 use tokio::time::Instant;
 
-/// For how long a control node is gone before the workers count as missing that still stand in its name: those that live have found
-/// another one by then.
+/// How long a control node must be gone before the workers still recorded on it count as missing. Live
+/// workers find a new host within this time.
 const GRACE: Duration = Duration::from_secs(15);
 
-/// How often its workers are looked at again: some of them may be told of late.
+/// The interval at which a dead host's workers are checked again, because some location records may arrive
+/// late.
 const LOOK_PAUSE: Duration = Duration::from_secs(30);
 
-/// What a control node does about those that are gone.
+/// The schedule for checking the workers of dead control nodes.
 #[derive(Debug, Default)]
 pub(super) struct GoneHosts {
     hosts: BTreeMap<Boot, Gone>,
-    /// The workers that were looked at, and whose they were: one that a person has forgotten since must not come back by this.
+    /// The workers already checked, with their dead hosts. This keeps a worker that an operator has since
+    /// forgotten from being listed again.
     judged: BTreeMap<NodeId, Boot>,
 }
 
@@ -28,8 +31,8 @@ struct Gone {
 }
 
 impl GoneHosts {
-    /// Takes in which boots are gone that still host workers, by what they had written. Returns those whose workers are to be looked at,
-    /// and since when they are gone.
+    /// Updates the set of dead boots that are still recorded as hosting workers. Returns those whose workers
+    /// are due for a check, each with the time it was first seen dead.
     pub(super) fn look(&mut self, now: Instant, unix_ms: u64, gone: &BTreeSet<Boot>) -> Vec<(Boot, u64)> {
         self.hosts.retain(|host, _| gone.contains(host));
         self.judged.retain(|_, host| gone.contains(host));
@@ -45,12 +48,12 @@ impl GoneHosts {
         due
     }
 
-    /// Whether a worker of one that is gone is looked at for the first time.
+    /// Marks a worker of a dead host as checked. Returns whether this is its first check for that host.
     pub(super) fn is_new(&mut self, worker: &NodeId, host: &Boot) -> bool {
         self.judged.insert(worker.clone(), host.clone()).as_ref() != Some(host)
     }
 
-    /// When to look again.
+    /// Returns the time of the next check.
     pub(super) fn look_at(&self) -> Option<Instant> {
         self.hosts.values().map(|gone| gone.look_at).min()
     }
@@ -76,8 +79,8 @@ mod tests {
         assert!(gone.is_new(&worker, &boot(1)) && !gone.is_new(&worker, &boot(1)));
         assert!(gone.look(start + GRACE, 9, &one).is_empty());
         assert_eq!(gone.look(start + GRACE + LOOK_PAUSE, 9, &one), [(boot(1), 7)]);
-        assert!(!gone.is_new(&worker, &boot(1)), "a person may have forgotten it since");
-        // Its records are gone as well, and the worker is lost with the next boot.
+        assert!(!gone.is_new(&worker, &boot(1)), "an operator may have forgotten the worker since");
+        // The host's records disappear, and the worker is then lost again with the host's next boot.
         assert!(gone.look(start, 9, &BTreeSet::new()).is_empty() && gone.look_at().is_none());
         assert!(gone.is_new(&worker, &boot(2)));
     }

@@ -1,4 +1,4 @@
-//! Writes down which workers are missing, and takes that back.
+//! Adds records for missing workers, and removes them when the workers return or the records expire.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -26,26 +26,27 @@ use crate::shared::hosted::{HostedChange, HostedChanges};
 use crate::shared::locations::{self, Locations};
 use crate::shared::metadata::MetadataHandle;
 
-/// The pause between two batches of records: what other control nodes write meanwhile is known by then.
+/// The delay between two batches of records, which gives other control nodes' writes time to arrive.
 const WRITE_PAUSE: Duration = Duration::from_millis(100);
 
-/// How often those are looked for whose time is over.
+/// The interval at which expired records are removed.
 const SWEEP_PAUSE: Duration = Duration::from_secs(60);
 
-/// How often it is stored who is hosted: as often as what all control nodes know.
+/// The delay before the list of hosted workers is persisted; the same as for the cluster metadata.
 const STORE_PAUSE: Duration = Duration::from_secs(2);
 
-/// How long workers have to find their control node after a stop of the whole cluster, from when it serves again.
+/// How long workers have to reconnect after a full cluster restart, counted from when the cluster serves
+/// again.
 const RETURN_PAUSE: Duration = Duration::from_secs(10);
 
-/// How often it is looked whether the cluster serves, and whether this node has asked the others what they know.
+/// The interval for polling whether the cluster is serving and this node's metadata has synced.
 const ASK_PAUSE: Duration = Duration::from_secs(1);
 
-/// What it needs of the node.
+/// The node's components that the missing-worker reconciler uses.
 pub(crate) struct Keeping {
     pub(crate) metadata: MetadataHandle,
     pub(crate) service: ControlService,
-    /// From before the first link on.
+    /// Hosting changes, subscribed to before the first link opens.
     pub(crate) changes: HostedChanges,
     pub(crate) known: Arc<Known>,
     pub(crate) locations: Arc<Locations>,
@@ -56,7 +57,7 @@ pub(crate) struct Keeping {
     pub(crate) boot: Boot,
 }
 
-/// How far it is.
+/// The state of the task that maintains the missing-worker table.
 struct Keeper {
     around: Keeping,
     waiting: Waiting,
@@ -68,16 +69,17 @@ struct Keeper {
     sweep_at: Instant,
 }
 
-/// The workers that were hosted before the last stop, until it is clear whether they are back.
+/// The workers that this node hosted before its last stop, kept until it is known whether they have returned.
 struct Returning {
     workers: Remembered,
-    /// Whether the cluster serves, so that they can come back.
+    /// Whether the cluster is serving, so that the workers can reconnect.
     is_served: bool,
     look_at: Instant,
 }
 
 impl Keeping {
-    /// Writes until the node stops, or is about to close its links. `remembered`: what the store has under [`stored::HOSTED`].
+    /// Maintains the missing-worker table until the node stops or is about to close its links. `remembered`
+    /// is the value stored under [`stored::HOSTED`].
     pub(crate) async fn run(self, remembered: Option<Vec<u8>>, closes: CancellationToken) {
         let remembered = remembered.as_deref().and_then(Remembered::decode);
         let now = Instant::now();
@@ -105,7 +107,7 @@ impl Keeper {
             tokio::select! {
                 biased;
                 () = closes.cancelled() => {
-                    // There is no later moment for it.
+                    // This is the last chance to persist pending changes.
                     if self.store_at.is_some() {
                         self.store();
                     }
@@ -137,7 +139,8 @@ impl Keeper {
         }
     }
 
-    /// The time by which most control nodes go, where they agree: a clock that is off forgets no worker.
+    /// Returns the Unix time that most control nodes agree on, so that a skewed local clock does not expire
+    /// records early.
     fn unix_ms(&self) -> u64 {
         let ahead_minutes = self.around.metadata.knowledge().borrow().time_ahead_minutes;
         self.around.wall_clock.unix_ms().saturating_add_signed(ahead_minutes * 60_000)
@@ -167,7 +170,8 @@ impl Keeper {
             }
         }
         if let Err(error) = self.around.metadata.write_ordered(left).await {
-            tracing::warn!(%error, "workers that have left may be listed as missing when this node is gone");
+            tracing::warn!(%error, "cannot remove the locations of workers that left; they may be listed as missing if \
+                 this node fails");
         }
         self.store_at.get_or_insert(now + STORE_PAUSE);
     }
@@ -179,11 +183,11 @@ impl Keeper {
 
     async fn remove(&self, worker: &NodeId) {
         if let Err(error) = self.around.metadata.remove(key_of(worker)).await {
-            tracing::warn!(%worker, %error, "a worker is still listed as missing");
+            tracing::warn!(%worker, %error, "cannot remove the worker from the list of missing workers");
         }
     }
 
-    /// A worker that was written down may be back by then, here.
+    /// Removes newly written records for workers that have already reconnected to this node.
     async fn take_back(&mut self, written: BTreeSet<NodeId>) {
         for worker in written.iter().filter(|worker| self.hosted.contains_key(*worker)) {
             if self.around.service.hosted(worker).await.is_some() {
@@ -194,20 +198,21 @@ impl Keeper {
 
     async fn write(&mut self, now: Instant) {
         for worker in self.waiting.next(self.around.known.full_since()) {
-            // It may have found another control node meanwhile, which has no record to take away yet.
+            // Skip a worker that has reconnected in the meantime: its new host had no record to remove yet.
             let host = self.around.locations.location(&worker.node);
             if host.is_some_and(|host| host != worker.owner) || self.hosted.contains_key(&worker.node) {
                 continue;
             }
             let written = self.around.metadata.set(key_of(&worker.node), worker.encode()).await;
             if let Err(error) = written {
-                tracing::warn!(worker = %worker.node, %error, "a missing worker is not written down");
+                tracing::warn!(worker = %worker.node, %error, "cannot record a missing worker");
             }
         }
         self.write_at = (!self.waiting.is_empty()).then_some(now + WRITE_PAUSE);
     }
 
-    /// Looks for the workers of control nodes that are gone. Where these are most of them, rather this node is cut off.
+    /// Queues the workers of dead control nodes as missing. Queues nothing without a majority, because this
+    /// node is then more likely the one cut off.
     async fn look_for_gone(&mut self, now: Instant) {
         let view = self.around.view.borrow().clone();
         let is_there = |host: &Boot| {
@@ -222,7 +227,7 @@ impl Keeper {
         let due = self.gone.look(now, unix_ms, &hosts);
         for (host, since_unix_ms) in due.into_iter().filter(|_| view.majority) {
             for (worker, generation, fence) in self.around.locations.hosted_by(&host) {
-                // First, since the other questions cost more, and all workers are looked at again and again.
+                // Check this first: the other checks cost more, and every worker is revisited repeatedly.
                 if !self.gone.is_new(&worker, &host) {
                     continue;
                 }
@@ -246,7 +251,7 @@ impl Keeper {
         }
     }
 
-    /// Whether the workers of before the last stop have had their time.
+    /// Returns whether the workers hosted before the last stop have had enough time to reconnect.
     fn is_return_over(&mut self, now: Instant) -> bool {
         let Some(returning) = self.returning.as_mut().filter(|returning| returning.look_at <= now) else {
             return false;
@@ -257,7 +262,7 @@ impl Keeper {
             (returning.is_served, returning.look_at) = (true, now + RETURN_PAUSE);
             return false;
         }
-        // Before this node has asked them the others may know better.
+        // Until this node has synced, the others may have newer information.
         let is_over = is_served && self.around.metadata.knowledge().borrow().has_asked;
         if !is_over {
             returning.look_at = now + ASK_PAUSE;
@@ -265,7 +270,8 @@ impl Keeper {
         is_over
     }
 
-    /// Looks for the workers that this node hosted before the whole cluster was stopped.
+    /// Queues as missing the workers that this node hosted before a full cluster stop and that have not
+    /// returned.
     async fn look_for_remembered(&mut self, now: Instant) {
         let Some(Returning { workers: remembered, .. }) = self.returning.take() else { return };
         self.store_at.get_or_insert(now);
@@ -290,7 +296,8 @@ impl Keeper {
         }
     }
 
-    /// Stores who is hosted. Control nodes' own workers are no part of it: membership misses these.
+    /// Persists the list of hosted workers. Control nodes' own workers are excluded, because membership
+    /// tracks them.
     fn store(&mut self) {
         self.store_at = None;
         let returning = self.returning.as_ref();
@@ -302,7 +309,7 @@ impl Keeper {
         self.around.storing.keep(stored::HOSTED, value);
     }
 
-    /// Forgets those whose time is over: each control node its share of them.
+    /// Removes expired records. Each control node handles the workers that it owns.
     async fn sweep(&self) {
         for worker in self.around.known.outdated(self.unix_ms()) {
             let acting = self.around.ownership.borrow().acting_owner(&worker);

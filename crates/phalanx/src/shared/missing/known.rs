@@ -1,4 +1,4 @@
-//! The missing workers that are written down, ready for each reader.
+//! The local, decoded copy of the missing-worker table.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
@@ -10,11 +10,11 @@ use tokio::sync::Notify;
 use super::{KEPT_MS, MISSING_MAX, MissingWorker};
 use crate::shared::tables::Mirror;
 
-/// The copy of the table.
+/// A mirror of the missing-worker table.
 #[derive(Default)]
 pub(crate) struct Known {
     workers: RwLock<Workers>,
-    /// Who was written down since this was asked last: no more than the table has keys.
+    /// The workers recorded since the last call to `written`. Bounded by the table's size.
     written: Mutex<BTreeSet<NodeId>>,
     wake: Notify,
 }
@@ -51,12 +51,13 @@ impl Known {
         self.wake.notify_one();
     }
 
-    /// What is known of a worker, if it is missing.
+    /// Returns a worker's record, if it is missing.
     pub(crate) fn find(&self, worker: &NodeId) -> Option<Arc<MissingWorker>> {
         self.read().of.get(worker).cloned()
     }
 
-    /// All of them, in the order of their names. Two control nodes may have written one too many at one time: the oldest is left out.
+    /// Returns the missing workers, sorted by name. Concurrent writers can exceed [`MISSING_MAX`], in which
+    /// case the oldest are omitted.
     pub(crate) fn list(&self) -> Vec<Arc<MissingWorker>> {
         let workers = self.read();
         let too_many = workers.of.len().saturating_sub(MISSING_MAX);
@@ -67,13 +68,13 @@ impl Known {
         workers.of.values().filter(|missing| is_kept(missing)).cloned().collect()
     }
 
-    /// Since when the oldest of them is missing, once there is no room for more.
+    /// Returns the time at which the oldest listed worker went missing, if the table is full.
     pub(super) fn full_since(&self) -> Option<u64> {
         let workers = self.read();
         workers.by_age.first().filter(|_| workers.of.len() >= MISSING_MAX).map(|(since, _)| *since)
     }
 
-    /// Whose time is over, or who is one too many.
+    /// Returns the workers whose records have expired or exceed the table's capacity.
     pub(super) fn outdated(&self, unix_ms: u64) -> Vec<NodeId> {
         let workers = self.read();
         let too_many = workers.of.len().saturating_sub(MISSING_MAX);
@@ -83,7 +84,7 @@ impl Known {
         outdated.map(|(_, (_, worker))| worker.clone()).collect()
     }
 
-    /// Waits until some were written down, by any control node. Cancellation safe.
+    /// Waits until any control node records missing workers, and returns their names. Cancellation safe.
     pub(super) async fn written(&self) -> BTreeSet<NodeId> {
         loop {
             let written = std::mem::take(&mut *self.written.lock().unwrap_or_else(PoisonError::into_inner));
@@ -136,13 +137,13 @@ mod tests {
         assert!(known.outdated(0).is_empty());
         known.write().set(&id("w0"), None);
         known.write().set(&id("w1"), Some(missing("w1", 5)));
-        assert_eq!(known.read().by_age.len(), 2, "one that is lost again counts once");
+        assert_eq!(known.read().by_age.len(), 2, "a worker that is lost again must count once");
         (10..MISSING_MAX as u64 + 10).for_each(lose);
         assert_eq!(known.full_since(), Some(2));
         assert_eq!(known.outdated(0), [id("w2"), id("w1")]);
     }
 
-    /// What another control node has written is no reason to panic, which would end this one.
+    /// A record from another control node must not cause a panic, which would stop this node.
     #[test]
     fn a_time_that_cannot_be_is_borne() {
         let known = Known::default();

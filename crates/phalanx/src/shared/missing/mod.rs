@@ -1,7 +1,9 @@
-//! Workers that went without a word: who they are, since when they are missing, and what ran there.
+//! Tracks missing workers: those that disconnected without leaving gracefully, when that happened, and what
+//! ran on them.
 //!
-//! The host of a worker writes it down when the worker is lost; of a host that is gone too, the worker's next owner does. All control nodes
-//! know of it, and their stores. The host of a worker that is back takes its record away.
+//! A worker's host writes the record when it loses the worker. If the host is gone too, the worker's next
+//! owner writes it. Records are replicated to all control nodes and persisted. When a worker returns, its new
+//! host removes the record.
 
 mod gone;
 mod keeping;
@@ -24,58 +26,61 @@ use super::tables::{Declared, table};
 pub(crate) use keeping::Keeping;
 pub(crate) use known::Known;
 
-/// The last writer wins. Programs that do not know the table pass it on.
+/// The table of missing workers. The last writer wins. Versions that do not know the table still replicate
+/// it.
 pub(crate) const TABLE: Declared = ("missing", Rule::LastWriter);
 
-/// How many missing workers are remembered, the last ones lost: more than a person looks through.
+/// The maximum number of missing workers that are remembered, which is more than an operator would read
+/// through. The most recently lost are kept.
 pub(crate) const MISSING_MAX: usize = 10_000;
 
 /// How long a missing worker is remembered, in milliseconds: a day.
 const KEPT_MS: u64 = 24 * 60 * 60 * 1_000;
 
-/// The most bytes of a record: names of tasks and classes are left out where there are more.
+/// The maximum size of a record. Tasks, classes and labels are dropped from a record that would exceed it.
 const RECORD_BYTES_MAX: usize = 2_048;
 
-/// The first byte of a record.
+/// The format version, stored as the first byte of a record.
 const FORMAT: u8 = 1;
 
-/// A worker that was connected, went without having said that it would stop, and is not back.
+/// A worker that disconnected without leaving gracefully and has not returned.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct MissingWorker {
-    /// Which worker.
+    /// The worker's name.
     pub node: NodeId,
-    /// Since when, in milliseconds since the Unix epoch, by the clock of the control node that noticed.
+    /// When the worker went missing, in milliseconds since the Unix epoch, by the clock of the control node
+    /// that noticed.
     pub since_unix_ms: u64,
-    /// Its last boot that is known.
+    /// The generation of the worker's last known boot.
     pub generation: Generation,
-    /// The control node that hosted it last.
+    /// The control node that last hosted the worker.
     pub owner: NodeId,
-    /// Under which fence.
+    /// The fence under which the worker was last hosted.
     pub fence: Fence,
-    /// How many tasks ran there; `None` where the only node that knew is gone too.
+    /// The number of tasks that were running on the worker, or `None` if its host is gone too.
     pub tasks: Option<u32>,
-    /// What it was labelled with, as far as that is known.
+    /// The worker's labels, if known.
     pub labels: Labels,
-    /// The job classes that it ran, as far as they are known.
+    /// The worker's job classes, if known.
     pub classes: Vec<ClassId>,
-    /// Some of the tasks that ran there, as far as they are known: 16 at most.
+    /// Up to 16 of the tasks that are known to have been running on the worker.
     pub running: Vec<MissingTask>,
 }
 
-/// A task that ran on a worker that is missing.
+/// A task that was running on a missing worker.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct MissingTask {
-    /// Its id, where it is known.
+    /// The task's ID, if known.
     pub task: Option<TaskId>,
-    /// Its class.
+    /// The task's job class.
     pub class: ClassId,
-    /// Which attempt of which instance of a job it is, if it is one.
+    /// The job instance and attempt, if the task belongs to a job.
     pub instance: Option<Instance>,
 }
 
-/// What stands under the name of a worker, behind the byte of the format.
+/// The body of a missing worker's record, which follows the format byte. The key is the worker's name.
 #[derive(Serialize, Deserialize)]
 struct Stored {
     since_unix_ms: u64,
@@ -89,7 +94,7 @@ struct Stored {
 }
 
 impl MissingWorker {
-    /// As its host knows it.
+    /// Creates a record from the details that the worker's host has.
     fn of(missed: MissedWorker, owner: &NodeId, unix_ms: u64) -> Self {
         let lost_for_ms = u64::try_from(missed.lost_for.as_millis()).unwrap_or(u64::MAX);
         let running = missed.running.into_iter();
@@ -108,7 +113,7 @@ impl MissingWorker {
         }
     }
 
-    /// A worker of which not much more than its name is known.
+    /// Creates a minimal record for a worker whose details are unknown.
     fn named(node: NodeId, since_unix_ms: u64, owner: NodeId) -> Self {
         Self {
             node,
@@ -145,7 +150,7 @@ impl MissingWorker {
         }
     }
 
-    /// `None` for what a later version of the program has written.
+    /// Decodes a record. Returns `None` if it is invalid or in a later format.
     fn decode(node: NodeId, bytes: &[u8]) -> Option<Self> {
         let (&FORMAT, body) = bytes.split_first()? else { return None };
         let Stored { since_unix_ms, generation, owner, fence, tasks, labels, classes, running } =
@@ -155,7 +160,8 @@ impl MissingWorker {
 }
 
 impl Stored {
-    /// Leaves something out, the least important first. Says whether there was something.
+    /// Drops the least important remaining details to shrink the record. Returns `false` if nothing is left
+    /// to drop.
     fn shorten(&mut self) -> bool {
         if self.running.len() > 1 {
             self.running.truncate(self.running.len() / 2);
@@ -175,7 +181,7 @@ impl Stored {
 /// How many forgotten workers are buffered for a subscriber that is busy.
 const FORGOTTEN_MAX: usize = 256;
 
-/// The missing workers, for those who ask this node. Cheap to clone.
+/// A handle for listing and forgetting missing workers. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Missing(Arc<(MetadataHandle, Arc<Known>, broadcast::Sender<NodeId>)>);
 
@@ -192,7 +198,7 @@ impl Missing {
         &self.0.1
     }
 
-    /// A worker will not come back. Says whether it was missing.
+    /// Forgets a worker that will not return. Returns whether it was listed as missing.
     pub(crate) async fn forget(&self, worker: &NodeId) -> bool {
         // Most nodes have no subscriber.
         let _ = self.0.2.send(worker.clone());
@@ -239,7 +245,7 @@ mod tests {
         }
     }
 
-    /// These bytes stand in stores and on the wire: what comes later has another first byte.
+    /// This encoding is persisted and sent over the wire. Any change needs a new format byte.
     #[test]
     fn the_first_format_is_pinned() {
         let worker = full(1, 1);

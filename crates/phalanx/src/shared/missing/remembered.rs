@@ -1,4 +1,5 @@
-//! Which workers a control node hosted when it was stopped: after a stop of the whole cluster only the stores know that they were there.
+//! The persisted list of workers that a control node hosted. After a full cluster stop, it is the only record
+//! of them.
 
 use std::collections::BTreeMap;
 
@@ -8,26 +9,26 @@ use serde::{Deserialize, Serialize};
 
 use super::{MISSING_MAX, MissingWorker};
 
-/// The first byte of the stored value.
+/// The format version, stored as the first byte of the value.
 const FORMAT: u8 = 1;
 
-/// How much earlier than this node another one may have started that was stopped with it, in milliseconds: what has happened since is
-/// known to that one, and not here.
+/// How many milliseconds before this node another may have started and still count as part of the same
+/// restart. A node that started earlier may know of events that this one missed.
 const TOGETHER_MS: u64 = 600_000;
 
-/// The workers that a control node hosts, in a boot and under a fence.
+/// The workers that a control node hosts, each with its generation and fence.
 pub(super) type Hosted = BTreeMap<NodeId, (Generation, Fence)>;
 
-/// What the store has of an earlier boot.
+/// The hosted workers as persisted by a boot of this node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Remembered {
-    /// When it was written.
+    /// The time of the snapshot, in milliseconds since the Unix epoch.
     unix_ms: u64,
     workers: Vec<(NodeId, Generation, Fence)>,
 }
 
 impl Remembered {
-    /// The first so many of them.
+    /// Creates a snapshot of the first [`MISSING_MAX`] workers.
     pub(super) fn new<'a>(
         unix_ms: u64,
         workers: impl Iterator<Item = (&'a NodeId, &'a (Generation, Fence))>,
@@ -41,7 +42,7 @@ impl Remembered {
         bytes.expect("names and numbers always encode").into()
     }
 
-    /// `None` for what cannot be read.
+    /// Decodes a snapshot. Returns `None` if it is invalid or in an unknown format.
     pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
         match bytes.split_first()? {
             (&FORMAT, body) => postcard::from_bytes(body).ok(),
@@ -49,14 +50,15 @@ impl Remembered {
         }
     }
 
-    /// Whether the whole cluster was stopped since, by when the other control nodes have started that live: one that was there all the
-    /// time knows better what has become of these workers.
+    /// Returns whether the whole cluster has restarted since this snapshot, given the start times of the
+    /// other live control nodes. A node that kept running has newer information about these workers.
     pub(super) fn is_last_word(&self, started_unix_ms: u64, mut others: impl Iterator<Item = u64>) -> bool {
         let first = self.unix_ms.max(started_unix_ms.saturating_sub(TOGETHER_MS));
         others.all(|other| other >= first)
     }
 
-    /// They are missing since this node's start at the latest.
+    /// Converts the workers to missing-worker records. They have been missing since this node's start at the
+    /// latest.
     pub(super) fn missing(self, owner: &NodeId, since_unix_ms: u64) -> impl Iterator<Item = MissingWorker> {
         self.workers.into_iter().map(move |(worker, generation, fence)| MissingWorker {
             generation,
@@ -65,7 +67,7 @@ impl Remembered {
         })
     }
 
-    /// These beside those that are hosted.
+    /// Returns the union of the snapshot's workers and `hosted`.
     pub(super) fn beside(&self, hosted: &Hosted) -> Hosted {
         let known =
             self.workers.iter().map(|(worker, generation, fence)| (worker.clone(), (*generation, *fence)));
@@ -82,7 +84,7 @@ mod tests {
         (0..count).map(one).collect()
     }
 
-    /// These bytes stand in stores: what comes later has another first byte.
+    /// This encoding is persisted. Any change needs a new format byte.
     #[test]
     fn the_first_format_is_pinned() {
         let remembered = Remembered::new(300, hosted(1).iter());
@@ -97,9 +99,12 @@ mod tests {
     fn only_after_a_stop_of_all_nodes_it_is_the_last_word() {
         let stopped = Remembered::new(10_000_000, hosted(1).iter());
         let is_last = |started, others: &[u64]| stopped.is_last_word(started, others.iter().copied());
-        assert!(is_last(10_005_000, &[]), "it was the only one");
+        assert!(is_last(10_005_000, &[]), "there are no other control nodes");
         assert!(is_last(10_005_000, &[10_004_000, 10_900_000]));
-        assert!(!is_last(10_005_000, &[10_004_000, 9_000_000]), "one has been there all the time");
-        assert!(!is_last(90_000_000, &[11_000_000]), "the others have gone on without this one");
+        assert!(!is_last(10_005_000, &[10_004_000, 9_000_000]), "another node kept running");
+        assert!(
+            !is_last(90_000_000, &[11_000_000]),
+            "the other nodes have run for a long time without this one"
+        );
     }
 }

@@ -1,7 +1,8 @@
-//! Which missing workers are to be written down, and in which order.
+//! The queue of missing workers whose records have not been written yet.
 //!
-//! Half of a large cluster may vanish at one moment. Then the last ones lost are written first, in small batches: what other control
-//! nodes write meanwhile fills the table as well, and a worker that would be the first to be forgotten is not written at all.
+//! Half of a large cluster may disappear at once. The most recently lost workers are then written first, in
+//! small batches. Other control nodes fill the table at the same time, and a worker that would be evicted
+//! from it immediately is not written at all.
 
 use std::collections::BTreeMap;
 
@@ -9,10 +10,10 @@ use phalanx_base::NodeId;
 
 use super::{MISSING_MAX, MissingWorker};
 
-/// How many are written at one time.
+/// The maximum number of records written in one batch.
 const BATCH_MAX: usize = 256;
 
-/// The workers that are missing, and not written down yet.
+/// The missing workers whose records have not been written yet.
 #[derive(Debug, Default)]
 pub(super) struct Waiting {
     by_age: BTreeMap<(u64, NodeId), MissingWorker>,
@@ -20,7 +21,7 @@ pub(super) struct Waiting {
 }
 
 impl Waiting {
-    /// One more. Beyond the cap the one goes that has been missing for longest.
+    /// Queues a worker. If the queue is full, drops the worker that has been missing longest.
     pub(super) fn add(&mut self, worker: MissingWorker) {
         self.remove(&worker.node);
         self.since.insert(worker.node.clone(), worker.since_unix_ms);
@@ -32,7 +33,7 @@ impl Waiting {
         }
     }
 
-    /// It is back.
+    /// Removes a worker that has returned.
     pub(super) fn remove(&mut self, worker: &NodeId) {
         if let Some(since) = self.since.remove(worker) {
             self.by_age.remove(&(since, worker.clone()));
@@ -43,15 +44,15 @@ impl Waiting {
         self.by_age.is_empty()
     }
 
-    /// The next ones to write, the last one lost first. `full_since`: since when the oldest one that is written down is missing, once
-    /// no more have room.
+    /// Returns the next batch to write, most recently lost first. If the table is full, `full_since` is the
+    /// time of its oldest record, and workers lost no later than that are dropped.
     pub(super) fn next(&mut self, full_since: Option<u64>) -> Vec<MissingWorker> {
         let mut batch = Vec::new();
         while batch.len() < BATCH_MAX
             && let Some((_, worker)) = self.by_age.pop_last()
         {
             if full_since.is_some_and(|oldest| worker.since_unix_ms <= oldest) {
-                // So are all that are left.
+                // All remaining workers are at least as old.
                 self.by_age.clear();
                 self.since.clear();
                 break;
@@ -82,7 +83,7 @@ mod tests {
         assert_eq!(waiting.since.len(), MISSING_MAX);
         let batch = waiting.next(None);
         assert_eq!((batch.len(), batch[0].since_unix_ms), (BATCH_MAX, 24_999));
-        // Others have filled the table meanwhile.
+        // Other nodes have filled the table in the meantime.
         let rest = waiting.next(Some(24_700));
         assert_eq!(rest.last().map(|worker| worker.since_unix_ms), Some(24_701));
         assert!(waiting.is_empty() && waiting.since.is_empty());

@@ -1,7 +1,9 @@
-//! Gives the workers that are linked to this node their passports: the first one for an invitation, and a new one each week.
+//! Issues certificates to the workers linked to this node: the first in exchange for an invitation, then a
+//! renewal each week.
 //!
-//! The worker stores a passport before it is written down for all control nodes. Where either dies in between, the invitation is still
-//! good, or the worker comes with a passport that has no record yet, and gets one.
+//! The worker stores its certificate before the record is written to the cluster metadata. If either node
+//! dies in between, the invitation is still valid, or the worker presents a certificate without a record and
+//! gets a record then.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,27 +22,27 @@ use super::{Passports, key_of, until};
 use crate::link::own_passport::{PassportAsked, PassportTold};
 use crate::runtime::timer;
 
-/// How long a worker's passport is good for.
+/// The lifetime of a worker's certificate.
 pub(super) const PASSPORT_LIFE: Duration = Duration::from_secs(90 * 24 * 60 * 60);
 
-/// How many workers get a passport at one time.
+/// The maximum number of certificates being issued concurrently.
 const AT_ONCE_MAX: usize = 32;
 
-/// How long a worker may take for each answer: it writes to its disk.
+/// The timeout for each request to the worker, which has to write to its disk.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// How long a worker is left alone that did not take its passport.
+/// The delay before retrying a worker that did not accept its certificate.
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
 
-/// How often the passports of links that stand are looked at.
+/// The interval at which the certificates of open links are checked for renewal.
 const LOOK_INTERVAL: Duration = Duration::from_secs(60 * 60);
 
-/// The work of it, at each control node.
+/// The task on each control node that issues and renews workers' certificates.
 pub(crate) struct Issuing {
     passports: Passports,
     service: ControlService,
     under_way: BTreeSet<NodeId>,
-    /// Who has not taken one, and when it is tried again.
+    /// The workers for which issuing failed, with the time of the next retry.
     failed: BTreeMap<NodeId, Instant>,
     work: FuturesUnordered<BoxFuture<'static, (NodeId, Result<(), String>)>>,
 }
@@ -51,10 +53,10 @@ impl Issuing {
         Self { passports, service, under_way, failed, work }
     }
 
-    /// Issues passports until the node stops.
+    /// Issues certificates until the node stops.
     pub(crate) async fn run(mut self) {
         let mut secrets = self.passports.credential.changes();
-        // Else a name that was revoked while this node was away could get one.
+        // Sync first, or a name that was revoked while this node was down could get a certificate.
         self.passports.metadata.has_caught_up().await;
         loop {
             self.passports.revoke_again().await;
@@ -74,7 +76,7 @@ impl Issuing {
     fn note(&mut self, worker: NodeId, issued: Result<(), String>) {
         self.under_way.remove(&worker);
         if let Err(why) = issued {
-            tracing::warn!(%worker, why, "a worker has not got its passport: it is tried again");
+            tracing::warn!(%worker, why, "cannot issue a certificate to the worker; will retry");
             self.failed.insert(worker, Instant::now() + RETRY_PAUSE);
         }
     }
@@ -82,7 +84,7 @@ impl Issuing {
     fn start(&mut self) {
         let now = Instant::now();
         self.failed.retain(|_, again| *again > now);
-        // All links are looked through: not for each place that gets free.
+        // Scanning all links is expensive, so wait until half of the slots are free.
         if self.under_way.len() > AT_ONCE_MAX / 2 {
             return;
         }
@@ -106,33 +108,34 @@ impl Issuing {
 }
 
 impl Passports {
-    /// Another node has renewed a passport without knowing that its name was revoked.
+    /// Restores revocations that another node overwrote by renewing a certificate before it learned of them.
     async fn revoke_again(&self) {
         for (name, record) in self.known.take_overruled() {
             let Ok(name) = NodeId::new(&name) else { continue };
             if let Err(error) = self.write(&name, &record).await {
-                tracing::warn!(%name, %error, "a name that was revoked has a passport again: revoke it once more");
+                tracing::warn!(%name, %error, "cannot restore a revocation that a renewal overwrote; revoke the name again");
             }
         }
     }
 
-    /// Gives a worker that has shown this passport or invitation the next one.
+    /// Issues the next certificate to a worker that presented the given certificate or invitation.
     async fn issue(&self, worker: &WorkerHandle, shown: &Arc<Passport>) -> Result<(), String> {
         let name = &shown.name;
         if self.known.record(name.as_str()).is_none() {
-            // From now on no worker comes by this name with the shared key, and one that did has lost its link.
+            // Writing the record bars this name from using the shared key, and closes any link that did.
             self.make_room(name).await.map_err(|error| error.to_string())?;
             let record = Record::of(Passport::clone(shown));
             self.write(name, &record).await.map_err(|error| error.to_string())?;
         }
         let PassportTold::Key { key, proof } = ask(worker, &PassportAsked::Key).await? else {
-            return Err("it does not say for which key".to_owned());
+            return Err("the worker did not respond with its public key".to_owned());
         };
         let (former, (now, _)) = (self.known.record(name.as_str()), self.known.time());
-        // Another worker of this name may have answered, which has no passport. The right one may have a later one than it has shown.
+        // A different worker with this name and no certificate may have responded. The real one may hold a
+        // newer certificate than it presented.
         let later = former.as_ref().and_then(|record| record.passport.as_ref());
         if !later.into_iter().chain([&**shown]).any(|passport| passport.has_chosen(&key, &proof)) {
-            return Err("another worker of this name has answered".to_owned());
+            return Err("a different worker with the same name responded".to_owned());
         }
         let issued = Record::next_after(former.as_ref(), now).max(shown.issued_unix_ms.saturating_add(1));
         let passport = Passport::of_worker(PassportKind::Passport, name.clone(), key);
@@ -142,21 +145,28 @@ impl Passports {
         let asked = match self.known.secret_of(shown).filter(|known| *known != by) {
             None => PassportAsked::Take(passport_bytes),
             Some(known) => {
-                let word = self.credential.vouch(&known).ok_or("the secret that it knows is retired")?;
+                let word = self
+                    .credential
+                    .vouch(&known)
+                    .ok_or("the secret that the worker trusts has been retired")?;
                 PassportAsked::TakeByNextSecret { passport: passport_bytes, control_public: by, word }
             }
         };
         match ask(worker, &asked).await? {
             PassportTold::Taken => self.known.note_secret(shown, by),
             PassportTold::Refused(why) => return Err(why),
-            PassportTold::Key { .. } => return Err("it does not say whether it has it".to_owned()),
+            PassportTold::Key { .. } => {
+                return Err("the worker did not confirm that it stored the certificate".to_owned());
+            }
         }
         let record = match self.known.record(name.as_str()) {
-            Some(record) if record.revokes(shown) => return Err("it was revoked meanwhile".to_owned()),
+            Some(record) if record.revokes(shown) => {
+                return Err("the name was revoked in the meantime".to_owned());
+            }
             Some(record) if record.is_renewed_by(&passport) => record.renewed(passport),
             _ => Record::of(passport),
         };
-        tracing::info!(worker = %name, "a worker has a new passport");
+        tracing::info!(worker = %name, "issued a new certificate to the worker");
         self.metadata.set(key_of(name), record.encode().into()).await.map_err(|error| error.to_string())
     }
 }
@@ -164,5 +174,6 @@ impl Passports {
 async fn ask(worker: &WorkerHandle, asked: &PassportAsked) -> Result<PassportTold, String> {
     let answer = worker.request::<PassportQuestions>(asked.encode()).await;
     let answer = answer.map_err(|error| error.to_string())?;
-    PassportTold::decode(&answer).ok_or_else(|| "it answers in the form of a later version".to_owned())
+    PassportTold::decode(&answer)
+        .ok_or_else(|| "cannot decode the worker's response; it may run a later version".to_owned())
 }

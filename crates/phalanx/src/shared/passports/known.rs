@@ -1,5 +1,5 @@
-//! Which passports count, at hand for each link that comes, and the links of those who need one: a link whose passport is taken back
-//! ends at once.
+//! The local copy of the certificate table, used to check each new link. It also tracks open links, so that
+//! revoking a certificate closes them at once.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -14,44 +14,48 @@ use crate::runtime::environment::WallClock;
 use crate::shared::knowledge::Knowledge;
 use crate::shared::tables::Mirror;
 
-/// The code with which a link is closed whose passport does not count; the text says why, and what to do.
+/// The close code for a link whose certificate is not valid. The close message says why, and what to do.
 pub(crate) const PASSPORT_VOID: u16 = 4;
 
-/// From how far on a clock is no reason to refuse a passport, where no node can say whose clock is wrong.
+/// The clock skew, in minutes, from which certificates are not rejected as expired if no majority shows whose
+/// clock is wrong.
 const DOUBT_MINUTES: u64 = 60;
 
 const MINUTE_MS: i64 = 60_000;
 
-/// What this node knows of passports.
+/// This node's copy of the certificate records, and the open links that depend on them.
 pub(crate) struct KnownPassports {
     wall_clock: Arc<dyn WallClock>,
     knowledge: OnceLock<watch::Receiver<Knowledge>>,
-    /// Whether workers need a passport.
+    /// Whether every worker must present a certificate.
     refuses_shared_key: bool,
     state: Mutex<State>,
-    /// Something may be due: see [`due`](Self::due).
+    /// Signalled when a certificate may need issuing. See [`due`](Self::due).
     wake: Notify,
 }
 
 #[derive(Default)]
 struct State {
     records: BTreeMap<String, Record>,
-    /// By the number of the link.
+    /// The admitted links, by link ID.
     links: BTreeMap<u64, Shown>,
-    /// Names that were revoked, where another node has written a passport since that was issued before.
+    /// Revocations that another node has overwritten with the record of a certificate issued before the
+    /// revocation.
     overruled: BTreeMap<String, Record>,
 }
 
-/// A link of an operator or worker, and the passport that it has shown; none where it has proved the workers' shared key.
+/// An operator's or worker's link and the certificate that it presented, which is `None` if it used the
+/// shared worker key.
 #[derive(Clone)]
 struct Shown {
     passport: Option<Arc<Passport>>,
     link: Link,
-    /// By which secret the peer knows control nodes now, by its public key; `None` in memory.
+    /// The public key of the secret by which the peer currently authenticates control nodes. `None` for
+    /// in-memory links.
     knows: Option<[u8; 32]>,
 }
 
-/// A link of an operator with a passport, or of a worker, for as long as it is served.
+/// A guard that keeps a worker's or certified operator's link registered until it is dropped.
 pub(crate) struct Held {
     known: Arc<KnownPassports>,
     link: u64,
@@ -59,7 +63,7 @@ pub(crate) struct Held {
 
 impl Drop for Held {
     fn drop(&mut self) {
-        // Dropped outside of the lock, since it may be the last clone.
+        // Drop the link outside the lock, because this may be its last clone.
         let link = self.known.state().links.remove(&self.link);
         drop(link);
     }
@@ -76,9 +80,9 @@ impl KnownPassports {
         })
     }
 
-    /// Says whose clocks are right, once that is known.
+    /// Sets the source of clock-skew information, once it is available.
     pub(crate) fn follow(&self, knowledge: watch::Receiver<Knowledge>) {
-        // It is said once, where the node is assembled.
+        // This is called only once, when the node is assembled.
         let _ = self.knowledge.set(knowledge);
     }
 
@@ -86,7 +90,7 @@ impl KnownPassports {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The time by which most control nodes go, and whether it can be trusted.
+    /// Returns the Unix time that most control nodes agree on, and whether it can be trusted.
     pub(super) fn time(&self) -> (u64, bool) {
         let knowledge = self.knowledge.get().map(|knowledge| *knowledge.borrow()).unwrap_or_default();
         let ahead = knowledge.time_ahead_minutes;
@@ -95,24 +99,24 @@ impl KnownPassports {
         (now, ahead != 0 || doubt < DOUBT_MINUTES)
     }
 
-    /// Whether a passport counts now.
+    /// Checks that a certificate is currently valid.
     pub(super) fn check(&self, passport: &Passport) -> Result<(), Void> {
         let (now, is_certain) = self.time();
         judge(self.state().records.get(passport.name.as_str()), passport, is_certain.then_some(now))
     }
 
-    /// Lets a link in whose peer has a passport that counts, or needs none, and ends it when that changes. An operator without a
-    /// passport has proved the secret.
+    /// Admits a link whose peer has a valid certificate or needs none, and closes it later if that changes.
+    /// An operator without a certificate has authenticated with the secret.
     ///
     /// # Errors
-    /// Why it was closed.
+    /// Closes the link and returns the reason if the peer is not admitted.
     pub(crate) fn admit(self: &Arc<Self>, link: &Link) -> Result<Option<Held>, String> {
         let (passport, peer) = (link.passport().cloned(), link.peer());
         if passport.is_none() && peer.role != Role::Worker {
             return Ok(None);
         }
         let number = link.id().as_u64();
-        // Before the look at the table: what changes afterwards finds the link.
+        // Register before checking the table, so that a later revocation finds the link.
         let shown =
             Shown { passport: passport.clone(), link: link.clone(), knows: link.proved_by().copied() };
         self.state().links.insert(number, shown);
@@ -131,14 +135,14 @@ impl KnownPassports {
         Ok(Some(held))
     }
 
-    /// By which secret the holder of a passport knows control nodes who is linked to this one.
+    /// Returns the public key of the secret that a certificate's holder trusts, if it is linked to this node.
     pub(super) fn secret_of(&self, passport: &Passport) -> Option<[u8; 32]> {
         let state = self.state();
         let shown = state.links.values().find(|shown| shown.passport.as_deref() == Some(passport))?;
         shown.knows
     }
 
-    /// The holder of a passport knows control nodes by another secret from now on.
+    /// Records that a certificate's holder now trusts a different secret.
     pub(super) fn note_secret(&self, passport: &Passport, secret: [u8; 32]) {
         let mut state = self.state();
         let shown = state.links.values_mut().find(|shown| shown.passport.as_deref() == Some(passport));
@@ -147,15 +151,15 @@ impl KnownPassports {
         }
     }
 
-    /// Whether a worker of this name may come with the key that workers share.
+    /// Checks that a worker with this name may authenticate with the shared worker key.
     fn check_shared_key(&self, name: &NodeId) -> Result<(), String> {
         if self.refuses_shared_key {
             return Err(format!(
-                "only workers with a passport are let in: use `phalanx invite worker {name}`"
+                "only workers with a certificate are admitted; run `phalanx invite worker {name}`"
             ));
         }
         match self.state().records.get(name.as_str()).and_then(shared_key_refused) {
-            Some(why) => Err(format!("{name} {why}: use `phalanx invite worker {name}`")),
+            Some(why) => Err(format!("{name} {why}; run `phalanx invite worker {name}`")),
             None => Ok(()),
         }
     }
@@ -164,7 +168,7 @@ impl KnownPassports {
         self.state().records.get(name).cloned()
     }
 
-    /// The names that are revoked.
+    /// Returns the revoked names.
     pub(crate) fn revoked(&self) -> BTreeSet<NodeId> {
         let state = self.state();
         let revoked = state.records.iter().filter(|(_, record)| record.is_revoked);
@@ -175,15 +179,15 @@ impl KnownPassports {
         self.state().records.clone()
     }
 
-    /// How many names have a record, and which of them speak of nothing any more.
+    /// Returns the number of records, and the names of those that have expired.
     pub(super) fn room(&self) -> (usize, Vec<String>) {
         let ((now, is_certain), state) = (self.time(), self.state());
         let over = state.records.iter().filter(|(_, record)| is_certain && record.is_over(now));
         (state.records.len(), over.map(|(name, _)| name.clone()).collect())
     }
 
-    /// The workers linked to this node that need a passport, or a new one, with what they have shown. Who knows an older secret needs one by
-    /// the present one, while both count.
+    /// Returns the certificates or invitations of the linked workers that need a new certificate. During a
+    /// secret rotation, this includes workers that still trust the older secret.
     pub(super) fn due(&self, credential: &Credential) -> Vec<Arc<Passport>> {
         let ((now, _), state) = (self.time(), self.state());
         let present = credential.present_public();
@@ -197,18 +201,20 @@ impl KnownPassports {
         of_workers.filter(is_due).map(|(passport, _)| passport.clone()).collect()
     }
 
-    /// Names that were revoked, and are not any more by the word of a node that did not know: their records are to be written again.
+    /// Takes the revocations that were overwritten by a node that had not seen them. The caller must write
+    /// them again.
     pub(super) fn take_overruled(&self) -> BTreeMap<String, Record> {
         std::mem::take(&mut self.state().overruled)
     }
 
-    /// Waits until something may be due. Cancellation safe.
+    /// Waits until a certificate may need issuing. Cancellation safe.
     pub(super) async fn woken(&self) {
         self.wake.notified().await;
     }
 
-    /// Closes the links whose passports were taken back, and those of workers whose name has a passport that they have not shown. One
-    /// that has only come to its end goes on, and so does the link over which an invitation was used.
+    /// Closes the links whose certificates were revoked or replaced, and those of shared-key workers whose
+    /// name now has a certificate. A link stays open if its certificate has merely expired, or if its
+    /// invitation was used.
     fn close_void(&self, is_named: impl Fn(&str) -> bool) {
         let mut void = Vec::new();
         {
@@ -228,7 +234,7 @@ impl KnownPassports {
         }
         for (link, why) in void {
             let peer = link.peer();
-            tracing::info!(peer = %peer.boot, role = %peer.role, why, "closing a link whose passport does not count");
+            tracing::info!(peer = %peer.boot, role = %peer.role, why, "closing a link whose certificate is no longer valid");
             close(&link, why);
         }
     }

@@ -1,6 +1,8 @@
-//! Passports of operators and workers: a control node issues them, all of them know which count, and any of them takes one back.
+//! Certificates of operators and workers. Any control node can issue or revoke one, and all of them know
+//! which are valid.
 //!
-//! `record` decides, `known` has what all control nodes know at hand, and `issuing` gives workers theirs.
+//! `record` holds the validation rules, `registry` the local copy of the table, and `issuer` the task that
+//! issues workers' certificates.
 
 mod issuing;
 mod known;
@@ -24,29 +26,30 @@ pub use record::PassportStatus;
 use record::{LATE_MS, Record, Void};
 pub use token::OperatorToken;
 
-/// The last writer wins. A name in this table has had a passport, or was revoked.
+/// The table of certificate records, with one for each name that has had a certificate or was revoked. The
+/// last writer wins.
 pub(crate) const TABLE: Declared = ("passports", Rule::LastWriter);
 
-/// How long an operator's passport is good for.
+/// The lifetime of an operator's certificate.
 const PASSPORT_LIFE: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 
-/// How many names have a record: twice as many as the workers of a large cluster. Each control node has all of them at hand, some 200
-/// bytes each.
+/// The maximum number of certificate records: twice the number of workers in a large cluster. Every control
+/// node keeps them all in memory, at about 200 bytes each.
 const RECORDS_MAX: usize = 100_000;
 
-/// Why there is no passport, or one was not taken back. Nothing has changed.
+/// An error issuing, revoking or checking a certificate or token. Nothing has changed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum PassportChangeError {
-    /// It cannot be signed so.
+    /// The certificate could not be signed.
     #[error(transparent)]
     Passport(#[from] PassportError),
-    /// What was shown is no invitation that counts.
+    /// The invitation or token is not valid. The text says why.
     #[error("{0}")]
     #[non_exhaustive]
     Void(String),
-    /// All control nodes should know it, and this one cannot write it down.
-    #[error("the passport cannot be written down: {0}")]
+    /// This node could not write the record to the cluster metadata.
+    #[error("cannot save the certificate record: {0}")]
     #[non_exhaustive]
     NotWritten(String),
 }
@@ -57,7 +60,7 @@ impl From<SetError> for PassportChangeError {
     }
 }
 
-/// The passports of a cluster. Cheap to clone.
+/// A handle for issuing and revoking a cluster's certificates and tokens. Cheap to clone.
 #[derive(Clone)]
 pub struct Passports {
     cluster: String,
@@ -67,7 +70,8 @@ pub struct Passports {
 }
 
 impl Passports {
-    /// The longest time for which an invitation is good: a day. The shorter, the less is lost with it.
+    /// The maximum lifetime of an invitation: one day. A shorter lifetime limits the risk if the invitation
+    /// leaks.
     pub const INVITATION_LIFE_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
     pub(crate) fn new(
@@ -80,11 +84,11 @@ impl Passports {
         Self { cluster: cluster.to_owned(), credential: endpoint.credential().clone(), metadata, known }
     }
 
-    /// Signs an invitation, with which an operator of this name gets a passport with these rights, once. `key` is the public half of
-    /// the key that goes with the invitation. No node keeps it.
+    /// Signs a single-use invitation that the operator `name` can exchange for a certificate with the given
+    /// permissions. `key` is the invitation's public key. No node stores the invitation.
     ///
     /// # Errors
-    /// [`PassportChangeError`].
+    /// Returns [`PassportChangeError`] if a worker holds the name or signing fails.
     pub fn invite(
         &self,
         name: &NodeId,
@@ -95,11 +99,11 @@ impl Passports {
         self.sign(Passport::of_operator(PassportKind::Invitation, name.clone(), key, rights), life)
     }
 
-    /// Signs an invitation, with which a worker of this name comes once, and gets a passport for a key of its own. From then on no
-    /// worker comes by this name with the key that workers share.
+    /// Signs a single-use invitation that the worker `name` can exchange for a certificate for its own key.
+    /// Once it is used, no worker can join under this name with the shared worker key.
     ///
     /// # Errors
-    /// [`PassportChangeError`].
+    /// Returns [`PassportChangeError`] if an operator holds the name or signing fails.
     pub fn invite_worker(
         &self,
         name: &NodeId,
@@ -112,8 +116,9 @@ impl Passports {
     fn sign(&self, invitation: Passport, life: Duration) -> Result<SignedPassport, PassportChangeError> {
         let ((now, _), record) = (self.known.time(), self.known.record(invitation.name.as_str()));
         if let Some(role) = record.as_ref().and_then(Record::holder).filter(|role| *role != invitation.role) {
-            let words =
-                format!("the name belongs to another {role}: choose another one, or revoke that first");
+            let words = format!(
+                "the name belongs to an existing {role}; choose another name, or revoke this one first"
+            );
             return Err(PassportChangeError::NotWritten(words));
         }
         let issued = Record::next_after(record.as_ref(), now);
@@ -121,20 +126,25 @@ impl Passports {
         Ok(self.credential.issue(&self.cluster, &invitation)?)
     }
 
-    /// Gives the holder of an invitation a passport for a key of their own. From then on the invitation is good for nothing.
+    /// Exchanges an operator's invitation for a certificate for the public key `key`. The invitation is
+    /// invalid afterwards.
     ///
     /// # Errors
-    /// [`PassportChangeError`].
+    /// Returns [`PassportChangeError`] if the invitation is not valid, or the certificate cannot be signed or
+    /// recorded.
     pub async fn enrol(
         &self,
         invitation: &Passport,
         key: [u8; 32],
     ) -> Result<SignedPassport, PassportChangeError> {
         if invitation.kind != PassportKind::Invitation {
-            return Err(PassportChangeError::Void("a passport is there: it needs no other one".to_owned()));
+            return Err(PassportChangeError::Void(
+                "this login already has a certificate; only an invitation can be exchanged for one"
+                    .to_owned(),
+            ));
         }
         let Some(rights) = invitation.rights.clone() else { return Err(PassportError::Malformed.into()) };
-        // Another control node may have taken it.
+        // Another control node may have accepted the invitation already.
         self.metadata.has_caught_up().await;
         let void = |void: Void| PassportChangeError::Void(void.explained(invitation));
         self.known.check(invitation).map_err(void)?;
@@ -146,18 +156,19 @@ impl Passports {
             Record::next_after(former.as_ref(), now).max(invitation.issued_unix_ms.saturating_add(1));
         let passport = Passport::of_operator(PassportKind::Passport, name.clone(), key, rights);
         let passport = passport.issued(issued, until(issued, PASSPORT_LIFE));
-        // While the cluster changes its secret: the operator knows the key that has signed the invitation, and no other one.
+        // During a secret rotation, sign with the key that signed the invitation, because the operator trusts
+        // no other.
         let known = self.known.secret_of(invitation).and_then(|secret| self.credential.of_secret(&secret));
         let signed = known.as_ref().unwrap_or(&self.credential).issue(&self.cluster, &passport)?;
         self.write(name, &Record::of(passport)).await?;
         Ok(signed)
     }
 
-    /// Takes back everything that was issued to a name. Its links end at each control node as soon as that hears of it; one that is cut
-    /// off hears it when it is back.
+    /// Revokes all certificates, invitations and tokens issued to `name`. Each control node closes the
+    /// holder's links as soon as it learns of this; a partitioned node does so when it reconnects.
     ///
     /// # Errors
-    /// [`PassportChangeError`].
+    /// Returns [`PassportChangeError`] if the revocation cannot be recorded.
     pub async fn revoke(&self, name: &NodeId) -> Result<(), PassportChangeError> {
         self.make_room(name).await?;
         let (now, _) = self.known.time();
@@ -166,7 +177,7 @@ impl Passports {
         self.write(name, &record).await
     }
 
-    /// The names that have had a passport, or were revoked, in their order.
+    /// Returns the status of every name that has had a certificate or was revoked, sorted by name.
     #[must_use]
     pub fn list(&self) -> Vec<PassportStatus> {
         let status = |(name, record): (String, Record)| {
@@ -176,7 +187,7 @@ impl Passports {
         self.known.records().into_iter().filter_map(status).collect()
     }
 
-    /// The public key of the control nodes, by which operators know them.
+    /// Returns the public key with which operators authenticate the control nodes.
     #[must_use]
     pub fn control_public(&self) -> [u8; 32] {
         self.credential.present_public()
@@ -186,14 +197,17 @@ impl Passports {
         Ok(self.metadata.set(key_of(name), record.encode().into()).await?)
     }
 
-    /// Removes what speaks of passports that have ended. A name that has a record always has room.
+    /// Removes expired records, and fails if the table has no capacity for `name`. A name that already has a
+    /// record always fits.
     async fn make_room(&self, name: &NodeId) -> Result<(), PassportChangeError> {
         let (count, over) = self.known.room();
         for old in over.iter().filter_map(|old| NodeId::new(old).ok()) {
             self.metadata.remove(key_of(&old)).await?;
         }
         if count >= RECORDS_MAX && self.known.record(name.as_str()).is_none() && over.is_empty() {
-            let words = format!("{RECORDS_MAX} names have passports: wait until some have ended");
+            let words = format!(
+                "the limit of {RECORDS_MAX} names with certificates is reached; wait until some expire"
+            );
             return Err(PassportChangeError::NotWritten(words));
         }
         Ok(())

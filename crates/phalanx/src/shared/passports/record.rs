@@ -1,59 +1,62 @@
-//! What is written of a name, and what follows from it for a passport: decisions without a clock.
+//! The certificate record of a name, and the validation rules based on it. Nothing here reads a clock.
 
 use phalanx_base::{NodeId, Role};
 use phalanx_transport::{Passport, PassportKind};
 use serde::{Deserialize, Serialize};
 
-/// The form of a stored record. A released one never changes: another form gets another number.
+/// The format version of a stored record. A released format never changes; a new one gets a new number.
 const FORM: u8 = 1;
 
-/// How long after its issue a passport counts that is not the one in the table: the word of it may be on its way.
+/// How long after its issue a certificate is accepted although the table lists a different one, because its
+/// record may still be replicating.
 const ON_ITS_WAY_MS: u64 = 60_000;
 
-/// How long a record is kept after the last passport of its name has ended: as far as clocks may differ.
+/// How long a record is kept after the name's last certificate expires, to allow for clock skew.
 const KEPT_MS: u64 = DAY_MS;
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
 
-/// How old the passport of a worker is when it gets the next one. Short enough that most of its life is left where the worker is away
-/// for long, and long enough that ten thousand workers cost one record a minute.
+/// The age at which a worker's certificate is renewed. It leaves most of the lifetime for long absences,
+/// while ten thousand workers cause only one write per minute.
 const RENEWED_AFTER_MS: u64 = 7 * DAY_MS;
 
-/// How long after its end a worker's passport still gets it the next one, unless it was revoked: clusters are switched off for months.
+/// How long after expiry a worker's certificate can still be renewed unless it was revoked. Clusters are
+/// sometimes switched off for months.
 pub(super) const LATE_MS: u64 = 90 * DAY_MS;
 
-/// What all control nodes know of the passports of one name.
+/// The replicated record of the certificates issued to one name.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Record {
-    /// Nothing that was issued to this name before that time counts.
+    /// Anything issued to the name before this time is invalid.
     pub(super) since_unix_ms: u64,
-    /// Nor does what was issued at that time.
+    /// Whether the name is revoked, which also invalidates anything issued exactly at `since_unix_ms`.
     pub(super) is_revoked: bool,
-    /// The last passport of this name.
+    /// The name's latest certificate.
     pub(super) passport: Option<Passport>,
-    /// Until when this has to be known.
+    /// The time until which this record is needed.
     pub(super) until_unix_ms: u64,
 }
 
-/// Why a passport does not count.
+/// The reason why a certificate, invitation or token is not valid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Void {
     #[error("was revoked")]
     Revoked,
-    #[error("was used: it is good once")]
+    #[error("was already used")]
     Used,
     #[error("was replaced by a later one")]
     Replaced,
-    #[error("has ended")]
+    #[error("has expired")]
     Over,
 }
 
 impl Void {
-    /// In words for the holder.
+    /// Returns a message for the certificate's holder that says what to do.
     pub(crate) fn explained(self, passport: &Passport) -> String {
         let (name, kind, role) = (&passport.name, kind(passport), passport.role);
         format!(
-            "the {kind} of {name} {self}: ask an operator who may admin for `phalanx invite {role} {name}`"
+            "the {kind} of {name} {self}; ask an operator with the admin role to run `phalanx invite \
+             {role} {name}`"
         )
     }
 }
@@ -61,12 +64,12 @@ impl Void {
 fn kind(passport: &Passport) -> &'static str {
     match passport.kind {
         PassportKind::Invitation => "invitation",
-        _ => "passport",
+        _ => "certificate",
     }
 }
 
 impl Record {
-    /// After an invitation was used.
+    /// Creates the record for a name whose invitation was used.
     pub(super) fn of(passport: Passport) -> Self {
         let late = late_ms(&passport);
         let (since_unix_ms, until_unix_ms) =
@@ -74,18 +77,19 @@ impl Record {
         Self { since_unix_ms, is_revoked: false, passport: Some(passport), until_unix_ms }
     }
 
-    /// After a worker has got the next passport for its key: the one before counts too, since the worker may not have the new one.
+    /// Returns the record after a renewal. The previous certificate stays valid, because the worker may not
+    /// have received the new one.
     pub(super) fn renewed(&self, passport: Passport) -> Self {
         Self { since_unix_ms: self.since_unix_ms, ..Self::of(passport) }
     }
 
-    /// Whether a passport is the next one for the key that this speaks of.
+    /// Returns whether `next` renews this record's certificate, meaning that it is for the same key.
     pub(super) fn is_renewed_by(&self, next: &Passport) -> bool {
         let is_same = |former: &Passport| former.kind == PassportKind::Passport && former.key == next.key;
         !self.is_revoked && self.passport.as_ref().is_some_and(is_same)
     }
 
-    /// Whether a worker of this name that has shown this passport needs one, or the next one.
+    /// Returns whether a worker that presented this certificate or invitation needs a new certificate.
     pub(super) fn is_due(&self, shown: &Passport, now: u64) -> bool {
         let is_young = |passport: &Passport| {
             passport.kind == PassportKind::Passport
@@ -96,23 +100,23 @@ impl Record {
         is_new_invitation || !self.is_revoked && !self.passport.as_ref().is_some_and(is_young)
     }
 
-    /// Whether a passport or invitation was taken back by an operator.
+    /// Returns whether an operator has revoked this certificate or invitation.
     pub(super) fn revokes(&self, passport: &Passport) -> bool {
         self.is_revoked && passport.issued_unix_ms <= self.since_unix_ms
     }
 
-    /// As what the holder of the name takes part, unless it was revoked.
+    /// Returns the role of the name's holder, or `None` if the name is revoked.
     pub(super) fn holder(&self) -> Option<Role> {
         self.passport.as_ref().filter(|_| !self.is_revoked).map(|passport| passport.role)
     }
 
-    /// Whether this name stays revoked although another record has come later: its writer did not know.
+    /// Returns whether this revocation overrides a later record whose writer had not seen it.
     pub(super) fn outlives(&self, later: &Self) -> bool {
         self.is_revoked && !later.is_revoked && later.since_unix_ms <= self.since_unix_ms
     }
 
-    /// After everything that was issued to a name was taken back; `life_ms` is the longest that anything may be good for. What was
-    /// issued at another node, by a clock that is ahead, is taken back too where it is known.
+    /// Creates the record that revokes everything issued to a name. `life_ms` is the longest lifetime of
+    /// anything issued. A known certificate is revoked even if it was issued by a node whose clock is ahead.
     pub(super) fn revoked(former: Option<Self>, now: u64, life_ms: u64) -> Self {
         let (known, passport) =
             former.map_or((0, None), |former| (former.since_unix_ms.saturating_add(1), former.passport));
@@ -121,22 +125,22 @@ impl Record {
         Self { since_unix_ms, is_revoked: true, passport, until_unix_ms }
     }
 
-    /// The time that the next passport of this name needs at least.
+    /// Returns the earliest valid issue time for the name's next certificate.
     pub(super) fn next_after(former: Option<&Self>, now: u64) -> u64 {
         former.map_or(now, |former| now.max(former.since_unix_ms.saturating_add(1)))
     }
 
-    /// Whether nothing is left that it speaks of.
+    /// Returns whether everything that the record covers has expired, so that it can be removed.
     pub(super) fn is_over(&self, now: u64) -> bool {
         self.until_unix_ms.saturating_add(KEPT_MS) < now
     }
 
     pub(super) fn encode(&self) -> Vec<u8> {
         postcard::to_extend(self, vec![FORM])
-            .expect("a record is made of numbers and texts, which always encode")
+            .expect("a record is made of numbers and strings, which always encode")
     }
 
-    /// `None` for what a later version has written, and the reader takes for revoked.
+    /// Decodes a record. Returns `None` for a later format, which the caller treats as revoked.
     pub(super) fn decode(value: &[u8]) -> Option<Self> {
         match value.split_first() {
             Some((&FORM, rest)) => postcard::from_bytes(rest).ok(),
@@ -144,13 +148,13 @@ impl Record {
         }
     }
 
-    /// What this version cannot read lets no operator in.
+    /// Returns the substitute for a record that cannot be decoded. It admits no one.
     pub(super) fn unreadable() -> Self {
         Self { since_unix_ms: u64::MAX, is_revoked: true, passport: None, until_unix_ms: u64::MAX }
     }
 }
 
-/// How long after its end a passport is good for the next one.
+/// Returns how long after its expiry a certificate can still be renewed.
 fn late_ms(passport: &Passport) -> u64 {
     match (passport.kind, passport.role) {
         (PassportKind::Passport, Role::Worker) => LATE_MS,
@@ -158,12 +162,14 @@ fn late_ms(passport: &Passport) -> u64 {
     }
 }
 
-/// Whether something that was issued to a name at that time was taken back. A later passport of the name takes all before it back, too.
+/// Returns whether something issued to the name at `issued_unix_ms` is revoked. A later certificate also
+/// revokes everything issued before it.
 pub(super) fn has_been_revoked(record: &Record, issued_unix_ms: u64) -> bool {
     issued_unix_ms < record.since_unix_ms || record.is_revoked && issued_unix_ms == record.since_unix_ms
 }
 
-/// Whether a passport counts, by what is written of its name. `now` is missing where no clock can be trusted, and then refuses none.
+/// Validates a certificate against its name's record. `now` is `None` if no clock can be trusted, which
+/// disables the time-based checks.
 pub(super) fn judge(record: Option<&Record>, passport: &Passport, now: Option<u64>) -> Result<(), Void> {
     let is_present = record.is_some_and(|record| {
         !record.is_revoked && record.passport.as_ref().is_some_and(|present| present.key == passport.key)
@@ -180,8 +186,8 @@ pub(super) fn judge(record: Option<&Record>, passport: &Passport, now: Option<u6
     if passport.issued_unix_ms < record.since_unix_ms {
         return Err(if is_invitation { Void::Used } else { Void::Replaced });
     }
-    // Two control nodes may have taken one invitation in the same moment: one of the two passports stays. Or one has taken it while
-    // another one has revoked the name.
+    // Two control nodes may have accepted the same invitation at once, and only one of the two certificates
+    // stays valid. Or one accepted it while another revoked the name.
     let is_settled = now.is_some_and(|now| now > passport.issued_unix_ms.saturating_add(ON_ITS_WAY_MS));
     let is_other = !is_invitation && !is_present;
     if is_other && (is_settled || passport.issued_unix_ms == record.since_unix_ms) {
@@ -190,25 +196,26 @@ pub(super) fn judge(record: Option<&Record>, passport: &Passport, now: Option<u6
     Ok(())
 }
 
-/// Why a worker of this name is not let in with the key that workers share; `None` where it is. An operator and a worker may have one name.
+/// Returns why a worker with this name may not use the shared worker key, or `None` if it may. An operator
+/// and a worker can have the same name.
 pub(super) fn shared_key_refused(record: &Record) -> Option<&'static str> {
     match &record.passport {
         Some(passport) if passport.role != Role::Worker => None,
         _ if record.is_revoked => Some("was revoked"),
-        Some(_) => Some("has a passport, and the shared key of workers does not count for it"),
+        Some(_) => Some("has a certificate, so it cannot use the shared worker key"),
         None => None,
     }
 }
 
-/// What is known of one name, for people.
+/// The certificate status of one operator or worker, for display.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct PassportStatus {
-    /// The name.
+    /// The name of the operator or worker.
     pub name: NodeId,
-    /// The last passport of that name; `None` where none was ever used.
+    /// The name's latest certificate, or `None` if it has never used one.
     pub passport: Option<Passport>,
-    /// Whether it was revoked.
+    /// Whether the name has been revoked.
     pub is_revoked: bool,
 }
 
@@ -228,19 +235,27 @@ mod tests {
         let invitation = passport(PassportKind::Invitation, 1, 100);
         assert_eq!(judge(None, &invitation, Some(100)), Ok(()));
         assert_eq!(judge(None, &invitation, Some(1_000_000)), Err(Void::Over));
-        assert_eq!(judge(None, &invitation, None), Ok(()), "no clock to refuse it by");
+        assert_eq!(
+            judge(None, &invitation, None),
+            Ok(()),
+            "expiry must not be checked without a trusted clock"
+        );
         let first = passport(PassportKind::Passport, 2, Record::next_after(None, 101));
         let record = Record::of(first.clone());
         assert_eq!(judge(Some(&record), &invitation, Some(102)), Err(Void::Used));
         assert_eq!(judge(Some(&record), &first, Some(900_000)), Ok(()));
-        // The clock of the node that revokes is behind.
+        // The revoking node's clock is behind.
         let revoked = Record::revoked(Some(record), 50, 1_000);
         assert_eq!(judge(Some(&revoked), &first, Some(50)), Err(Void::Revoked));
         assert_eq!(judge(Some(&revoked), &invitation, Some(50)), Err(Void::Revoked));
         let again = passport(PassportKind::Invitation, 3, Record::next_after(Some(&revoked), 50));
         assert_eq!(judge(Some(&revoked), &again, Some(51)), Ok(()));
         let never = Record::revoked(None, 100, 1_000);
-        assert_eq!(judge(Some(&never), &invitation, Some(101)), Err(Void::Revoked), "it was not used yet");
+        assert_eq!(
+            judge(Some(&never), &invitation, Some(101)),
+            Err(Void::Revoked),
+            "an unused invitation must be revocable"
+        );
         assert!(never.is_over(1_101 + KEPT_MS) && !never.is_over(1_100 + KEPT_MS));
     }
 
@@ -249,13 +264,13 @@ mod tests {
         let (one, other) =
             (passport(PassportKind::Passport, 1, 100), passport(PassportKind::Passport, 2, 101));
         let won = Record::of(one.clone());
-        assert_eq!(judge(Some(&won), &other, Some(102)), Ok(()), "the word of it may be on its way");
+        assert_eq!(judge(Some(&won), &other, Some(102)), Ok(()), "its record may still be replicating");
         assert_eq!(judge(Some(&won), &other, Some(102 + ON_ITS_WAY_MS)), Err(Void::Replaced));
         assert_eq!(judge(Some(&won), &one, Some(102 + ON_ITS_WAY_MS)), Ok(()));
         let at_once = passport(PassportKind::Passport, 2, 100);
         assert_eq!(judge(Some(&won), &at_once, Some(102)), Err(Void::Replaced));
         assert_eq!(judge(Some(&Record::of(other.clone())), &one, Some(102)), Err(Void::Replaced));
-        // While it was issued another node has revoked the name, by a clock that is behind.
+        // While it was being issued, another node with a slow clock revoked the name.
         let revoked = Record::revoked(None, 50, 1_000);
         assert_eq!(judge(Some(&revoked), &other, Some(102)), Ok(()));
         assert_eq!(judge(Some(&revoked), &other, Some(102 + ON_ITS_WAY_MS)), Err(Void::Replaced));
@@ -276,7 +291,7 @@ mod tests {
         assert_eq!(judge(Some(&record), &invitation, Some(102)), Err(Void::Used));
         assert!(!record.is_due(&first, 101 + RENEWED_AFTER_MS - 1));
         assert!(record.is_due(&first, 101 + RENEWED_AFTER_MS));
-        // The link still stands over which it was invited.
+        // The link on which the worker presented its invitation is still open.
         assert!(!record.is_due(&invitation, 102) && record.is_due(&invitation, 101 + RENEWED_AFTER_MS));
         let second = of_worker(PassportKind::Passport, 2, 101 + RENEWED_AFTER_MS);
         assert!(record.is_renewed_by(&second));
@@ -286,11 +301,11 @@ mod tests {
             assert_eq!(
                 judge(Some(&renewed), passport, now),
                 Ok(()),
-                "the worker may not have the second one"
+                "the worker may not have received the renewal"
             );
         }
         let again = of_worker(PassportKind::Invitation, 3, Record::next_after(Some(&renewed), 0));
-        assert!(renewed.is_due(&again, 102), "its disk was lost, and it was invited again");
+        assert!(renewed.is_due(&again, 102), "a worker that was invited again needs a new certificate");
     }
 
     #[test]
@@ -298,7 +313,7 @@ mod tests {
         let passport = of_worker(PassportKind::Passport, 2, 0);
         let (record, end) = (Record::of(passport.clone()), passport.until_unix_ms);
         assert_eq!(judge(Some(&record), &passport, Some(end + LATE_MS - 1)), Ok(()));
-        assert!(!record.is_over(end + LATE_MS), "it has to be known until then");
+        assert!(!record.is_over(end + LATE_MS), "the record must outlast the grace period");
         assert_eq!(judge(Some(&record), &passport, Some(end + LATE_MS)), Err(Void::Over));
         assert_eq!(judge(None, &passport, Some(end)), Err(Void::Over));
         let revoked = Record::revoked(Some(record), 1, 1);
@@ -336,7 +351,7 @@ mod tests {
         assert_eq!([99, 100].map(|issued| has_been_revoked(&later, issued)), [true, false]);
     }
 
-    /// What is stored opens in each later version.
+    /// Later versions must be able to read stored records.
     #[test]
     fn the_form_is_pinned() {
         let record = Record { since_unix_ms: 300, is_revoked: true, passport: None, until_unix_ms: 301 };

@@ -1,5 +1,5 @@
-//! Tokens of operators for servers that know no handshake, such as HTTP: who has one is the operator. Control nodes seal them, and no node
-//! keeps them.
+//! Operators' bearer tokens, for protocols without the certificate handshake, such as HTTP. Control nodes
+//! sign them, and no node stores them.
 
 use std::fmt::Write;
 use std::time::Duration;
@@ -11,38 +11,39 @@ use serde::{Deserialize, Serialize};
 use super::record::{Record, Void, has_been_revoked};
 use super::{PASSPORT_LIFE, PassportChangeError, Passports, until};
 
-/// What each token begins with, so that people and programs that look for secrets know it. Another form gets another number.
+/// The prefix of every token, so that people and secret scanners can recognize it. A new format gets a new
+/// number.
 const BEGIN: &str = "phalanx-token-1-";
 
-/// Sets tokens apart from whatever else control nodes seal.
+/// The domain separator that distinguishes tokens from everything else that control nodes sign.
 const LABEL: &[u8] = b"phalanx operator token 1\0";
 
-/// The longest token: with the longest names of sixteen classes.
+/// The maximum length of a token, which allows for sixteen class names of maximum length.
 const TOKEN_BYTES_MAX: usize = 3_072;
 
-/// What a token says of its holder.
+/// The claims in an operator's bearer token.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct OperatorToken {
-    /// Who it is.
+    /// The operator's name.
     pub name: NodeId,
-    /// What they may do.
+    /// The operator's permissions.
     pub rights: Rights,
-    /// When it was made, in milliseconds since the Unix epoch.
+    /// When the token was issued, in milliseconds since the Unix epoch.
     pub issued_unix_ms: u64,
-    /// Until when it is good.
+    /// When the token expires, in milliseconds since the Unix epoch.
     pub until_unix_ms: u64,
 }
 
 impl Passports {
-    /// The longest time for which a token is good: as long as a passport.
+    /// The maximum lifetime of a token: 30 days, the same as an operator's certificate.
     pub const TOKEN_LIFE_MAX: Duration = PASSPORT_LIFE;
 
-    /// Makes a token for an operator of this name. It is a secret. [`revoke`](Self::revoke) ends it, and so does a later passport of that
-    /// name.
+    /// Creates a bearer token for the operator `name`, and returns its text and claims. Keep the text secret.
+    /// [`revoke`](Self::revoke) invalidates the token, as does a later certificate for the same name.
     ///
     /// # Errors
-    /// [`PassportChangeError`].
+    /// Returns [`PassportChangeError`] if the token cannot be signed.
     pub fn make_token(
         &self,
         name: &NodeId,
@@ -59,13 +60,14 @@ impl Passports {
         bytes.extend_from_slice(&sealed);
         let mut text = BEGIN.to_owned();
         for byte in bytes {
-            write!(text, "{byte:02x}").expect("a text takes any text");
+            write!(text, "{byte:02x}").expect("writing to a string cannot fail");
         }
         Ok((text, token))
     }
 
-    /// Reads a token that a control node of this cluster has made; `None` for any other text. It takes tens of microseconds: bound how
-    /// often strangers can make you call it. Whether the token counts, [`check_token`](Self::check_token) says.
+    /// Parses a token and verifies that a control node of this cluster signed it. Returns `None` for any
+    /// other text. This takes tens of microseconds, so rate-limit calls for unauthenticated peers. Use
+    /// [`check_token`](Self::check_token) to check for expiry and revocation.
     #[must_use]
     pub fn read_token(&self, text: &str) -> Option<OperatorToken> {
         let bytes = unhex(text.strip_prefix(BEGIN)?)?;
@@ -80,10 +82,10 @@ impl Passports {
         }
     }
 
-    /// Whether a token counts now: neither its time is over, nor were those of its name taken back.
+    /// Checks that a token has not expired or been revoked.
     ///
     /// # Errors
-    /// Why not, and what to do.
+    /// Returns [`PassportChangeError::Void`] with a message that gives the reason and what to do.
     pub fn check_token(&self, token: &OperatorToken) -> Result<(), PassportChangeError> {
         let ((now, is_certain), record) = (self.known.time(), self.known.record(token.name.as_str()));
         let void = match record {
@@ -91,7 +93,8 @@ impl Passports {
             Some(record) if has_been_revoked(&record, token.issued_unix_ms) => Void::Revoked,
             _ => return Ok(()),
         };
-        let words = format!("the token of {} {void}: make another one by `phalanx token create`", token.name);
+        let words =
+            format!("the token of {} {void}; create a new one with `phalanx token create`", token.name);
         Err(PassportChangeError::Void(words))
     }
 }

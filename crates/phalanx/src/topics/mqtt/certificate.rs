@@ -1,4 +1,4 @@
-//! TLS for clients of MQTT: the server's certificate, and the names in those of clients.
+//! TLS for MQTT: the server's certificate, and the names in client certificates.
 
 use std::fmt;
 use std::sync::{Arc, PoisonError, RwLock};
@@ -12,34 +12,37 @@ use rustls::{RootCertStore, ServerConfig};
 
 use super::MqttError;
 
-const CERTIFICATE: &str = "the certificate of MQTT cannot be used";
-const KEY: &str = "the key of MQTT's certificate cannot be used";
-const AUTHORITIES: &str = "the authorities of MQTT's clients cannot be used";
+const CERTIFICATE: &str = "the MQTT server certificate is invalid";
+const KEY: &str = "the MQTT server's private key is invalid";
+const AUTHORITIES: &str = "the CA certificates for MQTT clients are invalid";
 
 fn wrong(what: &'static str) -> impl Fn(String) -> MqttError {
     move |error| MqttError::Certificate { what, error }
 }
 
-/// The certificate that clients of MQTT are shown, to be renewed while they come: [`Mqtt::certificate`](super::Mqtt::certificate) gives it.
+/// A handle for renewing the certificate of a running MQTT listener. Get it from
+/// [`Mqtt::certificate`](super::Mqtt::certificate).
 #[derive(Clone, Default)]
 pub struct MqttCertificate(Arc<Shown>);
 
-/// None until somewhere is listened with it.
+/// The certificate presented to clients. It is `None` until a listener starts or it is renewed.
 #[derive(Default)]
 struct Shown(RwLock<Option<Arc<CertifiedKey>>>);
 
 impl MqttCertificate {
-    /// Shows clients that come from now on another chain of certificates, with its key, both in PEM. Connections go on as they are.
+    /// Replaces the certificate chain and private key, both in PEM, for new connections. Existing connections
+    /// are not affected.
     ///
     /// # Errors
-    /// [`MqttError::Certificate`] says what cannot be used. The former certificate stays then.
+    /// Returns [`MqttError::Certificate`] if the chain or key is invalid. The previous certificate stays in
+    /// use.
     pub fn renew(&self, certificate: impl AsRef<[u8]>, key: impl AsRef<[u8]>) -> Result<(), MqttError> {
         let certified = certified(&TlsProvider::ring(), certificate.as_ref(), key.as_ref())?;
         *self.0.0.write().unwrap_or_else(PoisonError::into_inner) = Some(certified);
         Ok(())
     }
 
-    /// Shows this one, unless it was renewed already.
+    /// Sets the initial certificate, unless it has already been renewed.
     fn begin(&self, certified: Arc<CertifiedKey>) {
         self.0.0.write().unwrap_or_else(PoisonError::into_inner).get_or_insert(certified);
     }
@@ -53,7 +56,7 @@ impl fmt::Debug for MqttCertificate {
 
 impl fmt::Debug for Shown {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Shown")
+        f.write_str("CertResolver")
     }
 }
 
@@ -63,7 +66,7 @@ impl ResolvesServerCert for Shown {
     }
 }
 
-/// A chain with its key, if they belong together.
+/// Parses a certificate chain and private key, and checks that they match.
 fn certified(provider: &TlsProvider, certificate: &[u8], key: &[u8]) -> Result<Arc<CertifiedKey>, MqttError> {
     let chain = certificates(certificate).map_err(wrong(CERTIFICATE))?;
     let key = PrivateKeyDer::from_pem_slice(key).map_err(|error| wrong(KEY)(error.to_string()))?;
@@ -71,7 +74,7 @@ fn certified(provider: &TlsProvider, certificate: &[u8], key: &[u8]) -> Result<A
     certified.map(Arc::new).map_err(|error| wrong(KEY)(error.to_string()))
 }
 
-/// The settings of the listening end.
+/// Builds the TLS server configuration.
 pub(super) fn server(
     provider: &TlsProvider,
     certificate: &[u8],
@@ -95,31 +98,32 @@ pub(super) fn server(
     Ok(Arc::new(builder.with_cert_resolver(shown.0.clone())))
 }
 
-/// The authorities that can be read. Each of the others costs itself: no client that only it vouches for gets in.
+/// Parses the client CA certificates. Invalid ones are skipped with a warning, so only the clients that they
+/// signed are rejected.
 fn trusted(pem: &[u8]) -> Result<RootCertStore, String> {
     let (mut roots, mut first) = (RootCertStore::empty(), None);
     for (number, read) in (1..).zip(CertificateDer::pem_slice_iter(pem)) {
         let added = read.map_err(|error| error.to_string());
         let added = added.and_then(|authority| roots.add(authority).map_err(|error| error.to_string()));
         if let Err(reason) = added {
-            tracing::warn!(number, %reason, "an authority of MQTT's clients is left out: correct or remove it");
+            tracing::warn!(number, %reason, "ignoring an invalid CA certificate for MQTT clients; fix or remove it");
             first.get_or_insert(reason);
         }
     }
-    let none = || first.unwrap_or_else(|| "there is no certificate in PEM in it".to_owned());
+    let none = || first.unwrap_or_else(|| "no PEM certificate found".to_owned());
     if roots.is_empty() { Err(none()) } else { Ok(roots) }
 }
 
 fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
     match found {
-        Ok(found) if found.is_empty() => Err("there is no certificate in PEM in it".to_owned()),
+        Ok(found) if found.is_empty() => Err("no PEM certificate found".to_owned()),
         Ok(found) => Ok(found),
         Err(error) => Err(error.to_string()),
     }
 }
 
-/// The names that a client's certificate has, as DNS names. A name that ends in `*` is none here.
+/// Returns the DNS names in a client's certificate, excluding wildcard names.
 pub(super) fn names(certificate: &CertificateDer<'_>) -> Vec<String> {
     let Ok(parsed) = webpki::EndEntityCert::try_from(certificate) else { return Vec::new() };
     parsed.valid_dns_names().filter(|name| !name.contains('*')).map(str::to_owned).collect()

@@ -1,4 +1,4 @@
-//! One connection of a client: it has to show who it is, and from then on its packets go to the service.
+//! One MQTT client's connection: authenticates the client, then forwards its packets to the service.
 
 use std::io;
 use std::net::SocketAddr;
@@ -22,13 +22,13 @@ use super::web::Web;
 use super::writers::Writer;
 use crate::topics::Inbox;
 
-/// How long a client may take to introduce itself, TLS included.
+/// How long a client may take to send CONNECT, including the TLS handshake.
 const INTRODUCED_WITHIN: Duration = Duration::from_secs(10);
 
-/// How long one that is refused may take to read why.
+/// How long a refused client may take to read the refusal.
 const REFUSED_WITHIN: Duration = Duration::from_secs(2);
 
-/// What all connections of a listener have in common.
+/// The settings and state that all connections of a listener share.
 pub(super) struct Entrance {
     pub(super) tls: Option<TlsAcceptor>,
     pub(super) web: Option<Web>,
@@ -38,7 +38,7 @@ pub(super) struct Entrance {
 }
 
 impl Entrance {
-    /// Serves a connection until its end.
+    /// Serves a connection until it closes.
     pub(super) async fn serve(
         self: Arc<Self>,
         connection: ConnectionId,
@@ -48,18 +48,18 @@ impl Entrance {
     ) {
         let introduced = tokio::select! {
             biased;
-            // In a box, whose memory goes back then: TLS begins there.
+            // Boxed, so that the large TLS handshake state is freed afterwards.
             introduced = timeout(INTRODUCED_WITHIN, Box::pin(self.introduce(stream, address))) => introduced,
-            // A later client needs the place.
+            // A newer client has taken the handshake slot.
             _ = &mut introducing => return,
         };
         drop(introducing);
         let Ok(Ok(Introduced { mut incoming, mut writer, connect, names })) = introduced else { return };
         let identity = self.proof.identity(&connect, &names).inspect_err(|_| {
-            tracing::info!(%address, client = %connect.client_id.escape_debug(), "a client of MQTT is refused");
+            tracing::info!(%address, client = %connect.client_id.escape_debug(), "refused an MQTT client that failed authentication");
         });
         let let_in = identity.and_then(|identity| Ok((identity, self.places.let_in().ok_or(Refused::Busy)?)));
-        // The place is taken until the connection ends.
+        // The slot is held until the connection closes.
         let (identity, _place) = match let_in {
             Ok(let_in) => let_in,
             Err(refused) => {
@@ -87,7 +87,7 @@ impl Entrance {
         self.pass_on(connection, incoming, is_over).await;
     }
 
-    /// Gives the packets of a client to the service, until its connection ends.
+    /// Forwards a client's packets to the service until the connection closes.
     async fn pass_on(
         &self,
         connection: ConnectionId,
@@ -109,14 +109,14 @@ impl Entrance {
                 return;
             }
             if is_last {
-                // The other half says the last words.
+                // Wait for the write half to send the final packet.
                 let _ = is_over.await;
                 return incoming.drain().await;
             }
         }
     }
 
-    /// Sets up TLS and WebSocket where they are wanted, and waits for the first packet.
+    /// Performs the TLS and WebSocket handshakes if configured, and reads the CONNECT packet.
     async fn introduce(&self, stream: Box<dyn ByteStream>, address: SocketAddr) -> io::Result<Introduced> {
         let mut names = Vec::new();
         let stream: Box<dyn ByteStream> = match &self.tls {
@@ -139,10 +139,10 @@ impl Entrance {
         let mut incoming = Incoming::new(reader);
         match incoming.first().await {
             Ok(Packet::Connect(connect)) => Ok(Introduced { incoming, writer, connect, names }),
-            // The decoder lets no other packet come first.
+            // The decoder rejects any other first packet.
             Ok(_) => Err(io::ErrorKind::InvalidData.into()),
             Err(Ended::Lost) => {
-                // One that broke the rules of WebSocket has still to read that.
+                // Give a client that violated the WebSocket protocol time to read the close frame.
                 incoming.drain().await;
                 Err(io::ErrorKind::UnexpectedEof.into())
             }
@@ -155,11 +155,11 @@ impl Entrance {
     }
 }
 
-/// A client that has said who it is.
+/// A connection whose client has sent CONNECT.
 struct Introduced {
     incoming: Incoming,
     writer: Writer,
     connect: Box<Connect>,
-    /// The names in its certificate.
+    /// The DNS names in the client's certificate.
     names: Vec<String>,
 }

@@ -1,4 +1,4 @@
-//! The clients of MQTT, as a part of the service: their core, and what it says to their sockets.
+//! The service's MQTT broker: drives the clients' core, and writes its output to their sockets.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,40 +18,43 @@ use tokio::time::Instant;
 
 use super::writers::{Writer, Writers, Written};
 
-/// What the service is told of clients.
+/// An input to the MQTT broker.
 pub(in crate::topics) enum Input {
-    /// A client is let in. Its reading half ends when `alive` is dropped.
+    /// A client has authenticated. Its read half closes when `alive` is dropped.
     Opened {
         connection: ConnectionId,
         from: Peer,
         connect: Box<Connect>,
         writer: Writer,
-        /// Told once its packets can be read: its session may be at another node.
+        /// Signalled once the client's packets may be read. Its session may first have to be fetched from
+        /// another node.
         admitted: oneshot::Sender<()>,
         alive: oneshot::Sender<()>,
     },
     Packets(ConnectionId, Vec<Packet>),
     Malformed(ConnectionId, Malformed),
     Lost(ConnectionId),
-    /// Who may do what has changed.
+    /// The access rules have changed.
     Rules(Arc<Rules>),
-    /// Some clients, after an id, in the order of these.
+    /// Lists up to `max` clients, sorted by ID and starting after `after`.
     List {
         after: Option<String>,
         max: usize,
         reply: oneshot::Sender<Vec<ClientInfo>>,
     },
     Find(String, oneshot::Sender<Option<ClientInfo>>),
-    /// End the connection of a client, and its session.
+    /// Disconnects a client and discards its session.
     Kick(String, oneshot::Sender<bool>),
-    /// Another control node asks about clients. There is no answer to what is not understood.
+    /// A request about clients from another control node. The reply is `None` if the request cannot be
+    /// decoded.
     Question(Bytes, oneshot::Sender<Option<Bytes>>),
-    /// The node stops: its clients go. Says so once they have heard it, and other nodes have their wills.
+    /// Disconnects all clients because the node is stopping. Replies once they have been notified and other
+    /// nodes have their wills.
     Stop(oneshot::Sender<()>),
 }
 
 impl Input {
-    /// How many packets it has; one where it is something else.
+    /// Returns the number of packets in this input, or 1 for other input.
     pub(in crate::topics) fn packets(&self) -> usize {
         match self {
             Self::Packets(_, packets) => packets.len().max(1),
@@ -60,28 +63,28 @@ impl Input {
     }
 }
 
-/// How many pieces are written in one turn: then publishers and other nodes have theirs.
+/// The maximum number of outputs handled per turn, before publishers and other nodes are served.
 const PIECES_MAX: usize = 1_000;
 
-/// Asks another control node about clients.
+/// A function that sends a request about clients to another control node.
 pub(in crate::topics) type Ask = Box<dyn Fn(NodeId, Bytes) -> BoxFuture<'static, Answer> + Send>;
 
-/// What concerns clients and comes by no inbox.
+/// The completion of I/O that the broker started. It does not arrive through the inbox.
 pub(in crate::topics) enum News {
-    /// A write has ended.
+    /// A write to a client has finished.
     Written(ConnectionId, Written),
-    /// Another control node has answered.
+    /// Another control node has responded to a request.
     Answer(u64, Answer),
 }
 
 pub(in crate::topics) struct Door {
     clients: Clients,
     writers: Writers,
-    /// Connections whose clients wait for their sessions.
+    /// The connections whose clients are waiting for their sessions.
     waiting: BTreeMap<ConnectionId, oneshot::Sender<()>>,
     ask: Ask,
     asked: FuturesUnordered<BoxFuture<'static, (u64, Answer)>>,
-    /// Other control nodes that wait for an answer.
+    /// The reply channels of other control nodes' pending requests.
     asking: BTreeMap<u64, oneshot::Sender<Option<Bytes>>>,
     questions: u64,
     alive: BTreeMap<ConnectionId, oneshot::Sender<()>>,
@@ -103,12 +106,12 @@ impl Door {
         }
     }
 
-    /// All clients in figures.
+    /// Returns statistics about all clients.
     pub(in crate::topics) fn status(&self) -> ClientsStatus {
         self.clients.status()
     }
 
-    /// Which other control nodes live.
+    /// Updates the set of live control nodes.
     pub(in crate::topics) fn handle_peers(
         &mut self,
         now: Now,
@@ -128,7 +131,7 @@ impl Door {
                 self.alive.insert(connection, alive);
                 self.clients.connect(now, exchange, connection, from, *connect);
             }
-            // A part of one has come.
+            // Part of a packet has arrived, which shows that the client is alive.
             Input::Packets(connection, packets) if packets.is_empty() => self.clients.heard(now, connection),
             Input::Packets(connection, packets) => {
                 for packet in packets {
@@ -140,7 +143,7 @@ impl Door {
             }
             Input::Lost(connection) => self.lost(now, exchange, connection),
             Input::Rules(rules) => self.clients.set_rules(rules),
-            // A caller that waits no more needs no answer.
+            // The caller may have stopped waiting.
             Input::List { after, max, reply } => {
                 let _ = reply.send(self.clients.list(after.as_deref(), max));
             }
@@ -165,12 +168,12 @@ impl Door {
         }
     }
 
-    /// Takes the deliveries for clients out of the list.
+    /// Removes the deliveries for MQTT clients from `deliveries` and queues them.
     pub(in crate::topics) fn deliver(&mut self, now: Now, deliveries: &mut Vec<Delivery>) {
         self.clients.deliver(now, deliveries);
     }
 
-    /// As [`deliver`](Self::deliver), for what another control node has sent.
+    /// Like [`deliver`](Self::deliver), for messages from the control node `sender`.
     pub(in crate::topics) fn deliver_from(
         &mut self,
         now: Now,
@@ -180,17 +183,17 @@ impl Door {
         self.clients.deliver_from(now, sender, deliveries);
     }
 
-    /// Another node has retained a message.
+    /// Handles a message that another node has retained.
     pub(in crate::topics) fn hear_retained(&mut self, now: Now, exchange: &Exchange, message: &Arc<Message>) {
         self.clients.hear_retained(now, exchange, message);
     }
 
-    /// The next message of a client for a subscriber that is none.
+    /// Returns the next message that an MQTT client published for an application's subscriber.
     pub(in crate::topics) fn poll_delivery(&mut self) -> Option<Delivery> {
         self.clients.poll_delivery()
     }
 
-    /// The next id that several clients want.
+    /// Returns the next client ID that several clients are competing for.
     pub(in crate::topics) fn poll_contested(&mut self) -> Option<Contested> {
         self.clients.poll_contested()
     }
@@ -199,7 +202,8 @@ impl Door {
         self.clients.settled(now, receipt);
     }
 
-    /// Writes what there is to write, as far as one turn allows. Says until when nothing else is to do: now, where there is more.
+    /// Writes pending output, up to one turn's limit. Returns the next deadline, which is `now` if output
+    /// remains.
     pub(in crate::topics) fn hand_over(&mut self, now: Now, exchange: &mut Exchange) -> Option<Instant> {
         if self.clients.poll_timeout().is_some_and(|at| at <= now.at) {
             self.clients.handle_timeout(now, exchange);
@@ -212,7 +216,7 @@ impl Door {
             };
             match output {
                 Output::Admit(connection) => {
-                    // A connection that was lost meanwhile reads no more.
+                    // The connection may have been lost in the meantime.
                     let _ = self.waiting.remove(&connection).map(|admitted| admitted.send(()));
                 }
                 Output::Send(connection, bytes) => match self.writers.write(connection, bytes) {
@@ -220,7 +224,7 @@ impl Door {
                     Written::Later => {}
                     Written::Lost => self.lost(now, exchange, connection),
                 },
-                // One that was lost meanwhile hears no last words.
+                // Skip the final packet if the connection was already lost.
                 Output::Close(connection, words) => {
                     self.waiting.remove(&connection);
                     if self.alive.remove(&connection).is_some() {
@@ -232,18 +236,19 @@ impl Door {
         Some(Instant::from_std(now.at))
     }
 
-    /// Asks other control nodes, and answers them.
+    /// Sends pending requests and replies to other control nodes.
     fn talk(&mut self) {
         while let Some(ClientQuestion { number, to, body }) = self.clients.poll_question() {
             self.asked.push((self.ask)(to, body).map(move |answer| (number, answer)).boxed());
         }
         while let Some((question, reply)) = self.clients.poll_reply() {
-            // A node that waits no more asks again.
+            // A node that has stopped waiting will retry.
             let _ = self.asking.remove(&question).map(|asking| asking.send(Some(reply)));
         }
     }
 
-    /// Says that all clients have gone, once there is nothing left to say to them and for them.
+    /// Completes a pending stop once all clients are disconnected and their wills and sessions are handed
+    /// over.
     fn tell_stopped(&mut self, exchange: &Exchange) {
         if self.stopping.is_some()
             && self.alive.is_empty()
@@ -251,12 +256,12 @@ impl Door {
             && self.clients.has_parted(exchange)
             && let Some(gone) = self.stopping.take()
         {
-            // The node that stops may have waited for long enough.
+            // The stopping node may have timed out.
             let _ = gone.send(());
         }
     }
 
-    /// The next news. Cancellation safe.
+    /// Waits for the next completed write or response. Cancellation safe.
     pub(in crate::topics) async fn next_news(&mut self) -> News {
         tokio::select! {
             biased;
@@ -271,7 +276,7 @@ impl Door {
             News::Written(connection, Written::Now) if self.alive.contains_key(&connection) => {
                 self.clients.written(connection);
             }
-            // Its other half was lost meanwhile.
+            // The read half was lost in the meantime.
             News::Written(connection, Written::Now | Written::Later) => self.writers.remove(connection),
             News::Written(connection, Written::Lost) => self.lost(now, exchange, connection),
         }

@@ -1,4 +1,4 @@
-//! What a connection brings, as packets.
+//! Reads and decodes the packets of an MQTT connection.
 
 use std::cell::RefCell;
 use std::future::poll_fn;
@@ -12,33 +12,34 @@ use phalanx_transport::ByteStream;
 use tokio::io::{AsyncRead, ReadBuf, ReadHalf};
 use tokio::time::{Duration, Instant, timeout};
 
-/// How much is read at a time.
+/// The size of the read buffer.
 const ROOM_BYTES: usize = 64 << 10;
 
 thread_local! {
-    /// What is read into, for all connections of a thread: one that rests needs no memory for what may come.
+    /// A read buffer shared by all connections on a thread, so that idle connections need no buffer of their
+    /// own.
     static ROOM: RefCell<Box<[u8]>> = RefCell::new(vec![0; ROOM_BYTES].into());
 }
 
-/// How many packets go to the service at one time. More wait here, and then at the client.
+/// The maximum number of packets sent to the service at once. The rest wait here, and then at the client.
 const PACKETS_MAX: usize = 256;
 
-/// How often the service hears of a packet that is still on its way.
+/// The minimum interval between reports to the service that a packet is still arriving.
 const PART_PAUSE: Duration = Duration::from_secs(1);
 
-/// How long a client whose connection ends is listened to.
+/// How long a closing connection is still read from.
 const DRAINED_WITHIN: Duration = Duration::from_secs(2);
 
-/// The reading half of a connection.
+/// The read half of an MQTT connection.
 pub(super) struct Incoming {
     reader: ReadHalf<Box<dyn ByteStream>>,
     decoder: Decoder,
     bytes: BytesMut,
-    /// When the service last heard of a part of a packet.
+    /// When a partial packet was last reported to the service.
     part_told_at: Instant,
 }
 
-/// Why no packet comes any more.
+/// The reason why no more packets can be read.
 pub(super) enum Ended {
     Lost,
     Malformed(Malformed),
@@ -55,7 +56,8 @@ impl Incoming {
         Self { reader, decoder: Decoder::new(), bytes: BytesMut::new(), part_told_at: Instant::now() }
     }
 
-    /// Waits for the first packet. A client may send more at once: that stays here until it is [let in](Self::accepted).
+    /// Waits for the first packet. Anything that the client sends after it stays buffered until the client is
+    /// [accepted](Self::accepted).
     pub(super) async fn first(&mut self) -> Result<Packet, Ended> {
         loop {
             if let Some(first) = self.decoder.decode(&mut self.bytes).map_err(Ended::Malformed)? {
@@ -65,12 +67,13 @@ impl Incoming {
         }
     }
 
-    /// The client is let in.
+    /// Marks the client as authenticated, so that further packets can be decoded.
     pub(super) fn accepted(&mut self) {
         self.decoder.accepted();
     }
 
-    /// Waits for packets, and takes all that have come. None at all are a sign of life: a large packet is on its way. Cancellation safe.
+    /// Waits for packets and returns those that have arrived. An empty list means that a large packet is
+    /// still arriving, so the client is alive. Cancellation safe.
     pub(super) async fn next(&mut self) -> Result<Vec<Packet>, Ended> {
         let mut has_read = false;
         loop {
@@ -89,7 +92,7 @@ impl Incoming {
             match self.decoder.decode(&mut self.bytes) {
                 Ok(Some(packet)) => packets.push(packet),
                 Ok(None) => break,
-                // What came before it counts; it is found again.
+                // Return the valid packets first. The next call hits the error again.
                 Err(malformed) if packets.is_empty() => return Err(Ended::Malformed(malformed)),
                 Err(_) => break,
             }
@@ -97,7 +100,7 @@ impl Incoming {
         Ok(packets)
     }
 
-    /// Whether it is time to tell that a part of a packet has come.
+    /// Returns whether to report a partial packet now, and if so restarts the interval.
     fn is_part_told(&mut self) -> bool {
         let now = Instant::now();
         let is_told = self.part_told_at + PART_PAUSE <= now;
@@ -111,7 +114,7 @@ impl Incoming {
     async fn read(&mut self) -> io::Result<()> {
         let Self { reader, bytes, .. } = self;
         if bytes.is_empty() {
-            // Their memory goes back while nothing comes.
+            // Free the buffer while the connection is idle.
             *bytes = BytesMut::new();
         }
         poll_fn(|cx| {
@@ -126,15 +129,15 @@ impl Incoming {
         .await
     }
 
-    /// Reads on while the client is told that its connection ends: where the system closes one with unread bytes, the client may lose the
-    /// last words.
+    /// Discards input while the connection is closing. Closing a socket with unread data resets it, and the
+    /// client might then lose the final packet.
     pub(super) async fn drain(mut self) {
         let until_end = async {
             while self.read().await.is_ok() {
                 self.bytes.clear();
             }
         };
-        // One that goes on talking is cut off.
+        // A client that keeps sending is cut off.
         let _ = timeout(DRAINED_WITHIN, until_end).await;
     }
 }
@@ -163,9 +166,9 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_client_that_sends_a_large_packet_slowly_is_heard_once_a_second() {
         let (mut incoming, mut client) = introduced().await;
-        // A message of 300 bytes, of which a few come at a time.
+        // A 300-byte message that arrives a few bytes at a time.
         client.write_all(&[0x30, 0xAC, 0x02, 0, 1, b'a']).await.unwrap();
-        assert!(timeout(PART_PAUSE / 2, incoming.next()).await.is_err(), "it is heard already");
+        assert!(timeout(PART_PAUSE / 2, incoming.next()).await.is_err(), "progress was reported too early");
         for _ in 0..3 {
             advance(PART_PAUSE).await;
             client.write_all(b"part").await.unwrap();
@@ -185,10 +188,10 @@ mod tests {
         for packet in [PING, &large, PING] {
             client.write_all(packet).await.unwrap();
             assert_eq!(incoming.next().await.ok().unwrap().len(), 1);
-            assert!(incoming.next().now_or_never().is_none(), "nothing more has come");
+            assert!(incoming.next().now_or_never().is_none(), "no more packets were sent");
             assert_eq!(incoming.bytes.capacity(), 0);
         }
-        // Of a part it has no more than that.
+        // A partial packet needs only about its own size.
         client.write_all(&large[..9]).await.unwrap();
         assert!(incoming.next().now_or_never().is_none());
         assert!((9..100).contains(&incoming.bytes.capacity()), "{}", incoming.bytes.capacity());

@@ -1,4 +1,4 @@
-//! Takes connections of clients in.
+//! Accepts MQTT connections.
 
 use std::future::poll_fn;
 use std::io;
@@ -19,10 +19,10 @@ use super::{Mqtt, MqttError, rules};
 use crate::topics::seldom::Seldom;
 use crate::topics::{Inbox, Parts};
 
-/// How long no connection is taken after the system had none to give, as where this process has too many files open.
+/// The delay after `accept` fails, for example because the process has too many open files.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// Lets clients in until the node stops. Says where.
+/// Starts a listener that accepts clients until the node stops. Returns its local address.
 pub(super) async fn listen(parts: &Parts, inbox: Inbox, settings: &Mqtt) -> Result<SocketAddr, MqttError> {
     let tls = settings.prepare(&parts.environment.tls)?;
     let tcp = parts.environment.network.tcp().ok_or(MqttError::NoTcp)?;
@@ -37,17 +37,18 @@ pub(super) async fn listen(parts: &Parts, inbox: Inbox, settings: &Mqtt) -> Resu
         Arc::new(Entrance { tls: tls.map(TlsAcceptor::from), web: settings.web(), proof, places, inbox });
     let (tell, told) = oneshot::channel();
     let (spawn, listen) = (parts.spawn.clone(), settings.listen);
-    // There, so that the system wakes that thread when a client comes.
+    // Bind on the topics thread, so that new connections wake that thread.
     parts.spawn.spawn_topics(Box::pin(async move {
         let listener = match tcp.listen(listen) {
             Ok(listener) => listener,
             Err(error) => return drop(tell.send(Err(error))),
         };
-        // A network that does not say it listens where it was told to.
+        // Fall back to the requested address if the network does not report one.
         let address = listener.local_addr().unwrap_or(listen);
         if tell.send(Ok(address)).is_ok() {
             if has_rules {
-                // Else the first clients would be denied what they may do. Until then they wait in the system.
+                // Load the rules first, or early clients would be wrongly denied. They wait in the listen
+                // backlog until then.
                 rules::follow(&entrance.inbox).await;
             }
             accept(&*listener, &entrance, &*spawn).await;
@@ -69,7 +70,7 @@ async fn accept(listener: &dyn TcpListener, entrance: &Arc<Entrance>, spawn: &dy
             }
             Err(error) => {
                 if let Some(count) = failed.again() {
-                    tracing::warn!(%error, count, "the system does not let clients of MQTT in");
+                    tracing::warn!(%error, count, "cannot accept an MQTT connection");
                 }
                 sleep(ACCEPT_PAUSE).await;
             }

@@ -1,8 +1,9 @@
-//! MQTT at this node: who may come in, the sockets of its clients, and the way from these to the service.
+//! This node's MQTT broker: authentication, client sockets, and their connection to the topics service.
 //!
-//! `listener` takes connections in, for which there are `places`. `connection` serves one of them: `incoming` reads it, and `proof` says who is
-//! there. Over WebSocket it begins with `web`. Clients on `workers` come by links instead. `writers` writes to all. What the packets mean is
-//! decided in `phalanx-mqtt`; `door` asks it, on the service's task. `operating` is what programs and operators do with clients.
+//! `listener` accepts connections within the limits in `slots`. `connection` serves each one: `incoming`
+//! reads it, and `auth` identifies the client. WebSocket connections start in `web`. Clients on `workers`
+//! arrive over links instead. `writers` writes to all clients. The protocol logic is in `phalanx-mqtt`, which
+//! `broker` drives on the service's task. `admin` is the API for managing clients.
 
 mod certificate;
 mod connection;

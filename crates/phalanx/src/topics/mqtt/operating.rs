@@ -1,4 +1,4 @@
-//! What programs and operators do with clients of MQTT.
+//! The API for managing MQTT listeners, clients, passwords and access rules.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -11,16 +11,19 @@ use super::rules::{RuleChangeError, RuleTable};
 use super::{Holder, Input, Mqtt, MqttError, Passwords, listen};
 use crate::topics::Topics;
 
-/// How many clients one page has.
+/// The maximum number of clients per page.
 const PAGE_MAX: usize = 1_000;
 
-/// How long a node that stops waits for its clients. They go within 25 seconds, and their sessions as fast as others take them.
+/// How long a stopping node waits for its clients. They are disconnected within 25 seconds, and their
+/// sessions move as fast as other nodes accept them.
 const PARTED_WITHIN: Duration = Duration::from_secs(40);
 
 impl Topics {
-    /// Lets clients of MQTT 3.1.1 and 5 in at this control node, until it stops. Says where it listens. More than one place is fine.
+    /// Starts a listener for MQTT 3.1.1 and 5 clients that runs until this control node stops. Returns its
+    /// local address. A node can have several listeners.
     ///
-    /// Where [rules](Self::rules) apply it first asks the other control nodes for them. That takes five seconds at most.
+    /// If [access rules](Self::rules) apply, the listener first fetches them from the other control nodes,
+    /// which takes at most five seconds.
     ///
     /// ```no_run
     /// # use phalanx::{Control, Mqtt};
@@ -32,65 +35,70 @@ impl Topics {
     /// ```
     ///
     /// # Errors
-    /// [`MqttError`]; no client is let in there.
+    /// Returns [`MqttError`] if the settings are invalid or the address cannot be bound.
     pub async fn listen_mqtt(&self, mqtt: Mqtt) -> Result<SocketAddr, MqttError> {
         listen(self.0.parts(), self.0.clone(), &mqtt).await
     }
 
-    /// The clients of this node after an id, in the order of their ids: a page of them. The last page is empty.
+    /// Returns one page of this node's MQTT clients, sorted by ID and starting after `after`. An empty page
+    /// marks the end.
     pub async fn mqtt_clients(&self, after: Option<&str>) -> Vec<ClientInfo> {
         let after = after.map(str::to_owned);
         self.ask(|reply| Input::List { after, max: PAGE_MAX, reply }).await
     }
 
-    /// A client of this node, connected or away.
+    /// Returns the MQTT client with this ID, if it is connected to this node or has a session here.
     pub async fn mqtt_client(&self, id: &str) -> Option<ClientInfo> {
         self.ask(|reply| Input::Find(id.to_owned(), reply)).await
     }
 
-    /// Ends the connection of a client of this node, and forgets what waits for it. Says whether there was such a client. It may come back:
-    /// a [rule](Self::revoke) less keeps it from its topics.
+    /// Disconnects an MQTT client of this node and discards its queued messages. Returns whether the client
+    /// existed. The client can reconnect; [revoke](Self::revoke) a rule to keep it from its topics.
     pub async fn kick_mqtt_client(&self, id: &str) -> bool {
         self.ask(|reply| Input::Kick(id.to_owned(), reply)).await
     }
 
-    /// The password of a client: the same at all control nodes, as long as the cluster's secret is. It is good for this id only, under any user
-    /// name, and proves none: rules for [users](crate::Who::User) do not apply.
+    /// Returns the password for the MQTT client `id`. It is the same on all control nodes until the cluster's
+    /// secret changes. It works for this ID only, with any user name. It does not authenticate the user name,
+    /// so rules for [users](crate::Who::User) do not apply.
     #[must_use]
     pub fn mqtt_password(&self, id: &str) -> String {
         Passwords::new(&*self.0.parts().seal).of(Holder::Client(id))
     }
 
-    /// The password of a user, which lets each of its clients in, to what rules for this [user](crate::Who::User) allow. Their ids begin with
-    /// the user's name and a colon, as `anna:phone` does, or are left to the server. A user name has no colon.
+    /// Returns the password for an MQTT user. It admits all of the user's clients, with the access that the
+    /// rules for this [user](crate::Who::User) allow. Their IDs must start with the user name and a colon, as
+    /// in `anna:phone`, or be assigned by the server. User names cannot contain a colon.
     #[must_use]
     pub fn mqtt_user_password(&self, user: &str) -> String {
         Passwords::new(&*self.0.parts().seal).of(Holder::User(user))
     }
 
-    /// Lets all clients go, some at a time, while other control nodes can still take their sessions and wills. Those that do not read are not
-    /// waited for.
+    /// Disconnects all clients in batches, while other control nodes can still take over their sessions and
+    /// wills. Does not wait for clients that are not reading.
     pub(crate) async fn part_with_clients(&self) {
         let _ = timeout(PARTED_WITHIN, self.ask(Input::Stop)).await;
     }
 
-    /// What clients of MQTT may do, beside what each may do with the topics below `clients/` and its own id.
+    /// Returns the access rules for MQTT clients. In addition, every client may use the topics under
+    /// `clients/<its ID>/`.
     pub async fn rules(&self) -> Vec<Rule> {
         self.rule_table().list().await
     }
 
-    /// Allows clients something, at all control nodes. Returns once it is written down here.
+    /// Adds an access rule on all control nodes. Returns once this node has recorded it.
     ///
     /// # Errors
-    /// [`RuleChangeError`]; nothing has changed.
+    /// Returns [`RuleChangeError`] if the rule cannot be recorded. Nothing has changed.
     pub async fn allow(&self, rule: &Rule) -> Result<(), RuleChangeError> {
         self.rule_table().allow(rule).await
     }
 
-    /// Takes back what [`allow`](Self::allow) has said in the same words; says whether it had. It counts for messages that wait already, too.
+    /// Removes a rule identical to one added with [`allow`](Self::allow), and returns whether it existed.
+    /// This also affects messages that are already queued.
     ///
     /// # Errors
-    /// [`RuleChangeError`]; nothing has changed.
+    /// Returns [`RuleChangeError`] if the removal cannot be recorded. Nothing has changed.
     pub async fn revoke(&self, rule: &Rule) -> Result<bool, RuleChangeError> {
         self.rule_table().revoke(rule).await
     }
@@ -99,7 +107,7 @@ impl Topics {
         RuleTable::new(self.0.parts().metadata.clone())
     }
 
-    /// Asks the service; a node that has no clients, or stops, has nothing to say.
+    /// Sends a request to the broker. Returns the default value if the service is not running.
     async fn ask<T: Default>(&self, question: impl FnOnce(oneshot::Sender<T>) -> Input) -> T {
         let (reply, answer) = oneshot::channel();
         if self.0.is_in_use() && self.0.tell(question(reply).into()).await.is_ok() {

@@ -1,23 +1,24 @@
-//! Passwords of clients and users: made of the cluster's secret and their names, so that there is no table of them.
+//! Passwords of MQTT clients and users. They are derived from the cluster's secret and the name, so none are
+//! stored.
 
 use std::fmt::Write;
 
 use phalanx_base::{ClusterSeal, SEAL_BYTES};
 
-/// How many bytes of a password say that it is right.
+/// The number of MAC bytes in a password.
 const PROOF_BYTES: usize = 20;
 
-/// Whom a password lets in.
+/// The identity that a password authenticates.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Holder<'a> {
-    /// The client of this id.
+    /// The client with this ID.
     Client(&'a str),
-    /// The clients of this user.
+    /// Any client of this user.
     User(&'a str),
 }
 
 impl Holder<'_> {
-    /// What its password begins with: another way to make them gets another number.
+    /// Returns the password's prefix. A new derivation scheme gets a new number.
     fn form(self) -> &'static str {
         match self {
             Self::Client(_) => "p1-",
@@ -26,12 +27,12 @@ impl Holder<'_> {
     }
 }
 
-/// Makes and checks passwords, by a key for each secret of the cluster that counts, the present one first.
+/// Derives and verifies MQTT passwords, with one key for each accepted cluster secret, the current one first.
 #[derive(Clone)]
 pub(crate) struct Passwords(Vec<[u8; blake3::KEY_LEN]>);
 
 impl Passwords {
-    /// Those of a cluster now. All of its control nodes make the same ones.
+    /// Derives the keys from the cluster's current secrets. All control nodes derive the same keys.
     pub(crate) fn new(seal: &dyn ClusterSeal) -> Self {
         let seals = seal.seal_by_each(b"phalanx passwords 1");
         let key =
@@ -39,16 +40,17 @@ impl Passwords {
         Self(seals.iter().map(key).collect())
     }
 
-    /// The password of a client or a user.
+    /// Returns the password of a client or user.
     pub(crate) fn of(&self, holder: Holder<'_>) -> String {
         made(self.0.first().expect("a control node has the key of its cluster"), holder)
     }
 
-    /// Whether a client has shown the right one, or that of an older secret which still counts.
+    /// Returns whether the password is correct for the current secret or for an older one that is still
+    /// accepted.
     pub(crate) fn is_right(&self, holder: Holder<'_>, password: &[u8]) -> bool {
         self.0.iter().any(|key| {
             let right = made(key, holder);
-            // Two hashes are compared in constant time, whatever the lengths.
+            // Comparing hashes takes constant time, regardless of the passwords' lengths.
             blake3::keyed_hash(key, password) == blake3::keyed_hash(key, right.as_bytes())
         })
     }
@@ -57,7 +59,7 @@ impl Passwords {
 fn made(key: &[u8; blake3::KEY_LEN], holder: Holder<'_>) -> String {
     let mut password = holder.form().to_owned();
     for byte in &proof(key, holder).as_bytes()[..PROOF_BYTES] {
-        write!(password, "{byte:02x}").expect("a text takes any text");
+        write!(password, "{byte:02x}").expect("writing to a string cannot fail");
     }
     password
 }
@@ -65,7 +67,7 @@ fn made(key: &[u8; blake3::KEY_LEN], holder: Holder<'_>) -> String {
 fn proof(key: &[u8; blake3::KEY_LEN], holder: Holder<'_>) -> blake3::Hash {
     match holder {
         Holder::Client(id) => blake3::keyed_hash(key, id.as_bytes()),
-        // No text has this byte, so that no client's id makes the password of a user.
+        // 0xff never occurs in UTF-8, so no client ID can yield a user's password.
         Holder::User(user) => blake3::keyed_hash(key, &[&[0xff][..], user.as_bytes()].concat()),
     }
 }
@@ -75,7 +77,7 @@ pub(super) mod tests {
     use super::Holder::{Client, User};
     use super::*;
 
-    /// The seal of one cluster of many.
+    /// A fake cluster seal. Different numbers represent different secrets.
     pub(in super::super) struct Sealed(pub(in super::super) u8);
 
     impl ClusterSeal for Sealed {
@@ -88,7 +90,7 @@ pub(super) mod tests {
         }
     }
 
-    /// The seals of a cluster that changes its secret.
+    /// A fake seal for a cluster that is rotating from secret 1 to secret 2.
     struct Changing;
 
     impl ClusterSeal for Changing {
@@ -110,7 +112,7 @@ pub(super) mod tests {
         let steps = [Passwords::new(&Sealed(1)), Passwords::new(&Changing), Passwords::new(&Sealed(2))];
         let holder = User("anna");
         let made = [0, 1, 2].map(|step: usize| steps[step].of(holder));
-        assert_eq!(made[1], made[2], "the present secret makes them");
+        assert_eq!(made[1], made[2], "passwords must be derived from the current secret");
         let is_right =
             |step: usize| steps.each_ref().map(|step_of| step_of.is_right(holder, made[step].as_bytes()));
         assert_eq!([is_right(0), is_right(2)], [[true, true, false], [false, true, true]]);
@@ -127,14 +129,14 @@ pub(super) mod tests {
             assert_eq!(
                 password,
                 Passwords::new(&Sealed(1)).of(holder),
-                "all control nodes make the same one"
+                "all control nodes must derive the same password"
             );
             assert!(password.starts_with(holder.form()) && password.len() == 3 + 2 * PROOF_BYTES);
             let password = password.as_bytes();
             assert!(ours.is_right(holder, password) && !theirs.is_right(holder, password));
             assert!(others.iter().all(|other| !ours.is_right(*other, password)));
             assert!(!ours.is_right(holder, b"") && !ours.is_right(holder, &password[..20]));
-            // Nor does its proof in the other form.
+            // The same MAC with the other prefix is rejected too.
             let other_form = [&ours.of(others[1]).as_bytes()[..3], &password[3..]].concat();
             assert!(!ours.is_right(others[1], &other_form));
         }

@@ -1,5 +1,5 @@
-//! How many clients may have a connection: as many as the system lets this process have files open, without those that the rest of the
-//! node needs. Clients that have not said who they are take no place of one that has.
+//! Limits MQTT connections to the process's open-file limit, minus a reserve for the rest of the node.
+//! Unauthenticated clients have separate slots, so they cannot displace authenticated ones.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, LazyLock, Mutex, PoisonError};
@@ -9,33 +9,33 @@ use tokio::time::{Duration, Instant, sleep};
 
 use crate::topics::seldom::Seldom;
 
-/// How many files are left for the store, links, and jobs.
+/// The number of file descriptors reserved for the store, links and jobs.
 const SPARE_FILES: usize = 256;
 
-/// How many clients may be about to introduce themselves at once.
+/// The maximum number of concurrent handshakes.
 const INTRODUCING_MAX: usize = 1_024;
 
-/// How long a client has to introduce itself, however many others wait. After a storm all come at once, and a machine that is busy with
-/// their handshakes must not cut off those that it has begun with.
+/// How long a handshake is protected from eviction, however many clients are waiting. After an outage all
+/// clients reconnect at once, and a busy machine must not abort the handshakes that it has started.
 const GRACE: Duration = Duration::from_secs(3);
 
-/// How long a new client waits until it is seen whether another one has introduced itself.
+/// The interval at which a new client checks for a free handshake slot.
 const LOOK_PAUSE: Duration = Duration::from_millis(20);
 
-/// Those of this process, whose nodes and listeners share its files.
+/// The process-wide slots. All nodes and listeners in a process share its open-file limit.
 static PLACES: LazyLock<Arc<Places>> = LazyLock::new(|| Arc::new(Places::new(open_files_max())));
 
-/// The places for connections of clients.
+/// The slots that limit the number of MQTT connections.
 #[derive(Debug)]
 pub(super) struct Places {
     introduced: Arc<Semaphore>,
-    /// Those that are taken by clients that have still to introduce themselves, the oldest first.
+    /// The occupied handshake slots, oldest first.
     introducing: Mutex<VecDeque<(Instant, oneshot::Sender<()>)>>,
     introducing_max: usize,
     refused: Mutex<Seldom>,
 }
 
-/// The place of a client that has still to introduce itself. It ends when a later one needs it.
+/// A handshake slot. It resolves when a newer client evicts its holder.
 pub(super) type Introducing = oneshot::Receiver<()>;
 
 impl Places {
@@ -43,7 +43,7 @@ impl Places {
         PLACES.clone()
     }
 
-    /// Where a process may have so many files open.
+    /// Creates the slots for an open-file limit of `files`.
     pub(super) fn new(files: usize) -> Self {
         let connections = files.saturating_sub(SPARE_FILES).max(files / 2);
         let introducing_max = (connections / 4).clamp(1, INTRODUCING_MAX);
@@ -56,8 +56,7 @@ impl Places {
         }
     }
 
-    /// Waits for a place for a client that comes. Where none is free, the one that has been silent for longest loses its own, after a
-    /// while.
+    /// Waits for a handshake slot. If none is free, evicts the oldest handshake once it has had [`GRACE`].
     pub(super) async fn introduce(&self) -> Introducing {
         loop {
             match self.try_introduce(Instant::now()) {
@@ -80,7 +79,8 @@ impl Places {
         Some(place)
     }
 
-    /// A place for a client that has introduced itself, until its connection ends.
+    /// Takes a slot for an authenticated client, to hold until its connection closes. Returns `None` if none
+    /// is free.
     pub(super) fn let_in(&self) -> Option<OwnedSemaphorePermit> {
         let place = self.introduced.clone().try_acquire_owned().ok();
         if place.is_none()
@@ -88,8 +88,8 @@ impl Places {
         {
             tracing::warn!(
                 count,
-                "clients of MQTT are refused, since this process may have no more files open: raise that limit \
-                 (LimitNOFILE of systemd, ulimit -n), or add a control node"
+                "refusing MQTT clients because the open-file limit is reached; raise it (systemd's \
+                 LimitNOFILE, or ulimit -n), or add a control node"
             );
         }
         place
@@ -123,15 +123,18 @@ mod tests {
 
     #[tokio::test]
     async fn silent_clients_keep_no_other_one_out() {
-        // Two for those that introduce themselves, and six for others.
+        // Two handshake slots and six connection slots.
         let places = Places::new(16);
         let start = Instant::now();
         let mut silent: Vec<Introducing> = (0..2).filter_map(|_| places.try_introduce(start)).collect();
-        assert!(places.try_introduce(start + GRACE / 2).is_none(), "each has a while");
+        assert!(
+            places.try_introduce(start + GRACE / 2).is_none(),
+            "a handshake must not be evicted during its grace period"
+        );
         let is_over = |place: &mut Introducing| place.try_recv() == Err(oneshot::error::TryRecvError::Closed);
         let mut next = places.try_introduce(start + GRACE).unwrap();
         assert_eq!(silent.iter_mut().map(is_over).collect::<Vec<_>>(), [true, false]);
-        // One that was let in makes room at once.
+        // A finished handshake frees its slot immediately.
         silent.clear();
         assert!(places.try_introduce(start + GRACE).is_some() && !is_over(&mut next));
 

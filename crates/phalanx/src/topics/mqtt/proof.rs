@@ -1,4 +1,4 @@
-//! How clients show who they are, and what that proves: only this counts for their rules.
+//! Authentication of MQTT clients. Access rules apply only to the authenticated identity.
 
 use std::sync::Arc;
 
@@ -7,22 +7,22 @@ use phalanx_mqtt::{Connect, Identity, Refused, WorkerClient};
 
 use super::passwords::{Holder, Passwords};
 
-/// How clients show who they are.
+/// The method by which a listener authenticates MQTT clients.
 #[derive(Clone)]
 pub(super) enum Proof {
-    /// They need not.
+    /// No authentication.
     None,
-    /// By a password that follows from the secrets that the cluster has now.
+    /// A password derived from the cluster's current secrets.
     Password(Arc<dyn ClusterSeal>),
-    /// By a certificate, which TLS has checked.
+    /// A client certificate that TLS has verified.
     Certificate,
-    /// By the link of the worker on which the client runs: it is this one.
+    /// The link of the worker on which the given client runs.
     Worker(WorkerClient),
 }
 
 impl Proof {
-    /// Who a client is, by its first packet and the names in its certificate. Its user name is what it says, and no part of that unless it is
-    /// proved.
+    /// Authenticates a client from its CONNECT packet and the names in its certificate. The user name that it
+    /// claims becomes part of the identity only if it is authenticated.
     pub(super) fn identity(&self, connect: &Connect, names: &[String]) -> Result<Identity, Refused> {
         let (id, user) = (&*connect.client_id, connect.user.as_deref().unwrap_or_default());
         let password = connect.password.as_deref().unwrap_or_default();
@@ -30,7 +30,7 @@ impl Proof {
         match self {
             Self::Worker(client) if client.id() == id => Ok(of_client),
             _ if WorkerClient::is_reserved(id) => Err(Refused::NotAuthorized),
-            // No rules apply to it.
+            // Access rules do not apply on an open listener.
             Self::None => Ok(Identity { user: connect.user.clone(), is_open: true }),
             Self::Certificate if names.iter().any(|name| name == id) => Ok(of_client),
             Self::Password(seal) => {
@@ -48,8 +48,8 @@ impl Proof {
     }
 }
 
-/// Whether the clients of a user may have this id: none, or one that begins with the user's name and a colon. Else they could take the
-/// connections and the topics of others.
+/// Returns whether a user's client may use this ID: it must be empty or start with the user name and a colon.
+/// Otherwise users could take over other clients' connections and topics.
 fn may_have(user: &str, id: &str) -> bool {
     !user.is_empty() && (id.is_empty() || id.split_once(':').is_some_and(|(owner, _)| owner == user))
 }
@@ -81,7 +81,11 @@ mod tests {
             proof.identity(&connect(id, user, password), &["device".to_owned()]).map(|identity| identity.user)
         };
         let proof = Proof::Password(Arc::new(Sealed(1)));
-        assert_eq!(identity(&proof, "device", "anna", &device), Ok(None), "it is the device, of no user");
+        assert_eq!(
+            identity(&proof, "device", "anna", &device),
+            Ok(None),
+            "a client's password must not authenticate the user name"
+        );
         assert_eq!(identity(&Proof::Certificate, "device", "anna", ""), Ok(None));
         assert_eq!(identity(&Proof::Certificate, "other", "anna", ""), Err(Refused::BadCredentials));
         for id in ["", "anna:", "anna:phone", "anna:a:b"] {
@@ -90,7 +94,11 @@ mod tests {
         for (id, user) in
             [("device", "anna"), ("anna", "anna"), ("admin:a", "anna"), ("admin:a", "admin"), ("", "")]
         {
-            assert_eq!(identity(&proof, id, user, &anna), Err(Refused::BadCredentials), "{id} of {user}");
+            assert_eq!(
+                identity(&proof, id, user, &anna),
+                Err(Refused::BadCredentials),
+                "client {id}, user {user}"
+            );
         }
     }
 

@@ -1,4 +1,4 @@
-//! Who may publish and read which topics: the same at all control nodes, since they write it down in a table that all know.
+//! Access rules for publishing and subscribing, kept in a metadata table that all control nodes share.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,18 +15,18 @@ use crate::shared::metadata::{MetadataHandle, SetError};
 use crate::shared::tables::{Declared, table};
 use crate::topics::{Inbox, Stopped};
 
-/// The last writer wins.
+/// The table of access rules. The last writer wins.
 pub(crate) const TABLE: Declared = ("topic-rules", Wins::LastWriter);
 
-/// The form of a value of this version.
+/// The format version of a stored rule.
 const FORM: u8 = 1;
 
-/// How long clients wait for this node to hear the rules from others.
+/// How long clients are held back while this node fetches the rules from other control nodes.
 const KNOWN_WITHIN: Duration = Duration::from_secs(5);
 
-/// Why a rule was not written down. Nothing has changed.
+/// An error saving a change to the access rules. Nothing has changed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("the rule cannot be written down: {0}")]
+#[error("cannot save the rule change: {0}")]
 pub struct RuleChangeError(String);
 
 impl From<SetError> for RuleChangeError {
@@ -35,7 +35,7 @@ impl From<SetError> for RuleChangeError {
     }
 }
 
-/// The rules, as they are written down.
+/// A handle to the access rules in the cluster metadata.
 #[derive(Clone)]
 pub(crate) struct RuleTable(MetadataHandle);
 
@@ -49,7 +49,7 @@ impl RuleTable {
         Ok(self.0.set(key(&value), value).await?)
     }
 
-    /// Takes a rule back. Says whether there was such a one.
+    /// Removes a rule. Returns whether it existed.
     pub(crate) async fn revoke(&self, rule: &Rule) -> Result<bool, RuleChangeError> {
         let key = key(&encode(rule));
         let was_there = self.0.value(key.clone()).await.is_some();
@@ -57,7 +57,7 @@ impl RuleTable {
         Ok(was_there)
     }
 
-    /// All of them, in their order. What a later version has written is left out.
+    /// Returns all rules, sorted. Rules written by a later version are skipped.
     pub(crate) async fn list(&self) -> Vec<Rule> {
         let table = self.0.table(table(TABLE.0)).await;
         let mut rules: Vec<Rule> = table.iter().filter_map(|(_, value)| decode(value)).collect();
@@ -65,15 +65,15 @@ impl RuleTable {
         rules
     }
 
-    /// Waits until this node has asked the others for the rules.
+    /// Waits until this node has synced the rules with the other control nodes.
     async fn are_known(&self, inbox: &Inbox) {
         inbox.is_formed().await;
-        // The others that it has met by now are known to the table's keeper once it answers.
+        // A round trip to the metadata driver ensures that it has seen the current members.
         self.list().await;
         self.0.has_asked().await;
     }
 
-    /// Tells the service each change, until the node stops.
+    /// Sends every change of the rules to the service until the node stops.
     async fn tell_changes(self, inbox: Inbox, mut changes: watch::Receiver<u64>, mut told: Vec<Rule>) {
         while changes.changed().await.is_ok() {
             let rules = self.list().await;
@@ -85,19 +85,21 @@ impl RuleTable {
     }
 }
 
-/// From the first call on the service follows the rules. Returns once it has those of the other control nodes, or these do not answer.
+/// Starts forwarding the rules to the service on the first call. Returns once the rules have synced, or after
+/// [`SYNC_TIMEOUT`].
 pub(super) async fn follow(inbox: &Inbox) {
     let begin = || async {
         let table = RuleTable::new(inbox.parts().metadata.clone());
         if timeout(KNOWN_WITHIN, table.are_known(inbox)).await.is_err() {
             tracing::warn!(
-                "other control nodes have not told yet what clients of MQTT may do: until then these may be denied what they are allowed"
+                "timed out fetching the MQTT access rules from other control nodes; clients may be \
+                 wrongly denied until they arrive"
             );
         }
         let mut changes = table.0.changes();
         changes.mark_unchanged();
         let rules = table.list().await;
-        // A node that stops has no clients.
+        // A stopping node has no clients.
         if tell(inbox, &rules).await.is_ok() {
             let telling = table.tell_changes(inbox.clone(), changes, rules);
             inbox.parts().spawn.spawn_topics(Box::pin(telling));
@@ -112,7 +114,7 @@ async fn tell(inbox: &Inbox, rules: &[Rule]) -> Result<(), Stopped> {
 
 fn key(value: &[u8]) -> Key {
     let name = blake3::hash(value).to_hex();
-    Key::new(table(TABLE.0), name.as_str()).expect("digits are a short name")
+    Key::new(table(TABLE.0), name.as_str()).expect("a hex hash is a valid key name")
 }
 
 fn encode(rule: &Rule) -> Bytes {
@@ -129,7 +131,7 @@ fn encode(rule: &Rule) -> Bytes {
         Action::Both => 2,
     };
     let value = postcard::to_stdvec(&(FORM, kind, who, action, rule.filter()));
-    value.expect("numbers and texts always encode").into()
+    value.expect("numbers and strings always encode").into()
 }
 
 fn decode(value: &[u8]) -> Option<Rule> {
@@ -155,7 +157,7 @@ fn decode(value: &[u8]) -> Option<Rule> {
 mod tests {
     use super::*;
 
-    /// What is stored now opens in each later version.
+    /// Later versions must be able to read stored rules.
     #[test]
     fn rules_are_stored_in_the_form_of_their_first_version() {
         let rule = Rule::new(Who::Client("c".to_owned()), Action::Subscribe, "a/%c").unwrap();
@@ -169,7 +171,7 @@ mod tests {
                 assert_eq!(decode(&encode(&rule)), Some(rule));
             }
         }
-        assert_eq!(decode(&[2, 0, 0, 0, 1, b'a']), None, "of a later version");
+        assert_eq!(decode(&[2, 0, 0, 0, 1, b'a']), None, "a later format must be skipped");
         assert_eq!(decode(&[1, 0, 0, 0, 2, b'a', b'#']), None);
     }
 }

@@ -1,4 +1,4 @@
-//! Where clients of MQTT are let in, and how they show who they are.
+//! The settings of an MQTT listener: its address, transport and authentication.
 
 use std::io;
 use std::net::SocketAddr;
@@ -10,10 +10,10 @@ use rustls::ServerConfig;
 use super::certificate::{self, MqttCertificate};
 use super::web::{Web, WebOrigin};
 
-/// Where a control node takes clients of MQTT in. Without more they come over TCP, with a
-/// [password](crate::Topics::mqtt_password) each.
+/// The settings of a control node's MQTT listener. By default, clients connect over TCP and each needs a
+/// [password](crate::Topics::mqtt_password).
 #[derive(Debug, Clone)]
-#[must_use = "give it to `Topics::listen_mqtt`"]
+#[must_use = "pass it to `Topics::listen_mqtt`"]
 pub struct Mqtt {
     pub(super) listen: SocketAddr,
     pub(super) is_open: bool,
@@ -22,7 +22,7 @@ pub struct Mqtt {
     origins: Vec<WebOrigin>,
 }
 
-/// The files of TLS, as they are.
+/// The unparsed PEM data for a TLS listener.
 #[derive(Debug, Clone)]
 pub(super) struct Tls {
     certificate: Vec<u8>,
@@ -31,50 +31,51 @@ pub(super) struct Tls {
     shown: MqttCertificate,
 }
 
-/// Why no clients of MQTT are let in.
+/// An error starting an MQTT listener or renewing its certificate.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum MqttError {
-    /// Clients without a proof are let in on the loopback interface only.
+    /// A listener without authentication was given an address that is not a loopback address.
     #[error(
-        "{listen} is open to other machines: give clients passwords or certificates, or listen on 127.0.0.1"
+        "{listen} is open to other machines; require passwords or client certificates, or listen on \
+         127.0.0.1"
     )]
     OpenToOthers {
-        /// Where it was to listen.
+        /// The requested listen address.
         listen: SocketAddr,
     },
-    /// The system does not let this program listen there.
+    /// The address could not be bound.
     #[error("cannot listen on {listen}: {error}")]
     Listen {
-        /// Where.
+        /// The requested listen address.
         listen: SocketAddr,
-        /// What the system says.
+        /// The underlying I/O error.
         #[source]
         error: io::Error,
     },
-    /// The certificate, its key or the authorities cannot be used.
+    /// The certificate, its private key or the client CA certificates are invalid.
     #[error("{what}: {error}")]
     Certificate {
-        /// Which of them.
+        /// A message that names the invalid item.
         what: &'static str,
-        /// Why.
+        /// The reason why the item is invalid.
         error: String,
     },
-    /// This node's network has no TCP.
-    #[error("the network of this node has no TCP")]
+    /// The node's network does not support TCP.
+    #[error("this node's network does not support TCP")]
     NoTcp,
-    /// The node stops.
-    #[error("the node stops")]
+    /// The node is stopping.
+    #[error("the node is stopping")]
     Stopped,
 }
 
 impl Mqtt {
-    /// Over TCP. What clients send, passwords too, can be read on the way.
+    /// Creates settings for plain TCP. All traffic, including passwords, is unencrypted.
     pub fn tcp(listen: SocketAddr) -> Self {
         Self { listen, is_open: false, tls: None, is_web: false, origins: Vec::new() }
     }
 
-    /// Over TLS, with a chain of certificates and its key, both in PEM.
+    /// Creates settings for TLS, with a certificate chain and its private key in PEM.
     pub fn tls(listen: SocketAddr, certificate: impl Into<Vec<u8>>, key: impl Into<Vec<u8>>) -> Self {
         let key = Arc::new(zeroize::Zeroizing::new(key.into()));
         let tls = Some(Tls {
@@ -86,8 +87,8 @@ impl Mqtt {
         Self { tls, ..Self::tcp(listen) }
     }
 
-    /// Lets clients in by certificates of these authorities, in PEM, instead of passwords. A certificate names the ids that its client may
-    /// have. It has no effect without TLS.
+    /// Authenticates clients with certificates from these CAs (in PEM) instead of passwords. A client's ID
+    /// must be one of the DNS names in its certificate. Has no effect without TLS.
     pub fn client_authorities(mut self, authorities: impl Into<Vec<u8>>) -> Self {
         if let Some(tls) = &mut self.tls {
             tls.clients = Some(authorities.into());
@@ -95,42 +96,46 @@ impl Mqtt {
         self
     }
 
-    /// The certificate that clients are shown here, to be renewed while they come; `None` without TLS. Clones of these settings have the same.
+    /// Returns a handle for renewing the listener's certificate while it runs, or `None` without TLS. Clones
+    /// of these settings share the certificate.
     #[must_use]
     pub fn certificate(&self) -> Option<MqttCertificate> {
         self.tls.as_ref().map(|tls| tls.shown.clone())
     }
 
-    /// Over WebSocket, for web pages and others: at any path, with the subprotocol `mqtt`. With TLS that is `wss`.
+    /// Accepts MQTT over WebSocket, for example from web pages, at any path and with the subprotocol `mqtt`.
+    /// With TLS, this is `wss`.
     pub fn websocket(mut self) -> Self {
         self.is_web = true;
         self
     }
 
-    /// Lets web pages of a site connect over WebSocket. Browsers say of which site a page is, and pages of others are refused: else
-    /// any page that a person opens could reach what only this machine or network may.
+    /// Allows web pages from `origin` to connect over WebSocket. Pages from other sites are refused, because
+    /// otherwise any page that a user opens could reach a listener that is private to this machine or
+    /// network.
     pub fn allow_origin(mut self, origin: WebOrigin) -> Self {
         self.origins.push(origin);
         self
     }
 
-    /// Lets each client in, to all topics. Only on the loopback interface.
+    /// Disables authentication and access rules, so that any client can use all topics. Allowed only on a
+    /// loopback address.
     pub fn open(mut self) -> Self {
         self.is_open = true;
         self
     }
 
-    /// Whether clients have to have a certificate.
+    /// Returns whether clients must present a certificate.
     pub(super) fn wants_certificates(&self) -> bool {
         self.tls.as_ref().is_some_and(|tls| tls.clients.is_some())
     }
 
-    /// What a client has to show before it speaks MQTT, where it comes over WebSocket.
+    /// Returns the WebSocket admission policy, if the listener uses WebSocket.
     pub(super) fn web(&self) -> Option<Web> {
         self.is_web.then(|| Web { origins: self.origins.clone(), is_open: self.is_open })
     }
 
-    /// Checks what can be checked without I/O, and makes the settings of TLS.
+    /// Validates the settings without doing I/O, and builds the TLS configuration if there is one.
     pub(super) fn prepare(&self, provider: &TlsProvider) -> Result<Option<Arc<ServerConfig>>, MqttError> {
         if self.is_open && !self.listen.ip().to_canonical().is_loopback() {
             return Err(MqttError::OpenToOthers { listen: self.listen });

@@ -1,4 +1,4 @@
-//! Clients of MQTT at real sockets. What their packets mean has tests in `phalanx-mqtt`.
+//! Tests of MQTT clients on real sockets. The protocol logic is tested in `phalanx-mqtt`.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use crate::seams::ByteStream;
 use crate::topics::tests::cluster;
 use crate::{Config, Control, Mqtt, MqttError, Secret, SystemEntropy, Topic, TopicAction, TopicRule, Who};
 
-/// How long anything here may take on a busy machine.
+/// A timeout that is long enough for any step on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 const ACCEPTED: u8 = 0;
@@ -32,7 +32,7 @@ pub(super) fn loopback() -> SocketAddr {
     SocketAddr::from(([127, 0, 0, 1], 0))
 }
 
-/// A client of MQTT 3.1.1, as bytes.
+/// A minimal MQTT 3.1.1 client that reads and writes raw bytes.
 struct Device(Box<dyn ByteStream>);
 
 fn text(text: &str) -> Vec<u8> {
@@ -48,7 +48,7 @@ impl Device {
         Self(Box::new(TcpStream::connect(address).await.unwrap()))
     }
 
-    /// Introduces itself. Returns the code of the answer.
+    /// Sends CONNECT and returns the CONNACK code.
     async fn introduce(&mut self, id: &str, password: Option<&str>) -> u8 {
         let flags = if password.is_some() { 0b1100_0010 } else { 0b10 };
         let mut body = [&text("MQTT")[..], &[4, flags, 0, 60], &text(id)].concat();
@@ -60,7 +60,7 @@ impl Device {
         code
     }
 
-    /// Introduces itself, and leaves its last words to the server.
+    /// Sends CONNECT with a will, and asserts that it is accepted.
     async fn introduce_with_will(&mut self, id: &str, topic: &str, words: &str) {
         let body = [&text("MQTT")[..], &[4, 0b110, 0, 60], &text(id), &text(topic), &text(words)].concat();
         self.0.write_all(&packet(0x10, &body)).await.unwrap();
@@ -69,11 +69,11 @@ impl Device {
 
     async fn read(&mut self, count: usize) -> Vec<u8> {
         let mut bytes = vec![0; count];
-        timeout(PATIENCE, self.0.read_exact(&mut bytes)).await.expect("an answer comes").unwrap();
+        timeout(PATIENCE, self.0.read_exact(&mut bytes)).await.expect("a response should arrive").unwrap();
         bytes
     }
 
-    /// Subscribes, and returns the code of the answer.
+    /// Subscribes and returns the SUBACK code.
     async fn subscribe(&mut self, filter: &str) -> u8 {
         self.0.write_all(&packet(0x82, &[&[0, 1][..], &text(filter), &[0]].concat())).await.unwrap();
         let [0x90, 3, 0, 1, code] = *self.read(5).await else { panic!("no SUBACK") };
@@ -84,7 +84,7 @@ impl Device {
         self.0.write_all(&packet(0x30, &[&text(topic), payload.as_bytes()].concat())).await.unwrap();
     }
 
-    /// The next message, of QoS 0.
+    /// Asserts that the next packet is the given QoS 0 message.
     async fn hears(&mut self, topic: &str, payload: &str) {
         let expected = packet(0x30, &[&text(topic), payload.as_bytes()].concat());
         assert_eq!(self.read(expected.len()).await, expected);
@@ -110,7 +110,11 @@ async fn clients_and_programs_hear_each_other() {
     assert_eq!((clients.len(), clients[0].id.as_str(), clients[0].subscriptions), (1, "device", 1));
     assert!(topics.mqtt_clients(Some("device")).await.is_empty());
     assert!(topics.kick_mqtt_client("device").await && !topics.kick_mqtt_client("other").await);
-    assert_eq!(timeout(PATIENCE, device.0.read(&mut [0; 8])).await.unwrap().unwrap(), 0, "it is closed");
+    assert_eq!(
+        timeout(PATIENCE, device.0.read(&mut [0; 8])).await.unwrap().unwrap(),
+        0,
+        "the connection must be closed"
+    );
 }
 
 #[tokio::test]
@@ -133,7 +137,7 @@ async fn a_password_opens_its_own_topics_and_rules_open_others() {
     let rule = TopicRule::new(Who::Client("device".to_owned()), TopicAction::Both, "plant/#").unwrap();
     topics.allow(&rule).await.unwrap();
     assert_eq!(topics.rules().await, std::slice::from_ref(&rule));
-    // The service hears of it a moment later.
+    // The rule reaches the service a moment later.
     let allowed = async { while device.subscribe("plant/heat").await != 0 {} };
     timeout(PATIENCE, allowed).await.unwrap();
     device.publish("plant/heat", "21").await;
@@ -149,7 +153,7 @@ async fn rules_for_a_user_are_for_those_that_prove_it() {
     topics.allow(&rule).await.unwrap();
     let address = topics.listen_mqtt(Mqtt::tcp(loopback())).await.unwrap();
     let (device, anna) = (topics.mqtt_password("device"), topics.mqtt_user_password("anna"));
-    // Each says that it is anna.
+    // Each client sends the user name `anna`.
     for (id, password, code) in [("device", &device, 0x80), ("anna:phone", &anna, 0), ("", &anna, 0)] {
         let mut client = Device::tcp(address).await;
         assert_eq!(client.introduce(id, Some(password)).await, ACCEPTED);
@@ -186,10 +190,14 @@ async fn a_node_that_stops_publishes_the_wills_of_its_clients() {
     ends.shutdown().await;
     let will = timeout(PATIENCE, wills.next()).await.unwrap().unwrap();
     assert_eq!((will.topic().as_str(), &will.payload()[..]), ("wills/device", &b"gone"[..]));
-    assert_eq!(timeout(PATIENCE, device.0.read(&mut [0; 8])).await.unwrap().unwrap(), 0, "it is closed");
+    assert_eq!(
+        timeout(PATIENCE, device.0.read(&mut [0; 8])).await.unwrap().unwrap(),
+        0,
+        "the connection must be closed"
+    );
 }
 
-/// An authority, and what it has signed for a name: the certificate and its key.
+/// Returns a certificate for `name` that `authority` has signed, and its key.
 fn signed(authority: &rcgen::Issuer<'_, rcgen::KeyPair>, name: &str) -> (rcgen::Certificate, rcgen::KeyPair) {
     let key = rcgen::KeyPair::generate().unwrap();
     let certificate = rcgen::CertificateParams::new(vec![name.to_owned()]).unwrap();
@@ -207,7 +215,7 @@ async fn a_certificate_names_the_id_of_its_client() {
         (signed(&issuer, "localhost"), signed(&issuer, "device"));
 
     let control = control().await;
-    // One that cannot be read costs no other one.
+    // An invalid CA certificate does not affect the valid ones.
     let damaged = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n";
     let authorities = format!("{damaged}{}", root.pem());
     let mqtt =
@@ -229,7 +237,7 @@ async fn a_certificate_names_the_id_of_its_client() {
     }
 }
 
-/// Connects, and gives the certificate that the node shows, of any authority.
+/// Connects and returns the node's certificate, or `None` if `authority` did not sign it.
 async fn shown_to(authority: &rcgen::Certificate, address: SocketAddr) -> Option<Vec<u8>> {
     let mut roots = RootCertStore::empty();
     roots.add(authority.der().clone()).unwrap();
@@ -255,7 +263,7 @@ async fn a_certificate_is_renewed_while_clients_come() {
     assert_eq!(shown_to(&former, address).await.unwrap(), former.der().to_vec());
     let foreign = certificate.renew(next.pem(), former_key.serialize_pem());
     assert!(matches!(foreign, Err(MqttError::Certificate { .. })), "{foreign:?}");
-    assert!(shown_to(&former, address).await.is_some(), "a key that does not fit changes nothing");
+    assert!(shown_to(&former, address).await.is_some(), "a mismatched key must not change the certificate");
     certificate.renew(next.pem(), next_key.serialize_pem()).unwrap();
     assert_eq!(shown_to(&next, address).await.unwrap(), next.der().to_vec());
     assert_eq!(shown_to(&former, address).await, None);

@@ -1,4 +1,5 @@
-//! Clients on workers: they come over the link of their worker, all of them on one stream, and are let in as those of sockets are.
+//! Serves the MQTT clients of workers. A worker multiplexes them on one stream of its link, and they are
+//! admitted like socket clients.
 
 use std::collections::BTreeMap;
 use std::future::pending;
@@ -21,25 +22,25 @@ use super::proof::Proof;
 use super::rules;
 use crate::topics::{Inbox, Topics};
 
-/// How many bytes wait between a client's connection and the stream, each way.
+/// The size of the pipe between a client's connection and the stream, in each direction.
 const PIPE_BYTES: usize = 64 << 10;
 
-/// How many bytes a piece has at most. Other clients of the worker have their turn after each piece.
+/// The maximum size of a chunk. The worker's other clients get a turn after each chunk.
 const PIECE_BYTES_MAX: usize = 16 << 10;
 
-/// How many pieces of all clients wait for the stream. More waits in the mailboxes.
+/// The number of chunks, from all clients, queued for the stream. Further data stays in the mailboxes.
 const PIECES_MAX: usize = 8;
 
-/// Where a worker is whose link does not say it.
+/// The placeholder address for a worker whose link has none.
 const NOWHERE: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
 
-/// The clients of workers take no files, so that they have places of their own.
+/// Separate, unlimited slots for workers' clients, which use no file descriptors.
 static PLACES: LazyLock<Arc<Places>> = LazyLock::new(|| Arc::new(Places::new(usize::MAX)));
 
 impl Topics {
-    /// Serves the clients of a worker until its stream ends. The link has proved who the worker is.
+    /// Serves a worker's clients until its stream ends. The link has already authenticated the worker.
     pub(crate) async fn serve_worker(&self, worker: &NodeId, address: Option<SocketAddr>, stream: Stream) {
-        // Else its first clients would be denied what they may do.
+        // Load the rules first, or the worker's first clients would be wrongly denied.
         rules::follow(&self.0).await;
         let Stream { sink, source } = stream;
         let (pieces, to_say) = mpsc::channel(PIECES_MAX);
@@ -51,7 +52,7 @@ impl Topics {
             present: BTreeMap::new(),
             add,
         };
-        // What is left of the clients ends with the others.
+        // When one of these ends, all of the worker's connections end.
         tokio::select! {
             biased;
             () = visitors.hear(source) => {}
@@ -61,24 +62,24 @@ impl Topics {
     }
 }
 
-/// The clients of a worker that have a connection.
+/// The connected clients of one worker.
 struct Visitors {
     worker: NodeId,
     address: SocketAddr,
     inbox: Inbox,
     present: BTreeMap<u32, Visitor>,
-    /// Where connections go whose words are to be passed on.
+    /// The channel for new connections whose output must be forwarded to the worker.
     add: mpsc::Sender<Leaving>,
 }
 
-/// The way to a client's connection.
+/// The inbound side of a worker client's connection.
 struct Visitor {
     pipe: WriteHalf<DuplexStream>,
-    /// How many bytes the client takes.
+    /// The number of additional bytes that the client will accept.
     room: Arc<Semaphore>,
 }
 
-/// What a connection says to its client.
+/// The outbound side of a worker client's connection.
 struct Leaving {
     client: u32,
     pipe: ReadHalf<DuplexStream>,
@@ -86,7 +87,8 @@ struct Leaving {
 }
 
 impl Visitors {
-    /// Hands what clients say to their connections, until the worker breaks the protocol, or the stream ends.
+    /// Dispatches the worker's frames to the clients' connections, until the stream ends or the worker
+    /// violates the protocol.
     async fn hear(mut self, mut source: Box<dyn FrameSource>) {
         while let Ok(Some(frame)) = source.next().await {
             let Ok(TopicsPiece { client, says }) = TopicsPiece::from_frame(&frame) else { return };
@@ -96,7 +98,8 @@ impl Visitors {
                         return;
                     }
                     if let Some(visitor) = self.present.get_mut(&client) {
-                        // A connection that has ended takes nothing more; the client hears of it.
+                        // Writes to a closed connection are dropped. The client is notified of the close
+                        // separately.
                         let _ = visitor.pipe.write_all(&bytes).await;
                     }
                 }
@@ -116,7 +119,8 @@ impl Visitors {
         }
     }
 
-    /// Begins a connection. `None`: no client has such a number, or this node stops.
+    /// Opens a connection for a client. Returns `None` if the number is out of range or this node is
+    /// stopping.
     async fn let_in(&mut self, client: u32) -> Option<()> {
         let proof = Proof::Worker(WorkerClient::new(self.worker.as_str(), client)?);
         let (ours, theirs) = tokio::io::duplex(PIPE_BYTES);
@@ -133,7 +137,7 @@ impl Visitors {
     }
 }
 
-/// Passes on what all connections say.
+/// Forwards the output of all connections.
 async fn pass_all_on(mut added: mpsc::Receiver<Leaving>, pieces: mpsc::Sender<TopicsPiece>) {
     let mut all = FuturesUnordered::new();
     loop {
@@ -154,7 +158,7 @@ async fn pass_all_on(mut added: mpsc::Receiver<Leaving>, pieces: mpsc::Sender<To
 }
 
 impl Leaving {
-    /// Passes on what one connection says, as far as its client has room, and that it has ended.
+    /// Forwards one connection's output within the client's credit, followed by an end marker.
     async fn pass_on(mut self, pieces: mpsc::Sender<TopicsPiece>) {
         let client = self.client;
         while let Some(bytes) = self.next().await {
@@ -162,23 +166,23 @@ impl Leaving {
                 return;
             }
         }
-        // Without a stream the client knows it.
+        // If the stream is gone, the client already knows that the connection has ended.
         let _ = pieces.send(TopicsPiece { client, says: TopicsSays::End }).await;
     }
 
     async fn next(&mut self) -> Option<Bytes> {
-        // It is never closed.
+        // The semaphore is never closed.
         self.room.acquire().await.ok()?.forget();
         let more = self.room.available_permits().min(PIECE_BYTES_MAX - 1);
         let mut bytes = BytesMut::new();
         let count = (&mut self.pipe).take(more as u64 + 1).read_buf(&mut bytes).await.ok()?;
-        // Nothing else takes room.
+        // Nothing else consumes credit, so these permits are still available.
         self.room.forget_permits(count.saturating_sub(1));
         (count > 0).then(|| bytes.freeze())
     }
 }
 
-/// Writes to the worker.
+/// Writes the queued chunks to the worker's stream.
 async fn say(mut sink: Box<dyn FrameSink>, mut pieces: mpsc::Receiver<TopicsPiece>) {
     let mut next = Vec::with_capacity(PIECES_MAX);
     while pieces.recv_many(&mut next, PIECES_MAX).await > 0 {

@@ -1,4 +1,5 @@
-//! Writes to the clients, on the service's task: a write that the system takes at once wakes no other task.
+//! Writes to MQTT clients from the service's task, so that a write that completes immediately wakes no other
+//! task.
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -17,35 +18,35 @@ use tokio::io::{AsyncWrite, AsyncWriteExt, WriteHalf};
 use tokio::task::unconstrained;
 use tokio::time::{Duration, sleep, timeout};
 
-/// The writing half of a connection.
+/// The write half of an MQTT connection.
 pub(super) type Writer = WriteHalf<Box<dyn ByteStream>>;
 
-/// How long a client may take to read its last words.
+/// How long a closing client may take to read its final packet.
 const GOODBYE: Duration = Duration::from_secs(2);
 
-/// How long a client may read nothing at all: then it is gone, or as good as that. The system tells of every 128 KiB or so that it has read,
-/// which takes a slow line a minute or more.
+/// How long a client may read nothing before it counts as lost. The OS reports progress only every 128 KiB or
+/// so, which can take over a minute on a slow network.
 const STUCK: Duration = Duration::from_secs(180);
 
-/// The writing halves of all connections.
+/// The write halves of all MQTT connections.
 #[derive(Default)]
 pub(super) struct Writers {
-    /// Those that are free. Each message looks one up, and nothing iterates.
+    /// The idle writers. A hash map, because every message looks one up and nothing iterates over them.
     free: FxHashMap<ConnectionId, Writer>,
-    /// What ends a write before its client has read all.
+    /// The handles for aborting writes in progress.
     writing: FxHashMap<ConnectionId, AbortHandle>,
-    /// Those that end when they are free, with their last words.
+    /// The connections to close after their current write, each with its final packet.
     closing: BTreeMap<ConnectionId, Bytes>,
-    /// Those that wait until the system takes more.
+    /// The writes that are waiting for their sockets to accept more data.
     busy: FuturesUnordered<BoxFuture<'static, (ConnectionId, io::Result<Writer>)>>,
 }
 
-/// What has become of a write.
+/// The outcome of a write to a client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::topics) enum Written {
-    /// All of it is sent.
+    /// All data has been written.
     Now,
-    /// It is told later, by [`Writers::next`].
+    /// The write is in progress. [`Writers::next`] reports its outcome.
     Later,
     /// The connection is lost.
     Lost,
@@ -56,7 +57,7 @@ impl Writers {
         self.free.insert(connection, writer);
     }
 
-    /// The connection is lost. What is still written to it ends by itself.
+    /// Removes a lost connection and aborts any write in progress.
     pub(super) fn remove(&mut self, connection: ConnectionId) {
         self.free.remove(&connection);
         self.closing.remove(&connection);
@@ -65,15 +66,16 @@ impl Writers {
         }
     }
 
-    /// Whether nothing is being written, and no last words wait.
+    /// Returns whether no write or close is pending.
     pub(super) fn is_idle(&self) -> bool {
         self.busy.is_empty() && self.closing.is_empty()
     }
 
-    /// Writes a piece. One at a time for each connection.
+    /// Writes `bytes` to a connection. Only one write per connection may be in progress.
     pub(super) fn write(&mut self, connection: ConnectionId, mut bytes: Bytes) -> Written {
         let Some(writer) = self.free.get_mut(&connection) else { return Written::Lost };
-        // Where the system takes it all, no task has to be woken for it. Tokio's budget of a task would say that it takes nothing.
+        // Try the write inline, which needs no wake-up if the socket accepts it all. Bypass tokio's
+        // cooperative budget, which would report a ready socket as pending.
         let mut context = Context::from_waker(Waker::noop());
         match pin!(unconstrained(poll_fn(|cx| poll_all(writer, cx, &mut bytes)))).poll(&mut context) {
             Poll::Ready(Ok(())) => return Written::Now,
@@ -94,7 +96,8 @@ impl Writers {
         Written::Later
     }
 
-    /// Ends a connection after its last words, and after what is being written to it: for that the client has a moment.
+    /// Closes a connection after sending its final packet. A write in progress gets [`CLOSE_TIMEOUT`] to
+    /// finish first.
     pub(super) fn close(&mut self, connection: ConnectionId, words: Bytes) {
         if let Some(writer) = self.free.remove(&connection) {
             return self.say_goodbye(connection, writer, words);
@@ -115,13 +118,14 @@ impl Writers {
                 writer.write_all(&words).await?;
                 writer.shutdown().await
             };
-            // A client that does not read them is gone all the same.
+            // The connection is closed even if the client does not read the packet.
             let _ = timeout(GOODBYE, goodbye).await;
             (connection, Err(io::ErrorKind::NotConnected.into()))
         }));
     }
 
-    /// The next connection that can be written to again, or is lost. Never, where none is written to. Cancellation safe.
+    /// Waits until a pending write completes or fails, and returns its connection. Waits forever if none is
+    /// pending. Cancellation safe.
     pub(super) async fn next(&mut self) -> (ConnectionId, Written) {
         loop {
             let Some((connection, written)) = self.busy.next().await else {
@@ -140,7 +144,8 @@ impl Writers {
     }
 }
 
-/// Writes all as the client reads it. Only one that reads nothing for too long is lost, however slow it is.
+/// Writes all bytes at the client's pace, however slow. Fails if the client reads nothing for
+/// [`STALL_TIMEOUT`].
 async fn write_slowly(writer: &mut Writer, mut bytes: Bytes) -> io::Result<()> {
     loop {
         let left = bytes.len();
@@ -154,7 +159,7 @@ async fn write_slowly(writer: &mut Writer, mut bytes: Bytes) -> io::Result<()> {
     }
 }
 
-/// Writes all, and hands it to the system where something between keeps it, as TLS does.
+/// Writes all bytes, then flushes any buffering layer such as TLS.
 fn poll_all(writer: &mut Writer, cx: &mut Context<'_>, bytes: &mut Bytes) -> Poll<io::Result<()>> {
     while bytes.has_remaining() {
         match Pin::new(&mut *writer).poll_write(cx, bytes) {
@@ -195,7 +200,11 @@ mod tests {
         assert_eq!((next, &read), ((slow, Written::Now), b"123456"));
         drop(reader);
         assert_eq!(writers.write(slow, Bytes::from_static(b"7")), Written::Lost);
-        assert_eq!(writers.write(slow, Bytes::from_static(b"7")), Written::Lost, "it stays so");
+        assert_eq!(
+            writers.write(slow, Bytes::from_static(b"7")),
+            Written::Lost,
+            "the connection must stay lost"
+        );
     }
 
     #[tokio::test(start_paused = true)]
@@ -225,7 +234,7 @@ mod tests {
         assert_eq!(start.elapsed(), GOODBYE);
         let mut read = Vec::new();
         reader.read_to_end(&mut read).await.unwrap();
-        assert_eq!(read, b"m", "the socket is free");
+        assert_eq!(read, b"m", "the socket must be closed");
     }
 
     #[tokio::test]

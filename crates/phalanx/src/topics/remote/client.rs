@@ -1,4 +1,4 @@
-//! One of a worker's clients: a subscriber, or all that publishes there.
+//! One of a worker's MQTT clients: either a subscriber or the shared publisher.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -14,22 +14,22 @@ use super::line::Line;
 use crate::topics::error::TopicSubscribeError;
 use crate::topics::queue::Queue;
 
-/// For how many seconds a control node keeps what waits for a worker that it has lost.
+/// The number of seconds for which a control node keeps the session of a disconnected worker.
 const SESSION_EXPIRY: u32 = 3_600;
 
-/// For how many seconds a client may be silent. The link says sooner when its worker is gone.
+/// The MQTT keep-alive, in seconds. It is long because the link detects a dead worker sooner.
 const KEEP_ALIVE: u16 = 3_600;
 
-/// How many messages of QoS 1 and 2 are under way to a client at most.
+/// The maximum number of QoS 1 and 2 messages in flight to a client.
 const RECEIVE_MAXIMUM: u16 = 32;
 
-/// The pause before a client comes back whose connection the control node has ended.
+/// The delay before reconnecting after the control node closes the connection.
 pub(super) const BACK_AFTER: Duration = Duration::from_secs(1);
 
-/// The same where no rule allows any more what it has subscribed to.
+/// The delay before reconnecting when the access rules no longer allow the client's subscription.
 const DENIED_FOR: Duration = Duration::from_secs(10);
 
-/// Hears that a subscription holds.
+/// The sender that receives the outcome of a subscription request.
 pub(super) type Subscribing = oneshot::Sender<Result<(), TopicSubscribeError>>;
 
 pub(super) struct Client {
@@ -37,33 +37,34 @@ pub(super) struct Client {
     pub(super) stage: Stage,
     pub(super) homes: Homes,
     pub(super) subscriber: Option<Subscriber>,
-    /// Whether it is in the queue of those that may have something to say.
+    /// Whether the client is in the service's queue of clients that may have output.
     pub(super) is_ready: bool,
-    /// Whether the last control node is gone without a word. It may be dead, and what it alone knew with it.
+    /// Whether the stream to the last control node ended abruptly. That node may have died, losing state that
+    /// only it held.
     pub(super) is_cut_off: bool,
-    /// The pause before the next connection, where the control node ends this one.
+    /// The delay before reconnecting if the control node closes the current connection.
     pub(super) back_after: Duration,
-    /// How many bytes have come for which the control node has not got new room.
+    /// The number of bytes received for which the control node has not been granted new credit.
     taken: u32,
 }
 
-/// How a client stands to the control node.
+/// The state of a client's connection to the control node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Stage {
-    /// It has no connection, and begins one then.
+    /// The client is disconnected, and may connect at the given time.
     Away(Instant),
     Connected,
-    /// Its connection ends. The next one can begin once the control node has said so too.
+    /// The connection is closing. The client can reconnect once the control node has closed its side too.
     Ending,
 }
 
-/// A program's end of a subscription.
+/// The service's state for an application's subscription.
 pub(super) struct Subscriber {
     pub(super) who: SubscriberId,
     pub(super) queue: Arc<Queue>,
-    /// Until the subscription holds for the first time, and how long that may take.
+    /// The reply channel and deadline, until the subscription is first confirmed.
     pub(super) subscribing: Option<(Subscribing, Instant)>,
-    /// Whether the program has dropped it: the control node is to forget the client.
+    /// Whether the application has dropped the subscriber, so that the control node must discard its session.
     pub(super) is_gone: bool,
 }
 
@@ -90,12 +91,12 @@ impl Client {
         }
     }
 
-    /// Whether its program has no use for it any more.
+    /// Returns whether the application has dropped this client's subscriber.
     pub(super) fn is_gone(&self) -> bool {
         self.subscriber.as_ref().is_some_and(|subscriber| subscriber.is_gone)
     }
 
-    /// Begins a connection, where it is time for one.
+    /// Connects if the client is disconnected and its reconnect delay has passed.
     pub(super) fn connect(&mut self, now: Instant, host: &Boot) {
         if !matches!(self.stage, Stage::Away(until) if until <= now) {
             return;
@@ -110,20 +111,21 @@ impl Client {
         }
     }
 
-    /// Its connection is gone, and another one may begin then.
+    /// Marks the connection as lost. The client may reconnect at `until`.
     pub(super) fn lost(&mut self, until: Instant) {
         self.end.lost();
         self.stage = Stage::Away(until);
     }
 
-    /// The control node does not take its filter. A program that has just subscribed hears why. One that was allowed it before may be so
-    /// again.
+    /// Handles the control node's rejection of the filter. A new subscription fails with an error. An
+    /// established one is retried, because it may be allowed again.
     pub(super) fn denied(&mut self, reason: Reason) {
         let (Some(subscriber), Some(filter)) = (&mut self.subscriber, self.end.filter().cloned()) else {
             return;
         };
         if subscriber.subscribing.is_none() {
-            tracing::warn!(%filter, ?reason, "a subscriber of this worker gets nothing: its control node does not take the filter");
+            tracing::warn!(%filter, ?reason, "the control node rejected the filter of an existing subscriber, which now receives no \
+                 messages; will retry");
             self.back_after = DENIED_FOR;
             self.end.leave(true);
             return;
@@ -131,19 +133,21 @@ impl Client {
         subscriber.answer(Err(match reason {
             Reason::NOT_AUTHORIZED => TopicSubscribeError::Denied { filter },
             Reason::QUOTA_EXCEEDED => {
-                let reason =
-                    format!("the control node has too many kinds of filters for another one like {filter}");
+                let reason = format!(
+                    "cannot subscribe to {filter}: the control node has too many distinct wildcard \
+                     patterns"
+                );
                 TopicSubscribeError::Refused { reason }
             }
             Reason(code) => {
                 let reason =
-                    format!("the control node does not take the filter {filter} (MQTT reason {code:#04x})");
+                    format!("the control node rejected the filter {filter} (MQTT reason {code:#04x})");
                 TopicSubscribeError::Refused { reason }
             }
         }));
     }
 
-    /// Does what time alone brings about. Says when that is next.
+    /// Handles expired timers, and returns the next deadline.
     pub(super) fn handle_time(&mut self, now: Instant) -> Option<Instant> {
         self.end.handle_timeout(now);
         let mut subscribing = None;
@@ -155,23 +159,24 @@ impl Client {
             }
         }
         let away = if let Stage::Away(until) = self.stage { Some(until) } else { None };
-        // One that could come back already waits for a line, not for time.
+        // A client whose reconnect time has passed is waiting for a stream, not a timer.
         [self.end.poll_timeout(), subscribing, away.filter(|until| *until > now)].into_iter().flatten().min()
     }
 
-    /// Bytes have come.
+    /// Accounts for received bytes, and grants new credit if it is due.
     pub(super) fn took(&mut self, number: u32, bytes: usize, line: &mut Line) {
         self.taken = self.taken.saturating_add(u32::try_from(bytes).unwrap_or(u32::MAX));
         self.grant_room(number, line);
     }
 
-    /// Gives the control node new room, unless the program reads too slowly: then it asks for more once it has read all.
+    /// Grants the control node new credit. If the application reads too slowly, this is deferred until it has
+    /// emptied its queue.
     pub(super) fn grant_room(&mut self, number: u32, line: &mut Line) {
         if self.taken < TOPICS_ROOM_BYTES / 2 || self.stage != Stage::Connected {
             return;
         }
         match self.subscriber.as_ref().map(|subscriber| &subscriber.queue) {
-            // The last words of one whose program is gone have room in any case.
+            // A dropped subscriber always gets credit, so that its connection can close.
             Some(queue) if !queue.has_room() && !self.is_gone() => queue.set_more(true),
             _ => line.say(number, TopicsSays::Room(std::mem::take(&mut self.taken))),
         }
@@ -179,10 +184,10 @@ impl Client {
 }
 
 impl Subscriber {
-    /// Tells the program whether its subscription holds, if it has not heard yet.
+    /// Sends the outcome of the subscription to the application, unless it was already sent.
     pub(super) fn answer(&mut self, answer: Result<(), TopicSubscribeError>) {
         if let Some((subscribing, _)) = self.subscribing.take() {
-            // A program that waits no more hears nothing.
+            // The application may have stopped waiting.
             let _ = subscribing.send(answer);
         }
     }

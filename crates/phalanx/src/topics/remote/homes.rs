@@ -1,8 +1,9 @@
-//! Where a client's session is, and where one was left that is out of date.
+//! Tracks which control node holds a client's session, and which hold stale ones.
 
 use phalanx_base::Boot;
 
-/// How many control nodes are remembered that may have an old session. They forget it after a while by themselves.
+/// The maximum number of control nodes remembered as holding a stale session. Stale sessions eventually
+/// expire on their own.
 const LEFT_MAX: usize = 16;
 
 #[derive(Debug, Default)]
@@ -12,22 +13,24 @@ pub(super) struct Homes {
 }
 
 impl Homes {
-    /// Whether this control node has to forget what it knows of the client: an earlier life of that, or what came meanwhile elsewhere too.
+    /// Returns whether the client must connect to `host` with a clean start. Its session there may be from an
+    /// earlier boot of the worker, or hold messages already delivered elsewhere.
     pub(super) fn begins_anew(&self, host: &Boot) -> bool {
         self.present.is_none() || self.left.contains(host)
     }
 
-    /// Whether this control node has let the client in last.
+    /// Returns whether `host` was the last control node to accept the client.
     pub(super) fn is_at(&self, host: &Boot) -> bool {
         self.present.as_ref() == Some(host)
     }
 
-    /// Whether no control node has ever let the client in.
+    /// Returns whether no control node has ever accepted the client.
     pub(super) fn is_nowhere(&self) -> bool {
         self.present.is_none()
     }
 
-    /// The client is let in. Where a session was not brought along, it stays behind.
+    /// Records that `host` accepted the client. If the session did not move there, the former host now holds
+    /// a stale one.
     pub(super) fn let_in(&mut self, host: &Boot, session_present: bool) {
         self.left.retain(|left| left != host);
         let former = self.present.replace(host.clone());
@@ -54,9 +57,9 @@ mod tests {
         };
         let (a, b) = (boot("a", 1), boot("b", 1));
         let mut homes = Homes::default();
-        assert!(homes.begins_anew(&a), "an earlier boot of the worker may have left one");
+        assert!(homes.begins_anew(&a), "an earlier boot of the worker may have left a session");
         homes.let_in(&a, false);
-        assert!(!homes.begins_anew(&a) && !homes.begins_anew(&b), "it may be brought along");
+        assert!(!homes.begins_anew(&a) && !homes.begins_anew(&b), "the session may be resumed or moved");
         homes.let_in(&b, true);
         assert!(!homes.begins_anew(&a));
         homes.let_in(&a, false);

@@ -1,4 +1,5 @@
-//! The way to the control node that hosts the worker: looked for anew whenever that is another one, or the line to it is lost.
+//! The connection to the control node that hosts the worker. It is reopened when the host changes or the
+//! stream is lost.
 
 use std::time::Duration;
 
@@ -15,17 +16,17 @@ use super::line::{Heard, Line};
 use crate::link::links::SharedLinks;
 use crate::runtime::timer::until;
 
-/// The first version of the wire in which control nodes serve topics to workers.
+/// The first wire version in which control nodes serve topics to workers.
 const WIRE_MIN: u16 = 4;
 
-/// The pause before a line is tried again.
+/// The delay before retrying to open the stream.
 const AGAIN_AFTER: Duration = Duration::from_millis(200);
 
 pub(super) struct Host {
     links: SharedLinks,
     view: watch::Receiver<WorkerView>,
     state: State,
-    /// Whether there may be something else to do than before.
+    /// Whether the state must be checked against the worker's current host again.
     has_changed: bool,
     again_at: Option<Instant>,
 }
@@ -34,22 +35,22 @@ enum State {
     None,
     Opening(BoxFuture<'static, Result<Line, CarrierLost>>),
     Open(Line),
-    /// The worker has another control node, and this one is still spoken with.
+    /// The worker has a new host, but the stream to the former one is still in use.
     Former(Line),
-    /// The control node at the other end knows no topics of workers.
+    /// The host's version does not support topics on workers.
     Unsupported(Link),
 }
 
-/// What has happened.
+/// An event on the connection to the worker's host.
 pub(super) enum Met {
-    /// There is a line: clients can connect.
+    /// The stream is open, so clients can connect.
     Open,
     Piece(TopicsPiece),
-    /// The line has room for more.
+    /// A write has finished, so the stream can accept more data.
     Written,
-    /// The line is lost, and with it all connections.
+    /// The stream is lost, and with it all client connections.
     Lost,
-    /// The worker has another control node now: its clients are to leave this one.
+    /// The worker has a new host, so its clients must disconnect from the former one.
     Moved,
     Unsupported,
 }
@@ -67,7 +68,7 @@ impl Host {
         }
     }
 
-    /// The control node, if it serves no topics to workers.
+    /// Returns the host's name if it does not support topics on workers.
     pub(super) fn unsupported(&self) -> Option<&NodeId> {
         match &self.state {
             State::Unsupported(link) => Some(&link.peer().boot.node),
@@ -75,7 +76,7 @@ impl Host {
         }
     }
 
-    /// Gives the line up, for a new one to the present control node.
+    /// Detaches and returns the stream, so that a new one is opened to the current host.
     pub(super) fn leave(&mut self) -> Option<Line> {
         self.has_changed = true;
         match std::mem::replace(&mut self.state, State::None) {
@@ -84,7 +85,7 @@ impl Host {
         }
     }
 
-    /// Waits for the next thing that happens. Cancellation safe.
+    /// Waits for the next event. Cancellation safe.
     pub(super) async fn next(&mut self) -> Met {
         loop {
             if std::mem::take(&mut self.has_changed)
@@ -96,7 +97,7 @@ impl Host {
                 biased;
                 changed = self.view.changed() => match changed {
                     Ok(()) => self.has_changed = true,
-                    // The worker stops, and this task with it.
+                    // The worker is stopping, which will cancel this task.
                     Err(_) => pending().await,
                 },
                 met = self.state.next() => {
@@ -112,7 +113,8 @@ impl Host {
         }
     }
 
-    /// Compares the line with what the worker says of its control node. While it has none, the line to the last one is as good as ever.
+    /// Reconciles the stream with the worker's current host. While the worker has no host, the existing
+    /// stream is kept.
     fn look(&mut self) -> Option<Met> {
         let owner = self.view.borrow_and_update().owner.clone()?;
         self.state = match std::mem::replace(&mut self.state, State::None) {
@@ -141,7 +143,7 @@ impl Host {
 }
 
 impl State {
-    /// `None`: there is no line after all. Cancellation safe.
+    /// Waits for the stream's next event. Returns `None` if the stream failed to open. Cancellation safe.
     async fn next(&mut self) -> Option<Met> {
         let (state, met) = match self {
             Self::None | Self::Unsupported(_) => return pending().await,

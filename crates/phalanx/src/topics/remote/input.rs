@@ -1,4 +1,4 @@
-//! What programs on a worker tell the service.
+//! The requests that applications on a worker send to its topics service.
 
 use std::sync::Arc;
 
@@ -16,10 +16,10 @@ pub(super) enum Input {
         queue: Arc<Queue>,
         done: Subscribing,
     },
-    /// A subscriber has read all that has come.
+    /// A subscriber has emptied its queue.
     CatchUp(SubscriberId),
     Unsubscribe(SubscriberId),
     Publish(Message, Publish),
-    /// The worker stops: control nodes are to keep nothing for it. This is the last that the service does.
+    /// Stops the service, and makes the control node discard the worker's sessions.
     End(oneshot::Sender<()>),
 }

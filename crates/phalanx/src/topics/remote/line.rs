@@ -1,4 +1,4 @@
-//! The stream from a worker to its control node, on which all of its clients speak.
+//! The stream from a worker to its control node, which carries the connections of all its clients.
 
 use std::mem;
 use std::time::Duration;
@@ -13,10 +13,11 @@ use tokio::time::timeout;
 
 use crate::link::carrier::stream;
 
-/// How many bytes wait until the link takes them. More waits with the clients, where it can still be given up.
+/// The maximum number of bytes queued for the link. Further data stays with the clients, where it can still
+/// be cancelled.
 const WAITING_BYTES_MAX: usize = 256 << 10;
 
-/// How long a control node that is left may take to read the last words.
+/// How long the control node may take to read the remaining data when the stream is closed.
 const GOODBYE: Duration = Duration::from_secs(2);
 
 type Writing = BoxFuture<'static, Result<Box<dyn FrameSink>, CarrierLost>>;
@@ -24,17 +25,17 @@ type Writing = BoxFuture<'static, Result<Box<dyn FrameSink>, CarrierLost>>;
 pub(super) struct Line {
     host: Boot,
     source: Box<dyn FrameSource>,
-    /// `None` while it is written to.
+    /// The stream's sink, or `None` while a write is in progress.
     sink: Option<Box<dyn FrameSink>>,
     writing: Option<Writing>,
     waiting: Vec<Frame>,
     waiting_bytes: usize,
 }
 
-/// What has happened on a line.
+/// An event on a [`HostStream`].
 pub(super) enum Heard {
     Piece(TopicsPiece),
-    /// There is room for more.
+    /// A write has finished, so the stream can accept more data.
     Written,
     Lost,
 }
@@ -49,24 +50,24 @@ impl Line {
         Ok(Self { host, source, sink: Some(sink), writing: None, waiting: Vec::new(), waiting_bytes: 0 })
     }
 
-    /// Which control node is at the other end.
+    /// Returns the boot of the control node at the other end.
     pub(super) fn host(&self) -> &Boot {
         &self.host
     }
 
-    /// Whether more can be said.
+    /// Returns whether the send queue can accept more data.
     pub(super) fn has_room(&self) -> bool {
         self.waiting_bytes < WAITING_BYTES_MAX
     }
 
-    /// A client says something.
+    /// Queues a frame for a client.
     pub(super) fn say(&mut self, client: u32, says: TopicsSays) {
         let frame = TopicsPiece { client, says }.to_frame();
         self.waiting_bytes += frame.body.len();
         self.waiting.push(frame);
     }
 
-    /// The same for bytes of any length.
+    /// Queues any number of bytes for a client, split into frames.
     pub(super) fn say_bytes(&mut self, client: u32, mut bytes: Bytes) {
         while !bytes.is_empty() {
             let piece = bytes.split_to(bytes.len().min(TOPICS_PIECE_BYTES_MAX));
@@ -74,7 +75,7 @@ impl Line {
         }
     }
 
-    /// Writes what was said, and waits for the next thing that happens. Cancellation safe.
+    /// Writes the queued frames and waits for the next event. Cancellation safe.
     pub(super) async fn next(&mut self) -> Heard {
         self.write();
         tokio::select! {
@@ -105,7 +106,7 @@ impl Line {
         }
     }
 
-    /// Ends the stream after all that was said.
+    /// Flushes the queued frames and closes the stream.
     pub(super) async fn finish(mut self) {
         let said = async {
             loop {
@@ -119,10 +120,10 @@ impl Line {
             if let Some(sink) = &mut self.sink {
                 sink.finish();
             }
-            // Its end says that the control node has heard it.
+            // The control node closes its side once it has read everything.
             while let Ok(Some(_)) = self.source.next().await {}
         };
-        // A control node that does not read has lost the link soon.
+        // A control node that does not read will soon lose the link anyway.
         let _ = timeout(GOODBYE, said).await;
     }
 }

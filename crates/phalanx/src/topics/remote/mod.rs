@@ -1,8 +1,10 @@
-//! Topics on a worker: what programs there publish and subscribe to goes through the control node that hosts the worker.
+//! Topics on a worker. Applications there publish and subscribe through the control node that hosts the
+//! worker.
 //!
-//! A worker is like a device that speaks MQTT, but over its own link. `service` owns its clients: each subscriber is a `client` of its own, so
-//! that none waits for another, and so is all that publishes. They share one `line`, which leads to the present `host`; `homes` says where
-//! their sessions are. `publishes` wait there for the cluster to have them.
+//! A worker acts like an MQTT device, but over its own link. `service` owns its clients: one `client` per
+//! subscriber, so that none blocks another, and one for all publishing. They share one `stream` to the
+//! current `host`. `sessions` tracks where their sessions are, and `publishes` holds the messages that await
+//! confirmation.
 
 mod client;
 mod homes;
@@ -35,19 +37,22 @@ use super::way::Way;
 use crate::link::links::SharedLinks;
 use crate::runtime::spawn::NodeSpawn;
 
-/// How long programs wait for a control node: longer than a worker needs to find another one when its own is killed.
+/// How long applications wait for a control node. It is longer than a worker needs to fail over when its host
+/// is killed.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// How many bytes of messages a worker holds that are not confirmed. More waits with the programs that publish it.
+/// The maximum total size of a worker's unconfirmed messages. Publishers wait when it is reached.
 const UNCONFIRMED_BYTES_MAX: usize = 16 << 20;
 
-/// How many orders of programs wait for the service.
+/// The capacity of the service's inbox.
 const INBOX_MAX: usize = 1_024;
 
-/// The topics of a cluster, as a program on a worker reaches them: see [`Worker::topics`](crate::Worker::topics). Cheap to clone.
+/// A handle for publishing and subscribing to a cluster's topics from a worker. See
+/// [`Worker::topics`](crate::Worker::topics). Cheap to clone.
 ///
-/// All goes through the control node that hosts the worker. The worker may publish and read `workers/NAME/#`, its own topics, and what rules
-/// allow it: see [`Who::Worker`](crate::Who::Worker).
+/// All messages go through the control node that hosts the worker. The worker may publish and subscribe to
+/// its own topics, `workers/NAME/#`, and to those that access rules allow. See
+/// [`Who::Worker`](crate::Who::Worker).
 #[derive(Clone)]
 pub struct WorkerTopics(Way);
 
@@ -56,21 +61,22 @@ impl WorkerTopics {
         Self(Way::Remote(remote))
     }
 
-    /// The worker stops: its control node forgets what it keeps for it. From now on each call says that the worker stops.
+    /// Stops the service and makes the control node discard the worker's sessions. Later calls fail with
+    /// `Stopped`.
     pub(crate) async fn end(&self) {
         if let Way::Remote(remote) = &self.0
             && let Some(service) = remote.0.service.get()
         {
             let (ended, is_ended) = oneshot::channel();
             if service.send(Input::End(ended)).await.is_ok() {
-                // A service that has stopped has nothing to say.
+                // The service may have stopped already.
                 let _ = is_ended.await;
             }
         }
     }
 
-    /// Subscribes to the messages of some topics, with those that were retained before. Returns once the cluster knows it: what is published
-    /// anywhere from then on comes.
+    /// Subscribes to the topics that match `topic`'s filter, including their retained messages. Returns once
+    /// the cluster knows of the subscription. Messages published anywhere after that are delivered.
     ///
     /// ```no_run
     /// # use phalanx::{Topic, Worker};
@@ -85,18 +91,19 @@ impl WorkerTopics {
     /// # }
     /// ```
     ///
-    /// The subscription holds for as long as the subscriber is there, whichever control node hosts the worker. What is published while the
-    /// worker has no link waits for it, up to 1,000 messages. Where the control node was killed, the subscriber gets once more what is
-    /// retained, since it may have missed the last word of a topic.
+    /// The subscription lasts until the subscriber is dropped, even if the worker moves to another control
+    /// node. While the worker is disconnected, up to 1,000 messages are queued for it. If the control node
+    /// was killed, the subscriber receives the retained messages again, because it may have missed an update.
     ///
     /// # Errors
-    /// [`TopicSubscribeError`]. A worker without a control node waits for one for half a minute.
+    /// Returns [`TopicSubscribeError`] if the subscription fails. A worker without a control node waits up to
+    /// 30 seconds for one.
     pub async fn subscribe<T>(&self, topic: &Topic<T>) -> Result<TopicSubscriber<T>, TopicSubscribeError> {
         self.0.subscribe(topic).await
     }
 
-    /// Publishes a value on a topic, which is among those of its type. Await what it returns; that ends once the message is with the
-    /// control nodes of all subscribers.
+    /// Publishes `value` on the topic `name`, which must match `topic`'s filter. Awaiting the result sends
+    /// the message, and completes once all control nodes with subscribers have it.
     ///
     /// ```no_run
     /// # use phalanx::{Topic, Worker};
@@ -108,32 +115,34 @@ impl WorkerTopics {
     /// # }
     /// ```
     ///
-    /// A message comes once, though the link is lost meanwhile. It may come twice where the control node is killed right then; with
-    /// [`Qos::ExactlyOnce`](crate::Qos::ExactlyOnce) the publisher hears of that instead, and decides.
+    /// A message is delivered once even if the link is interrupted. It may be delivered twice if the control
+    /// node is killed at that moment. With [`Qos::ExactlyOnce`](crate::Qos::ExactlyOnce), the publisher gets
+    /// an error instead and decides whether to retry.
     ///
     /// # Errors
-    /// [`TopicPublishError`] says whether a subscriber may have it. A worker without a control node waits for one for half a minute.
+    /// The [`TopicPublishError`] variant indicates whether subscribers may have received the message. A
+    /// worker without a control node waits up to 30 seconds for one.
     pub fn publish<T>(&self, name: &str, topic: &Topic<T>, value: &T) -> PublishMessage {
         PublishMessage::new(self.0.clone(), name, topic, value)
     }
 }
 
-/// What a worker's topics need of it.
+/// The worker's components that its topics service uses.
 #[derive(Clone)]
 pub(crate) struct Parts {
     pub(crate) me: NodeId,
     pub(crate) links: SharedLinks,
-    /// Says which control node hosts the worker.
+    /// The worker's state, which names the control node that hosts it.
     pub(crate) view: watch::Receiver<WorkerView>,
     pub(crate) spawn: Arc<NodeSpawn>,
 }
 
-/// The way to the service of a worker, which begins with the first that it is told. Cheap to clone.
+/// A handle to a worker's topics service, which starts on first use. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Remote(Arc<Shared>);
 
 struct Shared {
-    /// Set when the worker has started. Programs have their handle before.
+    /// Set when the worker starts. Applications can hold a handle before that.
     parts: SetOnce<Parts>,
     service: OnceLock<mpsc::Sender<Input>>,
     subscribers: AtomicU64,
@@ -141,7 +150,7 @@ struct Shared {
 }
 
 impl Remote {
-    /// Of a worker that has still to start.
+    /// Creates the handle for a worker that has not started yet.
     pub(crate) fn new() -> Self {
         Self(Arc::new(Shared {
             parts: SetOnce::new(),
@@ -151,13 +160,13 @@ impl Remote {
         }))
     }
 
-    /// The worker has started.
+    /// Supplies the worker's components once it has started.
     pub(crate) fn start(&self, parts: Parts) {
-        // It starts once.
+        // This is called only once.
         let _ = self.0.parts.set(parts);
     }
 
-    /// Waits until the worker has started.
+    /// Waits until the worker has started, and returns the service's inbox, starting the service if needed.
     async fn service(&self) -> &mpsc::Sender<Input> {
         let parts = self.0.parts.wait().await;
         self.0.service.get_or_init(|| {
@@ -211,7 +220,7 @@ impl Remote {
         }
     }
 
-    /// A subscriber has read all that has come, and there is more. Cancellation safe.
+    /// Requests more messages for a subscriber that has emptied its queue. Cancellation safe.
     pub(super) async fn catch_up(&self, who: SubscriberId, queue: &Queue) -> Result<(), Stopped> {
         let asks = self.service().await.reserve().await.map_err(|_| Stopped)?;
         queue.set_more(false);
@@ -219,12 +228,12 @@ impl Remote {
         Ok(())
     }
 
-    /// Tells the service without waiting here, however much it has to do.
+    /// Unsubscribes without waiting. If the inbox is full, a background task sends the request.
     pub(super) fn unsubscribe(&self, who: SubscriberId) {
         let (Some(sender), Some(parts)) = (self.0.service.get(), self.0.parts.get()) else { return };
         if let Err(mpsc::error::TrySendError::Full(input)) = sender.try_send(Input::Unsubscribe(who)) {
             let sender = sender.clone();
-            // A service that has stopped needs to hear no more.
+            // The request is irrelevant if the service has stopped.
             parts.spawn.spawn(Box::pin(async move { drop(sender.send(input).await) }));
         }
     }

@@ -1,4 +1,4 @@
-//! The messages whose publishers wait for the cluster to have them.
+//! The messages whose publishers are waiting for the cluster's confirmation.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -11,18 +11,18 @@ use tokio::sync::OwnedSemaphorePermit;
 use crate::topics::error::TopicPublishError;
 use crate::topics::input::Done;
 
-/// A message, as long as it is not known what has become of it.
+/// A published message whose outcome is not known yet.
 pub(super) struct Publish {
     pub(super) topic: TopicName,
     pub(super) bytes: usize,
-    /// `None`: its publisher does not want to hear of it.
+    /// The publisher's reply channel, or `None` if it does not want the outcome.
     pub(super) done: Option<Done>,
     pub(super) until: Instant,
-    /// What it takes of the room that all of them have.
+    /// The message's share of the worker's limit on unconfirmed bytes.
     pub(super) _room: OwnedSemaphorePermit,
 }
 
-/// All of them, the oldest first.
+/// All unconfirmed messages, oldest first.
 #[derive(Default)]
 pub(super) struct Publishes {
     waiting: BTreeMap<u64, Publish>,
@@ -30,19 +30,19 @@ pub(super) struct Publishes {
 }
 
 impl Publishes {
-    /// Gives a message its number.
+    /// Adds a message and returns its sequence number.
     pub(super) fn add(&mut self, publish: Publish) -> u64 {
         self.last += 1;
         self.waiting.insert(self.last, publish);
         self.last
     }
 
-    /// When the first of them has waited for long enough.
+    /// Returns the deadline of the oldest message.
     pub(super) fn due(&self) -> Option<Instant> {
         self.waiting.first_key_value().map(|(_, publish)| publish.until)
     }
 
-    /// The next one that has.
+    /// Returns the number of the oldest message if its deadline has passed.
     pub(super) fn overdue(&self, now: Instant) -> Option<u64> {
         let (number, publish) = self.waiting.first_key_value()?;
         (publish.until <= now).then_some(*number)
@@ -52,12 +52,12 @@ impl Publishes {
         self.waiting.keys().copied().collect()
     }
 
-    /// The control node has answered.
+    /// Completes a message with the control node's response.
     pub(super) fn answered(&mut self, number: u64, answer: Result<(), Reason>) {
         self.end(number, |publish| answer.map_err(|reason| error(publish, reason)));
     }
 
-    /// Its publisher is told that it has not been sent, or that nothing is known of it.
+    /// Fails a message, reporting to its publisher that it was not sent or that its outcome is unknown.
     pub(super) fn given_up(&mut self, number: u64, how: GivenUp, unsupported: Option<&NodeId>) {
         self.end(number, |_| match (how, unsupported) {
             (GivenUp::Unsent, Some(host)) => Err(TopicPublishError::NotSupported { host: host.clone() }),
@@ -69,23 +69,21 @@ impl Publishes {
     fn end(&mut self, number: u64, result: impl FnOnce(&Publish) -> Result<(), TopicPublishError>) {
         let Some(mut publish) = self.waiting.remove(&number) else { return };
         if let Some(done) = publish.done.take() {
-            // A publisher that waits no more hears nothing.
+            // The publisher may have stopped waiting.
             let _ = done.send(result(&publish));
         }
     }
 }
 
-/// Why the control node does not take a message.
+/// Converts the control node's MQTT reason code to an error.
 fn error(publish: &Publish, reason: Reason) -> TopicPublishError {
     let refused = |reason: &str| TopicPublishError::Refused { reason: reason.to_owned() };
     match reason {
         Reason::NOT_AUTHORIZED => TopicPublishError::Denied { topic: publish.topic.clone() },
         Reason::PACKET_TOO_LARGE => TopicPublishError::TooLarge { bytes: publish.bytes },
-        Reason::QUOTA_EXCEEDED => refused(
-            "too much waits for a control node that has subscribers: publish this message again in a moment",
-        ),
-        Reason(code) => {
-            refused(&format!("the control node does not take the message (MQTT reason {code:#04x})"))
+        Reason::QUOTA_EXCEEDED => {
+            refused("the queue for a control node with subscribers is full; retry in a moment")
         }
+        Reason(code) => refused(&format!("the control node rejected the message (MQTT reason {code:#04x})")),
     }
 }

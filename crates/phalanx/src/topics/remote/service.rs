@@ -1,4 +1,5 @@
-//! The task that owns a worker's clients: what programs want comes in, and goes to the control node that hosts the worker.
+//! The task that owns a worker's MQTT clients, and relays applications' requests to the control node that
+//! hosts the worker.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -20,13 +21,13 @@ use crate::runtime::timer::Alarm;
 use crate::topics::error::TopicSubscribeError;
 use crate::topics::queue::Waiting;
 
-/// How much of what programs want is taken before the control node has its turn.
+/// The maximum number of application requests handled before the control node's stream is polled again.
 const BURST_MAX: usize = 32;
 
-/// How long a control node that the worker leaves may take to confirm what is under way.
+/// How long the worker's former host may take to confirm in-flight messages.
 const LEFT_WITHIN: Duration = Duration::from_secs(2);
 
-/// The number of the client that publishes. The others are subscribers.
+/// The number of the publishing client. All other clients are subscribers.
 const PUBLISHER: u32 = 0;
 
 pub(super) struct Service {
@@ -34,16 +35,16 @@ pub(super) struct Service {
     host: Host,
     input: mpsc::Receiver<Input>,
     clients: BTreeMap<u32, Client>,
-    /// The numbers of the clients of subscribers.
+    /// The client number of each subscriber.
     numbers: BTreeMap<SubscriberId, u32>,
-    /// Clients that may have something to say.
+    /// The clients that may have output.
     ready: VecDeque<u32>,
     publishes: Publishes,
-    /// Until when the control node that is left has time.
+    /// The deadline for the former host to confirm in-flight messages.
     leaving_until: Option<Instant>,
-    /// When to look at the clock again.
+    /// The next timer deadline.
     due: Option<Instant>,
-    /// Hears that the service has ended.
+    /// The sender to notify when the service has stopped, once a stop is requested.
     ending: Option<oneshot::Sender<()>>,
 }
 
@@ -67,7 +68,7 @@ impl Service {
         }
     }
 
-    /// Serves the programs of the worker until that stops.
+    /// Serves the worker's applications until the worker stops.
     pub(super) async fn run(mut self) {
         let mut alarm = Alarm::new();
         loop {
@@ -90,7 +91,7 @@ impl Service {
                 if let Some(line) = self.say_goodbye(now(), false) {
                     line.finish().await;
                 }
-                // A worker that has waited for long enough does not hear it.
+                // The worker may have timed out waiting.
                 let _ = ending.send(());
                 return;
             }
@@ -140,7 +141,7 @@ impl Service {
             return subscriber.answer(Err(TopicSubscribeError::NotSupported { host: host.clone() }));
         }
         if free as usize >= WorkerClient::COUNT_MAX {
-            let reason = format!("a worker has {} subscribers at most", WorkerClient::COUNT_MAX - 1);
+            let reason = format!("a worker can have at most {} subscribers", WorkerClient::COUNT_MAX - 1);
             return subscriber.answer(Err(TopicSubscribeError::Refused { reason }));
         }
         self.wake_at(now + PATIENCE);
@@ -154,7 +155,7 @@ impl Service {
         self.connect(now, number);
     }
 
-    /// Begins the connection of a client, if it has none and there is a line.
+    /// Connects a client if it is disconnected and the stream is open.
     fn connect(&mut self, now: Instant, number: u32) {
         if self.leaving_until.is_none()
             && let (Some(client), Some(line)) = (self.clients.get_mut(&number), self.host.line())
@@ -166,14 +167,14 @@ impl Service {
         }
     }
 
-    /// The program has dropped a subscriber.
+    /// Closes the client of a subscriber that the application has dropped.
     fn unsubscribe(&mut self, number: u32) {
         let Some(client) = self.clients.get_mut(&number) else { return };
         if let Some(subscriber) = &mut client.subscriber {
             subscriber.is_gone = true;
         }
         match client.stage {
-            // No control node knows of it.
+            // No control node has a session for this client.
             Stage::Away(_) if client.homes.is_nowhere() => drop(self.clients.remove(&number)),
             Stage::Away(_) | Stage::Ending => {}
             Stage::Connected => {
@@ -198,7 +199,7 @@ impl Service {
         self.due = Some(self.due.map_or(at, |due| due.min(at)));
     }
 
-    /// Lets clients say what they have to say, one after the other, as far as the line has room.
+    /// Sends the output of ready clients in turn, while the stream has capacity.
     fn speak(&mut self, now: Instant) {
         while self.host.line().is_some_and(|line| line.has_room())
             && let Some(number) = self.ready.pop_front()
@@ -222,14 +223,15 @@ impl Service {
         }
     }
 
-    /// Goes from the former control node to the present one. The sessions stay, for that to fetch them.
+    /// Moves from the former host to the current one. The sessions are kept, so that the new host can fetch
+    /// them.
     fn leave(&mut self, now: Instant) {
         if let Some(line) = self.say_goodbye(now, true) {
             self.parts.spawn.spawn(Box::pin(line.finish()));
         }
     }
 
-    /// Ends all connections in good order. Gives back the line, which has still to be written to.
+    /// Disconnects all clients gracefully. Returns the stream, which the caller must still flush.
     fn say_goodbye(&mut self, now: Instant, sessions_stay: bool) -> Option<Line> {
         self.leaving_until = None;
         for (number, client) in &mut self.clients {
@@ -272,7 +274,8 @@ impl Service {
         }
     }
 
-    /// Nothing new goes through the present control node. What is under way goes on when the worker has another one.
+    /// Fails unsent messages and pending subscriptions, because the host does not support topics. In-flight
+    /// messages resume when the worker has another host.
     fn give_up(&mut self) {
         let Some(host) = self.host.unsupported().cloned() else { return };
         for number in self.publishes.numbers() {
@@ -292,7 +295,7 @@ impl Service {
         match says {
             TopicsSays::Bytes(bytes) => {
                 if let Err(error) = client.end.handle(now, &bytes) {
-                    tracing::warn!(host = %line.host(), %error, "a control node is not understood: the subscriber connects anew");
+                    tracing::warn!(host = %line.host(), %error, "cannot decode data from the control node; reconnecting the client");
                     client.stage = Stage::Ending;
                     client.end.lost();
                     line.say(number, TopicsSays::End);
@@ -313,12 +316,12 @@ impl Service {
                 client.lost(until);
                 self.wake_at(until);
             }
-            // Only a control node needs to be told.
+            // Only the worker grants credit.
             TopicsSays::Room(_) => {}
         }
     }
 
-    /// Tells programs what their clients have heard.
+    /// Processes a client's events, and passes them on to the application.
     fn hear(&mut self, number: u32) {
         let Some(client) = self.clients.get_mut(&number) else { return };
         while let Some(event) = client.end.poll_event() {
@@ -333,7 +336,7 @@ impl Service {
                     tracing::debug!(
                         number,
                         ?reason,
-                        "the control node ends a connection of this worker's topics"
+                        "the control node closed one of this worker's topic connections"
                     );
                     client.stage = Stage::Ending;
                 }
@@ -346,7 +349,7 @@ impl Service {
                 ClientEvent::Message(message) => {
                     let is_retained = message.retain;
                     if let Some(subscriber) = subscriber {
-                        // The reader hears how many it has lost.
+                        // The queue reports dropped messages to the reader.
                         subscriber.queue.push(Waiting { message: Arc::new(message), is_retained });
                     }
                 }
@@ -363,7 +366,7 @@ impl Service {
         }
     }
 
-    /// Does what is due.
+    /// Handles expired deadlines and schedules the next one.
     fn look_at_clock(&mut self, now: Instant) {
         if self.due.is_none_or(|due| due > now) {
             return;

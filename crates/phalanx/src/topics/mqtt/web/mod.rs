@@ -1,4 +1,4 @@
-//! MQTT over WebSocket: who may begin it. What follows is the same as over TCP.
+//! The WebSocket handshake and admission checks for MQTT. After it, connections work as they do over TCP.
 
 mod origin;
 #[cfg(test)]
@@ -16,29 +16,29 @@ use tokio::time::{Duration, timeout};
 pub use origin::{WebOrigin, WebOriginError};
 use origin::{is_certain, is_own};
 
-/// What the standard calls MQTT here (MQTT 5, section 6).
+/// The WebSocket subprotocol for MQTT (MQTT 5, section 6).
 const PROTOCOL: &str = "mqtt";
 
-/// How long a client that is refused may take to read why.
+/// How long a refused client may take to read the refusal.
 const REFUSED_WITHIN: Duration = Duration::from_secs(2);
 
-/// The first byte of a client that begins with MQTT, and of one that begins with TLS.
+/// The first byte of an MQTT CONNECT packet, followed by that of a TLS handshake.
 const CONNECT: u8 = 0x10;
 const TLS_HANDSHAKE: u8 = 0x16;
 
-/// What a listener for WebSocket lets in.
+/// The admission policy of a WebSocket listener.
 pub(super) struct Web {
-    /// The pages of these sites may connect.
+    /// The origins whose pages may connect.
     pub(super) origins: Vec<WebOrigin>,
-    /// Clients need no password: then nothing but their origin tells a page of this machine from any other.
+    /// Whether clients need no password. Only the origin then distinguishes a local page from any other.
     pub(super) is_open: bool,
 }
 
-/// What a client is told that is not let in.
+/// The HTTP response for a refused client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Refusal {
     status: &'static str,
-    /// For a person who reads the page, or the log.
+    /// The explanation for the response body and the log.
     words: &'static str,
 }
 
@@ -47,22 +47,23 @@ const NO_PAGE: Refusal = Refusal {
     words: "There is no page here: this port is for MQTT clients that connect over WebSocket.\n",
 };
 const VERSION: Refusal =
-    Refusal { status: "426 Upgrade Required", words: "Use version 13 of WebSocket, which is RFC 6455.\n" };
+    Refusal { status: "426 Upgrade Required", words: "Use WebSocket version 13 (RFC 6455).\n" };
 const TOO_LONG: Refusal = Refusal {
     status: "431 Request Header Fields Too Large",
-    words: "The request has more than 16 KiB, or than 100 lines: send fewer cookies to this host.\n",
+    words: "The request exceeds 16 KiB or 100 lines: send fewer cookies to this host.\n",
 };
 const NO_PROTOCOL: Refusal = Refusal {
     status: "400 Bad Request",
-    words: "Ask for the WebSocket subprotocol \"mqtt\", which is MQTT 3.1.1 and 5.\n",
+    words: "Request the WebSocket subprotocol \"mqtt\", which covers MQTT 3.1.1 and 5.\n",
 };
 const FOREIGN: Refusal = Refusal {
     status: "403 Forbidden",
-    words: "Pages of this origin may not connect: allow it by mqtt-websocket-origins, or by Mqtt::allow_origin.\n",
+    words: "Pages from this origin may not connect: allow it with mqtt-websocket-origins or \
+         Mqtt::allow_origin.\n",
 };
 
 impl Web {
-    /// Waits for the request, and lets the client speak MQTT, or tells it why not.
+    /// Reads the upgrade request, and either returns the WebSocket stream or sends a refusal.
     pub(super) async fn accept(
         &self,
         mut stream: Box<dyn ByteStream>,
@@ -79,27 +80,28 @@ impl Web {
             },
             Err(UpgradeError::Lost(error)) => return Err(error),
             Err(UpgradeError::NotHttp(begin)) => {
-                tracing::info!(%address, "a client is refused at the port for WebSocket: {}", instead(&begin));
+                tracing::info!(%address, "refused a client on the WebSocket port: {}", instead(&begin));
                 return part(stream, &answer_without_http(&begin)).await;
             }
             Err(UpgradeError::Version) => VERSION,
             Err(UpgradeError::TooLong) => TOO_LONG,
             Err(_) => NO_PAGE,
         };
-        // A person reads the page itself. Of all else a browser shows no more than the number.
+        // A browser displays the `NO_PAGE` text. For other refusals it shows only the status code, so log
+        // them.
         if refusal != NO_PAGE {
             let origin = origin.as_deref().unwrap_or_default().escape_debug();
-            tracing::info!(%address, %origin, "a client of WebSocket is refused: {}", refusal.words.trim_end());
+            tracing::info!(%address, %origin, "refused a WebSocket client: {}", refusal.words.trim_end());
         }
         part(stream, upgrade_refusal(refusal.status, refusal.words).as_bytes()).await
     }
 
-    /// Why a client may not begin.
+    /// Returns the refusal for a request that must not be upgraded.
     fn objection(&self, request: &UpgradeRequest) -> Option<Refusal> {
         if !request.protocols.iter().any(|protocol| protocol == PROTOCOL) {
             return Some(NO_PROTOCOL);
         }
-        // Only browsers have to say it, and some other clients do.
+        // Only browsers must send an origin, although some other clients do too.
         let origin = request.origin.as_deref()?;
         let host = request.host.as_deref().unwrap_or_default();
         let is_allowed = self.origins.iter().any(|allowed| allowed.to_string() == origin)
@@ -108,20 +110,20 @@ impl Web {
     }
 }
 
-/// What a client that speaks no HTTP needs.
+/// Returns a diagnosis for a client whose first bytes are not HTTP.
 fn instead(begin: &[u8]) -> &'static str {
     match begin.first() {
         Some(&CONNECT) => {
-            "it speaks MQTT without WebSocket: give it the port of mqtt, or let it use WebSocket"
+            "it speaks MQTT without WebSocket; point it at the `mqtt` port, or make it use WebSocket"
         }
         Some(&TLS_HANDSHAKE) => {
-            "it speaks TLS, which this port does not: let it use ws://, or set mqtt-websocket-tls"
+            "it speaks TLS, but this port does not; make it use ws://, or set mqtt-websocket-tls"
         }
         _ => "it speaks neither HTTP nor MQTT",
     }
 }
 
-/// The answer to MQTT without WebSocket, where its client has said enough for one.
+/// Returns a CONNACK that refuses a plain MQTT client, or no bytes if its CONNECT is incomplete.
 fn answer_without_http(begin: &[u8]) -> Bytes {
     match Decoder::new().decode(&mut BytesMut::from(begin)) {
         Ok(Some(Packet::Connect(connect))) => Clients::refusal(&connect, Refused::Unavailable),
@@ -129,15 +131,15 @@ fn answer_without_http(begin: &[u8]) -> Bytes {
     }
 }
 
-/// Says the last words, and reads on until the client has them: the system may take them back where it closes a connection with unread
-/// bytes.
+/// Sends the refusal and reads until the client closes. Closing a socket with unread data resets it, which
+/// could discard the refusal.
 async fn part(mut stream: Box<dyn ByteStream>, words: &[u8]) -> io::Result<Box<dyn ByteStream>> {
     let parting = async {
         stream.write_all(words).await?;
         stream.shutdown().await?;
         tokio::io::copy(&mut stream, &mut tokio::io::sink()).await
     };
-    // One that does not read them is gone all the same.
+    // The connection is closed even if the client does not read the refusal.
     let _ = timeout(REFUSED_WITHIN, parting).await;
     Err(io::ErrorKind::PermissionDenied.into())
 }

@@ -1,18 +1,20 @@
-//! Of which site a web page is.
+//! The origin of a web page.
 
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::str::FromStr;
 
-/// Of which site a web page is, as browsers say it: `https://board.example.net`, or `http://localhost:5173` with a port that is not the
-/// usual one. `null` stands for pages that hide it, such as files of a machine, and for such of any site.
+/// The origin of a web page as browsers send it, such as `https://board.example.net`, or
+/// `http://localhost:5173` with a non-default port. `null` matches all pages that hide their origin, which
+/// includes local files and can include pages of any site.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct WebOrigin(String);
 
-/// A text is no origin of web pages.
+/// An error parsing a [`WebOrigin`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "an origin is a scheme and a host, such as https://board.example.net, with a port if it has one: {why}"
+    "invalid origin: {why} (expected a scheme, a host and an optional port, such as \
+     https://board.example.net)"
 )]
 pub struct WebOriginError {
     why: &'static str,
@@ -23,31 +25,31 @@ impl FromStr for WebOrigin {
 
     fn from_str(text: &str) -> Result<Self, WebOriginError> {
         let wrong = |why| Err(WebOriginError { why });
-        // Chromium says `file://` of files.
+        // Chromium sends `file://` for local files.
         if matches!(text, "null" | "file://") {
             return Ok(Self(text.to_owned()));
         }
         let text = text.to_ascii_lowercase();
         let Some((scheme, host)) = text.split_once("://") else { return wrong("it has no scheme") };
-        // As it stands where browsers show it.
+        // Allow the trailing slash that browsers show in the address bar.
         let host = host.strip_suffix('/').unwrap_or(host);
         if scheme.is_empty()
             || !scheme.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"+-.".contains(&byte))
         {
-            return wrong("its scheme is none");
+            return wrong("the scheme is not valid");
         }
         if !host.is_ascii() {
-            return wrong("write the host as browsers send it, which begins with xn--");
+            return wrong("the host must be in Punycode (xn--), as browsers send it");
         }
         if host.contains(['/', '?', '#']) {
-            return wrong("leave out the path");
+            return wrong("it must not have a path");
         }
         let (name, port) = split(host);
         let is_letter = |byte: u8| byte.is_ascii_alphanumeric() || b"-._".contains(&byte);
         let is_host =
             name.starts_with('[') && is_numeric(name) || !name.is_empty() && name.bytes().all(is_letter);
         if !is_host || port.is_some_and(|port| port.parse::<u16>().is_err()) {
-            return wrong("its host or port is none");
+            return wrong("the host or port is not valid");
         }
         let is_usual = matches!((scheme, port), ("http", Some("80")) | ("https", Some("443")));
         Ok(Self(format!("{scheme}://{}", if is_usual { name } else { host })))
@@ -60,27 +62,28 @@ impl fmt::Display for WebOrigin {
     }
 }
 
-/// A host, and its port.
+/// Splits a host into its name and optional port.
 fn split(host: &str) -> (&str, Option<&str>) {
     match host.rsplit_once(':') {
-        // The colons of an address are in brackets.
+        // The colons of an IPv6 address are inside brackets.
         Some((name, port)) if !port.ends_with(']') => (name, Some(port)),
         _ => (host, None),
     }
 }
 
-/// Whether a host is an address.
+/// Returns whether a host is an IP address.
 fn is_numeric(host: &str) -> bool {
     host.parse::<SocketAddr>().is_ok() || host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
 }
 
-/// Whether a page comes from the very host and port that it connects to, as behind a proxy that has both. The scheme is no matter: clients
-/// that are no browsers say `https` of each.
+/// Returns whether a page comes from the same host and port that it connects to, as behind a proxy that
+/// serves both. The scheme is ignored, because non-browser clients always send `https`.
 pub(super) fn is_own(origin: &str, host: &str) -> bool {
     origin.split_once("://").is_some_and(|(_, of_page)| of_page.eq_ignore_ascii_case(host))
 }
 
-/// Whether no other site can make this host mean this machine: a name is what its owner's name server says.
+/// Returns whether a host is safe from DNS rebinding. Any name other than `localhost` can be pointed at this
+/// machine by its owner.
 pub(super) fn is_certain(host: &str) -> bool {
     is_numeric(host) || split(host).0.eq_ignore_ascii_case("localhost")
 }
@@ -110,9 +113,9 @@ mod tests {
         for (text, why) in [
             ("board.example.net", "no scheme"),
             ("*", "no scheme"),
-            ("https://", "host"),
+            ("https://", "host or port"),
             ("https://a.example/board", "path"),
-            ("https://a.example:port", "port"),
+            ("https://a.example:port", "host or port"),
             ("https://bücher.example", "xn--"),
             ("https://*.example.net", "host"),
             ("https://anna@a.example", "host"),

@@ -1,4 +1,4 @@
-//! Clients that come over WebSocket, as bytes.
+//! Tests of WebSocket clients, at the byte level.
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
 use tokio::net::TcpStream;
@@ -9,11 +9,11 @@ use crate::Mqtt;
 
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// What a client says first: MQTT 3.1.1, an empty id.
+/// An MQTT 3.1.1 CONNECT packet with an empty client ID.
 const INTRODUCTION: &[u8] = b"\x10\x0c\0\x04MQTT\x04\x02\0\x3c\0\0";
 const ACCEPTED: &[u8] = b"\x82\x04\x20\x02\0\0";
 
-/// The request of a browser, with these lines beside.
+/// Returns a browser's upgrade request with additional header lines.
 fn request(more: &[&str]) -> Vec<u8> {
     let usual = [
         "GET /mqtt HTTP/1.1",
@@ -26,12 +26,12 @@ fn request(more: &[&str]) -> Vec<u8> {
     format!("{}\r\n\r\n", [&usual[..], more].concat().join("\r\n")).into_bytes()
 }
 
-/// A client's frame, whose mask changes nothing.
+/// Returns a client frame with an all-zero mask.
 fn frame(first: u8, content: &[u8]) -> Vec<u8> {
     [&[first, 0x80 | u8::try_from(content.len()).unwrap(), 0, 0, 0, 0], content].concat()
 }
 
-/// What a listener that lets pages of `https://a.example` in answers.
+/// Returns the response of a listener that allows the origin `https://a.example`.
 async fn answer(is_open: bool, said: &[u8]) -> String {
     let web = Web { origins: vec!["https://a.example".parse().unwrap()], is_open };
     let (mut client, server) = duplex(64 << 10);
@@ -49,14 +49,14 @@ async fn who_does_not_ask_for_mqtt_reads_what_to_do() {
     for (said, status, words) in [
         (&b"GET / HTTP/1.1\r\nHost: a\r\n\r\n"[..], "426 Upgrade Required", "There is no page here"),
         (b"POST /mqtt HTTP/1.1\r\nContent-Length: 4\r\n\r\nmore", "426 Upgrade Required", "There is no page"),
-        (&request(&[]), "400 Bad Request", "Ask for the WebSocket subprotocol \"mqtt\""),
-        (&request(&["Sec-WebSocket-Protocol: mqttv3.1"]), "400 Bad Request", "which is MQTT 3.1.1 and 5"),
+        (&request(&[]), "400 Bad Request", "Request the WebSocket subprotocol \"mqtt\""),
+        (&request(&["Sec-WebSocket-Protocol: mqttv3.1"]), "400 Bad Request", "which covers MQTT 3.1.1 and 5"),
         (&request(&[&long]), "431 Request Header Fields Too Large", "send fewer cookies"),
     ] {
         let answer = answer(true, said).await;
         assert!(answer.starts_with(&format!("HTTP/1.1 {status}\r\n")) && answer.contains(words), "{answer}");
     }
-    // Without WebSocket: version 3.1.1 has no more words than "server unavailable".
+    // Plain MQTT 3.1.1 can only be refused with "server unavailable".
     assert_eq!(answer(true, INTRODUCTION).await, " \u{2}\0\u{3}");
     assert_eq!(answer(true, b"\x16\x03\x01").await, "");
 }
@@ -71,9 +71,10 @@ async fn pages_of_other_sites_are_refused() {
         (true, "Origin: http://a.example", "", false),
         (true, "Origin: null", "", false),
         (true, "Origin: http://127.0.0.1:8000", "", false),
-        // As clients in Python say it.
+        // Python clients send this origin.
         (true, "Origin: https://127.0.0.1:8083", "", true),
-        // A page of the very host may come from a name that leads here since its owner says so.
+        // A same-host page is not trusted on an open listener, because its name could be rebound to this
+        // machine.
         (true, "Origin: http://board.example:8083", board, false),
         (false, "Origin: http://board.example:8083", board, true),
         (false, "Origin: http://board.example", board, false),
@@ -90,7 +91,7 @@ async fn pages_of_other_sites_are_refused() {
     }
 }
 
-/// A client that was let in, after its introduction in these frames.
+/// Opens a WebSocket connection and sends `frames`.
 async fn client(address: SocketAddr, frames: &[u8]) -> TcpStream {
     let mut client = TcpStream::connect(address).await.unwrap();
     client.write_all(&request(&["Sec-WebSocket-Protocol: mqtt"])).await.unwrap();
@@ -105,7 +106,7 @@ async fn client(address: SocketAddr, frames: &[u8]) -> TcpStream {
 
 async fn hears(client: &mut TcpStream, expected: &[u8]) {
     let mut read = vec![0; expected.len()];
-    timeout(PATIENCE, client.read_exact(&mut read)).await.expect("an answer comes").unwrap();
+    timeout(PATIENCE, client.read_exact(&mut read)).await.expect("a response should arrive").unwrap();
     assert_eq!(read, expected, "{}", read.escape_ascii());
 }
 
@@ -113,14 +114,14 @@ async fn hears(client: &mut TcpStream, expected: &[u8]) {
 async fn who_breaks_the_rules_is_told_and_no_other_client_feels_it() {
     let control = control().await;
     let address = control.topics().listen_mqtt(Mqtt::tcp(loopback()).websocket().open()).await.unwrap();
-    // Its introduction is in three frames, with a ping between them.
+    // CONNECT is split across three frames, with a ping in between.
     let [begin, rest] = [&INTRODUCTION[..1], &INTRODUCTION[1..]];
     let pieces = [frame(0x02, begin), frame(0x89, b"hi"), frame(0x00, b""), frame(0x80, rest)].concat();
     let mut good = client(address, &pieces).await;
     hears(&mut good, b"\x8a\x02hi").await;
     hears(&mut good, ACCEPTED).await;
 
-    // One says nothing more, and one never ends its request.
+    // One client goes idle, and another never finishes its request.
     let _silent = client(address, &[]).await;
     let mut slow = TcpStream::connect(address).await.unwrap();
     slow.write_all(b"GET /mqtt HTTP/1.1\r\n").await.unwrap();
@@ -131,7 +132,7 @@ async fn who_breaks_the_rules_is_told_and_no_other_client_feels_it() {
         (&introduced, b"\x81\x82\0\0\0\0hi", b"\x88\x1e\x03\xebsend binary frames, not text"),
         (&introduced, b"\x82\x02\xc0\0", b"\x88\x21\x03\xeaa client has to mask its frames"),
         (&introduced, b"\x88\x82\0\0\0\0\x03\xe9", b"\x88\x02\x03\xe9"),
-        // The content of a frame of any size counts as it comes: two pings of MQTT.
+        // A frame of any size is processed as it arrives: here, two MQTT pings.
         (&introduced, huge, b"\x82\x04\xd0\0\xd0\0"),
     ] {
         let mut client = client(address, first).await;
@@ -142,13 +143,13 @@ async fn who_breaks_the_rules_is_told_and_no_other_client_feels_it() {
         hears(&mut client, told).await;
         if told[0] == 0x88 {
             let end = timeout(PATIENCE, client.read(&mut [0; 8])).await;
-            assert_eq!(end.unwrap().unwrap(), 0, "it is closed");
+            assert_eq!(end.unwrap().unwrap(), 0, "the connection must be closed");
         }
     }
 
     good.write_all(&frame(0x82, b"\xc0\0")).await.unwrap();
     hears(&mut good, b"\x82\x02\xd0\0").await;
-    // Goodbye in MQTT is one in WebSocket too.
+    // An MQTT DISCONNECT also closes the WebSocket.
     good.write_all(&frame(0x82, b"\xe0\0")).await.unwrap();
     hears(&mut good, b"\x88\x00").await;
 }
