@@ -1,4 +1,4 @@
-//! When the first of many deadlines passes, without keeping them in order.
+//! Tracks the earliest of many deadlines without keeping them sorted.
 
 use std::time::Instant;
 
@@ -6,25 +6,26 @@ use crate::call_map::CallMap;
 use crate::config::DEADLINE_LOOK_INTERVAL;
 use crate::wire::CallId;
 
-/// The earliest deadline of a table, or an earlier time.
+/// A lower bound on the earliest deadline in a table of calls.
 ///
-/// Each call has a deadline, and hardly any ever passes. So an entry that leaves its table changes nothing here, and the table
-/// is searched once the time has come.
+/// Every call has a deadline, but very few expire. Removing an entry from the table therefore does not update
+/// the bound. Instead, the table is scanned when the bound is reached.
 #[derive(Debug, Default)]
 pub(crate) struct Earliest(Option<Instant>);
 
 impl Earliest {
-    /// An entry with this deadline has come into the table.
+    /// Records the deadline of an entry that was added to the table.
     pub(crate) fn note(&mut self, deadline: Instant) {
         self.0 = Some(self.0.map_or(deadline, |earliest| earliest.min(deadline)));
     }
 
-    /// When to ask for those that have passed.
+    /// Returns when the table should next be scanned for expired calls.
     pub(crate) fn poll_timeout(&self) -> Option<Instant> {
         self.0
     }
 
-    /// The calls of the table whose deadline has passed, once it is time to look.
+    /// Returns the calls in `table` whose deadline has passed. Returns nothing, without scanning, if no scan
+    /// is due yet.
     pub(crate) fn passed<V>(
         &mut self,
         now: Instant,
@@ -64,7 +65,8 @@ mod tests {
     }
 
     proptest! {
-        /// Each deadline that passes is found by the first look after it and the interval; none is found before it.
+        /// An expired deadline is found by the first scan that is at least one scan interval later, and never
+        /// before it expires.
         #[test]
         fn none_is_missed_and_none_comes_early(
             steps in prop::collection::vec((any::<bool>(), 0u64..60, 0u64..40), 1..100)

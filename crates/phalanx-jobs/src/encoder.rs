@@ -1,6 +1,7 @@
-//! Postcard's serializer, with one more eye on what it is given: a field that is left out is an error here.
+//! A wrapper around postcard's serializer that rejects skipped fields.
 //!
-//! Postcard writes no names, so that the reader would take the next field for the one that is missing. The bytes are postcard's own.
+//! Postcard writes no field names, so a decoder would mistake the next field for the skipped one. The output
+//! is otherwise identical to postcard's.
 
 use std::fmt::Display;
 
@@ -8,10 +9,10 @@ use postcard::ser_flavors::Flavor;
 use postcard::{Error, Serializer as Postcard};
 use serde::ser::{self, Serialize};
 
-/// A field that a struct has left out.
+/// A field that was skipped during serialization, for example by `skip_serializing_if`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Skipped {
-    /// The name of the struct, or of the variant.
+    /// The name of the struct or enum variant that contains the field.
     pub(crate) owner: &'static str,
     pub(crate) field: &'static str,
 }
@@ -21,10 +22,11 @@ pub(crate) struct Encoder<F: Flavor> {
     skipped: Option<Skipped>,
 }
 
-/// Writes a value, and says how.
+/// Serializes `value` into `output` and returns the finalized output.
 ///
 /// # Errors
-/// Postcard's own, and the field that was left out, if that is why.
+///
+/// Returns postcard's error, along with the skipped field if that was the cause.
 pub(crate) fn write<T: Serialize + ?Sized, F: Flavor>(
     value: &T,
     output: F,
@@ -36,7 +38,7 @@ pub(crate) fn write<T: Serialize + ?Sized, F: Flavor>(
     }
 }
 
-/// The inside of a list, a map, a struct or a variant.
+/// The serializer for the elements of a sequence, map, struct or enum variant.
 pub(crate) struct Parts<'a, F: Flavor> {
     encoder: &'a mut Encoder<F>,
     owner: &'static str,
@@ -53,7 +55,7 @@ impl<F: Flavor> Parts<'_, F> {
     }
 }
 
-/// What postcard does with one value.
+/// Generates serializer methods that delegate directly to postcard.
 macro_rules! pass_on {
     ($($method:ident($($argument:ident: $type:ty),*);)*) => {
         $(fn $method(self, $($argument: $type),*) -> Result<(), Error> {
@@ -105,7 +107,7 @@ impl<'a, F: Flavor> ser::Serializer for &'a mut Encoder<F> {
     }
 
     fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Result<(), Error> {
-        // What postcard writes before the value.
+        // Postcard's tag for `Some`.
         self.postcard.serialize_u8(1)?;
         value.serialize(self)
     }
@@ -174,7 +176,7 @@ impl<'a, F: Flavor> ser::Serializer for &'a mut Encoder<F> {
     }
 }
 
-/// Parts without names.
+/// Implements the serde traits for compound types with unnamed elements.
 macro_rules! parts {
     ($($of:ident: $($method:ident),*;)*) => {
         $(impl<F: Flavor> ser::$of for Parts<'_, F> {
@@ -200,7 +202,7 @@ parts! {
     SerializeMap: serialize_key, serialize_value;
 }
 
-/// Parts with names, which may be left out.
+/// Implements the serde traits for compound types with named fields, which can be skipped.
 macro_rules! fields {
     ($($of:ident)*) => {
         $(impl<F: Flavor> ser::$of for Parts<'_, F> {

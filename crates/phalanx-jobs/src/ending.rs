@@ -1,7 +1,8 @@
-//! How a task has ended, as every list, event and record tells it: one state, one line of words, and the exit of its program.
+//! A task's exit status, as shown in lists, events and records: a state, one line of text, and the exit code
+//! or signal of its program.
 //!
-//! A task whose program has failed may have an output all the same, which is what its callers wait for. People and scripts look at the
-//! program.
+//! A task whose program failed can still return an output, which is what its callers wait for. Operators and
+//! scripts care about the program's result, so the exit status reflects that.
 
 use std::fmt;
 
@@ -11,26 +12,30 @@ use crate::lifecycle::{EndSummary, TaskState};
 use crate::outcome::{REASON_TEXT_BYTES_MAX, shortened_to};
 use crate::program_exit::ProgramExit;
 
-/// How the words of a task begin that was told to stop, where more is known of its end.
+/// The prefix of a stopped task's status text when its program's exit is known. Other nodes parse it, so it
+/// must not change.
 const STOPPED: &str = "it was told to stop: ";
 
-/// The longest words: why, and what stands around it.
+/// The maximum length of the status text: the handler's reason plus the text around it.
 const WORDS_BYTES_MAX: usize = 2 * REASON_TEXT_BYTES_MAX;
 
-/// The end of a task.
+/// The exit status of a task.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct TaskEnding {
-    /// The state that it leaves the task in: `Failed` also where the task has an output, and its program has failed.
+    /// The task's final state. This is `Failed` if the task's program failed, even if the task returned an
+    /// output.
     pub state: TaskState,
-    /// How, and why, in one line: at most some [`REASON_TEXT_BYTES_MAX`] bytes.
+    /// One line that describes how and why the task ended. Its length is limited to about
+    /// [`REASON_TEXT_BYTES_MAX`] bytes.
     pub words: String,
-    /// How its program has ended, if it had one that ran.
+    /// The exit code or signal of the task's program, if it ran one.
     pub exit: Option<ProgramExit>,
 }
 
 impl TaskEnding {
-    /// What is to be told of a task that has ended so, whose program has ended so, and whose handler has said `why`.
+    /// Builds the exit status from the task's outcome, its program's exit, and the reason `why` that its
+    /// handler gave.
     #[must_use]
     pub fn new(end: &EndSummary, exit: Option<ProgramExit>, why: Option<&str>) -> Self {
         let has_failed = exit.is_some_and(|exit| !exit.is_success());
@@ -51,7 +56,7 @@ impl TaskEnding {
         Self { state, words, exit }
     }
 
-    /// With no more words than an honest worker has.
+    /// Truncates the text to the maximum length that a well-behaved worker sends.
     pub(crate) fn shortened(mut self) -> Self {
         if self.words.len() > WORDS_BYTES_MAX {
             self.words = shortened_to(&self.words, WORDS_BYTES_MAX);
@@ -67,14 +72,15 @@ impl fmt::Display for TaskEnding {
 }
 
 impl ProgramExit {
-    /// The exit that the [words](TaskEnding::words) of an end tell. Events and the records of jobs have no other place for it.
+    /// Parses a program's exit from the [text](TaskEnding::words) of an exit status. Events and job records
+    /// have no separate field for the exit.
     #[must_use]
     pub fn told_in(words: &str) -> Option<Self> {
         Self::from_words(words.strip_prefix(STOPPED).unwrap_or(words))
     }
 }
 
-/// Why a task ends as it does, in its handler's words: one line, so long that it fits wherever an end is told.
+/// Normalizes a handler's reason for a task's end into one line that is short enough for any exit status.
 pub(crate) fn why_of(text: &str) -> String {
     let line: Vec<&str> = text.split_whitespace().collect();
     shortened_to(&line.join(" "), REASON_TEXT_BYTES_MAX)
@@ -104,7 +110,7 @@ mod tests {
             ),
             (EndSummary::Done, None, None, TaskState::Succeeded, "it has ended with its output"),
             (EndSummary::Failed, None, Some("not started: x"), TaskState::Failed, "not started: x"),
-            (EndSummary::Failed, None, None, TaskState::Failed, "it has ended with an error of its class"),
+            (EndSummary::Failed, None, None, TaskState::Failed, "its handler returned an error"),
             (
                 EndSummary::Stopped,
                 Some(well),
@@ -122,7 +128,8 @@ mod tests {
     }
 
     proptest! {
-        /// Whatever the reason is, the words tell the exit; and other words tell none.
+        /// The exit can be parsed back from the status text for any reason, and unrelated text yields no
+        /// exit.
         #[test]
         fn words_tell_the_exit(code: i64, signal in 1..65_i32, why in prop::option::of(".{0,40}"), stopped: bool, other in ".{0,40}") {
             let end = if stopped { EndSummary::Stopped } else { EndSummary::Done };

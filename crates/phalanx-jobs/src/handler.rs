@@ -1,4 +1,5 @@
-//! The two halves of a job class that users write: the worker's [`JobHandler`] and the control node's [`EventHandler`].
+//! The two sides of a job class that applications implement: the worker's [`JobHandler`] and the control
+//! node's [`EventHandler`].
 
 use std::future::Future;
 use std::ops::RangeInclusive;
@@ -15,13 +16,14 @@ use crate::shelf::Shelf;
 use crate::spans::current_trace;
 use crate::wire::{Instance, OnDisconnect, TaskId};
 
-/// The worker's half of a job class.
+/// The worker's side of a job class, which answers requests and runs tasks.
 ///
-/// Each method has a default that refuses, so that a handler writes only what its class has. A panic or an error ends
-/// that request or task with a reason, and nothing else. The futures run on threads that are kept for user code: even a
-/// handler that blocks delays no heartbeat, though it delays other handlers; wrap long blocking work in `cx.blocking`.
+/// `request` and `task` refuse the call by default, so a handler implements only what its class needs. A
+/// panic or an error ends only the affected request or task, with a reason. The futures run on threads
+/// reserved for user code. A handler that blocks therefore delays no heartbeats, but it does delay other
+/// handlers, so wrap long blocking work in `cx.blocking`.
 pub trait JobHandler<C: JobClass>: Send + Sync + 'static {
-    /// Answers a request. The future is dropped at the deadline, or when the caller goes away.
+    /// Answers a request. The future is dropped when the deadline passes or the caller goes away.
     fn request(
         &self,
         cx: RequestContext,
@@ -31,8 +33,9 @@ pub trait JobHandler<C: JobClass>: Send + Sync + 'static {
         async move { cx.refuse().await }
     }
 
-    /// Runs a task: the future *is* the task. It lives through lost links and moves of its proxy; it is dropped when
-    /// it has not ended by itself some time after it was told to stop.
+    /// Runs a task. The task lasts as long as the returned future, and survives lost links and moves of the
+    /// worker's proxy. If the task is asked to stop and does not finish within the grace period, the future
+    /// is dropped.
     fn task(
         &self,
         cx: TaskContext<C>,
@@ -42,75 +45,87 @@ pub trait JobHandler<C: JobClass>: Send + Sync + 'static {
         async move { cx.refuse().await }
     }
 
-    /// How many tasks this handler runs at one time; `None`: as many as the worker. The worker asks once, at its start. It refuses a job's
-    /// task beyond that number before it begins, so that the job's supervisor takes another worker. A task that a caller starts by
-    /// itself comes to the handler all the same, and the caller hears the handler's own error.
+    /// Returns the maximum number of tasks that this handler runs concurrently, or `None` if only the
+    /// worker's limit applies. The worker calls this once, at startup.
+    ///
+    /// The worker refuses a job's task beyond this limit before it starts, so that the job supervisor picks
+    /// another worker. A task that a caller starts directly still reaches the handler, and the caller gets
+    /// the handler's own error.
     fn tasks_max(&self) -> Option<usize> {
         None
     }
 
-    /// The tasks of earlier boots of this worker whose work goes on outside of its process, or has ended there unheard. The
-    /// worker asks once, before it has an owner; it runs each of them by [`JobHandler::task`] under the id that it had, with
-    /// [`TaskContext::is_kept`]. Every other task of an earlier boot is lost.
+    /// Returns the tasks from earlier boots of this worker that are still running outside its process, or
+    /// that ended there unreported.
     ///
-    /// A handler that takes longer than [`KEPT_TIMEOUT`](crate::KEPT_TIMEOUT), or panics, keeps none; the future is dropped
-    /// then.
+    /// The worker calls this once, before it has an owner. It resumes each task under its original ID by
+    /// calling [`JobHandler::task`] with [`TaskContext::is_kept`] set. All other tasks from earlier boots are
+    /// lost.
+    ///
+    /// If this method panics or takes longer than [`KEPT_TIMEOUT`](crate::KEPT_TIMEOUT), its future is
+    /// dropped and none of the handler's tasks are kept.
     fn kept(&self) -> impl Future<Output = Vec<Kept<C>>> + Send {
         async { Vec::new() }
     }
 
-    /// What tasks of every class find beside them at this worker. One handler of a worker has such a thing: that of data with copies.
+    /// Returns the store that provides pinned inputs to tasks of every class on this worker. Only one handler
+    /// per worker has one: the handler for replicated object storage.
     fn shelf(&self) -> Option<Arc<dyn Shelf>> {
         None
     }
 }
 
-/// A task that has outlived the process of its worker.
+/// A task that survived a restart of its worker's process.
 #[derive(Debug, Clone)]
 pub struct Kept<C: JobClass> {
-    /// Its id, as the worker's earlier boot knew it.
+    /// The task's ID from the worker's earlier boot.
     pub id: TaskId,
-    /// What it does without an owner: [`TaskContext::on_disconnect`] of the earlier boot.
+    /// What the task does when the worker has no owner: the value of [`TaskContext::on_disconnect`] in the
+    /// earlier boot.
     pub on_disconnect: OnDisconnect,
-    /// Which attempt of which instance of a job it is: [`TaskContext::instance`] of the earlier boot.
+    /// The job, instance and attempt that the task belongs to: the value of [`TaskContext::instance`] in the
+    /// earlier boot.
     pub instance: Option<Instance>,
-    /// What [`JobHandler::task`] is given. It need not be all that the task was started with.
+    /// The input passed to [`JobHandler::task`] to resume the task. It need not contain all of the original
+    /// input.
     pub task: C::Task,
 }
 
-/// What an event is about.
+/// The origin and sequence number of a task's event.
 #[derive(Debug, Clone)]
 pub struct EventContext {
     /// The worker that runs the task.
     pub worker: NodeId,
-    /// The worker's boot: with the task and the sequence it names the event.
+    /// The generation of the worker's boot. Together with `task` and `sequence`, it identifies the event
+    /// uniquely.
     pub generation: Generation,
-    /// The task.
+    /// The task that emitted the event.
     pub task: TaskId,
-    /// The number of the event in its task, from 1. After the crash of a control node an event may come again, with
-    /// the same number.
+    /// The event's sequence number within its task, starting at 1. After a control node crashes, an event may
+    /// be redelivered with the same number.
     pub sequence: u64,
 }
 
 impl EventContext {
-    /// The trace that the event belongs to, and the span in it that its handler is. Ask the context that the handler is given, in the
-    /// handler itself: a task or a thread that it starts knows of no trace.
+    /// Returns the event's trace and the handler's span in it. Call this directly in the handler: async tasks
+    /// and threads that the handler spawns do not inherit the trace.
     #[must_use]
     pub fn trace(&self) -> Option<TraceParent> {
         current_trace()
     }
 }
 
-/// The control node's half of a job class: what becomes of events.
+/// The control node's side of a job class, which handles the events of its tasks.
 ///
-/// The events of one task come one after the other, in order. An event is acknowledged to the worker when the handler
-/// has returned; so after a crash of the control node it comes again, rather than being lost.
+/// The events of one task are delivered one at a time, in order. An event is acknowledged to the worker only
+/// after the handler returns, so if the control node crashes, the event is redelivered rather than lost.
 pub trait EventHandler<C: JobClass>: Send + Sync + 'static {
-    /// What the handler keeps for each task. It travels with the proxy, and a copy of it rests at the worker as a
-    /// checkpoint while it is not larger than [`CHECKPOINT_BYTES_MAX`](crate::wire::CHECKPOINT_BYTES_MAX).
+    /// The state that the handler keeps for each task. It moves with the worker's proxy. The worker also
+    /// stores it as a checkpoint as long as it does not exceed
+    /// [`CHECKPOINT_BYTES_MAX`](crate::wire::CHECKPOINT_BYTES_MAX).
     type State: Default + Serialize + DeserializeOwned + Send + 'static;
 
-    /// An event has come.
+    /// Handles one event of a task.
     fn event(
         &self,
         cx: &EventContext,
@@ -118,7 +133,8 @@ pub trait EventHandler<C: JobClass>: Send + Sync + 'static {
         event: C::Event,
     ) -> impl Future<Output = ()> + Send;
 
-    /// These events did not fit the worker's outbox, and will not come.
+    /// Handles a gap: the events with the `missing` sequence numbers did not fit in the worker's outbox and
+    /// are lost.
     fn gap(
         &self,
         cx: &EventContext,
@@ -129,7 +145,7 @@ pub trait EventHandler<C: JobClass>: Send + Sync + 'static {
         async {}
     }
 
-    /// The task has ended; nothing of it follows.
+    /// Handles the end of a task. No more events of the task follow.
     fn ended(
         &self,
         cx: &EventContext,

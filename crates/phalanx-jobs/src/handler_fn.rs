@@ -1,8 +1,9 @@
-//! Handlers that are closures: `request_fn`, `task_fn` and `event_fn`.
+//! Adapters that turn closures into handlers: `request_fn`, `task_fn` and `event_fn`.
 //!
-//! Each call runs a clone of the closure. The future of an `async` closure borrows what the closure has captured, and Rust cannot say yet
-//! that such a future may go to another thread; the future of a clone owns it. Captured counters and channels are shared all the same, as they
-//! are behind an `Arc` anyway, and a closure that changes what it has captured is refused, since the change would be lost.
+//! Each call runs a clone of the closure. The future of an `async` closure borrows the closure's captures,
+//! and Rust cannot yet express that such a future is `Send`. The future of a clone owns its captures.
+//! Captured counters and channels are still shared, because they are behind an `Arc`. A closure that mutates
+//! its captures does not compile, because the change would be lost.
 
 use std::future::Future;
 use std::marker::PhantomData;
@@ -11,34 +12,35 @@ use crate::class::JobClass;
 use crate::context::{RequestContext, TaskContext};
 use crate::handler::{EventContext, EventHandler, JobHandler};
 
-/// Says of a closure that it takes the message alone.
+/// A marker for a handler closure that takes only the message.
 #[derive(Debug)]
 pub struct Alone;
 
-/// Says of a closure that it takes the context first, then the message.
+/// A marker for a handler closure that takes the context and then the message.
 #[derive(Debug)]
 pub struct WithContext;
 
-/// A handler of requests: see [`request_fn`].
+/// A request handler created by [`request_fn`].
 #[derive(Debug, Clone)]
 pub struct RequestFn<F, A>(F, PhantomData<fn() -> A>);
 
-/// A handler of tasks: see [`task_fn`].
+/// A task handler created by [`task_fn`].
 #[derive(Debug, Clone)]
 pub struct TaskFn<F, A>(F, PhantomData<fn() -> A>);
 
-/// A handler of events: see [`event_fn`].
+/// An event handler created by [`event_fn`].
 #[derive(Debug, Clone)]
 pub struct EventFn<F, A>(F, PhantomData<fn() -> A>);
 
-/// A handler of requests and of tasks: see [`RequestFn::with`].
+/// A handler of both requests and tasks, created by [`RequestFn::with`] or [`TaskFn::with`].
 #[derive(Debug, Clone)]
 pub struct RequestAndTaskFn<R, T> {
     requests: R,
     tasks: T,
 }
 
-/// Answers the requests of a job class by a closure, which takes the question, or a [`RequestContext`] and the question.
+/// Creates a request handler from a closure that takes either the request, or a [`RequestContext`] and the
+/// request.
 ///
 /// ```
 /// # use phalanx_jobs::{JobHandlers, RegisterError, RequestContext, job_class, request_fn};
@@ -51,12 +53,13 @@ pub struct RequestAndTaskFn<R, T> {
 /// # Ok::<(), RegisterError>(())
 /// ```
 ///
-/// Each call gets a clone of what the closure has captured: share what changes by an [`Arc`](std::sync::Arc).
+/// Each call gets a clone of the closure's captures. Share mutable state through an [`Arc`](std::sync::Arc).
 pub fn request_fn<F, A>(answer: F) -> RequestFn<F, A> {
     RequestFn(answer, PhantomData)
 }
 
-/// Runs the tasks of a job class by a closure, which takes the input, or a [`TaskContext`] and the input. Its future is the task.
+/// Creates a task handler from a closure that takes either the input, or a [`TaskContext`] and the input. The
+/// task lasts as long as the closure's future.
 ///
 /// ```
 /// # use phalanx_jobs::{JobHandlers, RegisterError, TaskContext, job_class, task_fn};
@@ -72,12 +75,12 @@ pub fn request_fn<F, A>(answer: F) -> RequestFn<F, A> {
 /// # Ok::<(), RegisterError>(())
 /// ```
 ///
-/// Each task gets a clone of what the closure has captured: share what changes by an [`Arc`](std::sync::Arc).
+/// Each task gets a clone of the closure's captures. Share mutable state through an [`Arc`](std::sync::Arc).
 pub fn task_fn<F, A>(run: F) -> TaskFn<F, A> {
     TaskFn(run, PhantomData)
 }
 
-/// Handles the events of a job class by a closure, which takes the event, or an [`EventContext`] and the event.
+/// Creates an event handler from a closure that takes either the event, or an [`EventContext`] and the event.
 ///
 /// ```
 /// # use phalanx_jobs::{EventContext, EventHandlers, RegisterError, event_fn, job_class};
@@ -88,27 +91,29 @@ pub fn task_fn<F, A>(run: F) -> TaskFn<F, A> {
 /// # Ok::<(), RegisterError>(())
 /// ```
 ///
-/// Each event gets a clone of what the closure has captured: share what changes by an [`Arc`](std::sync::Arc). A handler that keeps
-/// a state for each task, or hears of gaps and ends, implements [`EventHandler`].
+/// Each event gets a clone of the closure's captures. Share mutable state through an [`Arc`](std::sync::Arc).
+/// To keep state per task, or to handle gaps and task ends, implement [`EventHandler`] instead.
 pub fn event_fn<F, A>(handle: F) -> EventFn<F, A> {
     EventFn(handle, PhantomData)
 }
 
 impl<F, A> RequestFn<F, A> {
-    /// Also runs the tasks of the class: `request_fn(…).with(task_fn(…))`.
+    /// Combines this request handler with a task handler for the same class:
+    /// `request_fn(…).with(task_fn(…))`.
     pub fn with<G, B>(self, tasks: TaskFn<G, B>) -> RequestAndTaskFn<Self, TaskFn<G, B>> {
         RequestAndTaskFn { requests: self, tasks }
     }
 }
 
 impl<F, A> TaskFn<F, A> {
-    /// Also answers the requests of the class: `task_fn(…).with(request_fn(…))`.
+    /// Combines this task handler with a request handler for the same class:
+    /// `task_fn(…).with(request_fn(…))`.
     pub fn with<G, B>(self, requests: RequestFn<G, B>) -> RequestAndTaskFn<RequestFn<G, B>, Self> {
         RequestAndTaskFn { requests, tasks: self }
     }
 }
 
-/// A closure that changes what it has captured would change a clone.
+/// A closure that mutates its captures must not compile, because it would mutate only a clone.
 ///
 /// ```compile_fail,E0525
 /// # use phalanx_jobs::{JobHandlers, job_class, request_fn};
@@ -120,16 +125,16 @@ impl<F, A> TaskFn<F, A> {
 /// }));
 /// ```
 #[cfg(doctest)]
-struct Refused;
+struct MutatingClosureIsRejected;
 
-/// A closure that answers the requests of a class, in one of its two forms.
+/// A closure that answers the requests of class `C`, with or without a context argument.
 #[diagnostic::on_unimplemented(
-    message = "this closure does not answer the requests of `{C}`",
-    label = "its question or its answer is not that of `{C}`",
-    note = "write `async |question| Ok(answer)`, or `async |cx: RequestContext, question| Ok(answer)`"
+    message = "this closure cannot handle requests of `{C}`",
+    label = "the request or reply type does not match `{C}`",
+    note = "write `async |request| Ok(reply)` or `async |cx: RequestContext, request| Ok(reply)`"
 )]
 pub trait AnswerRequest<C: JobClass, A>: Send + Sync + 'static {
-    /// Answers one.
+    /// Answers one request.
     fn answer(
         &self,
         cx: RequestContext,
@@ -137,14 +142,14 @@ pub trait AnswerRequest<C: JobClass, A>: Send + Sync + 'static {
     ) -> impl Future<Output = Result<C::Reply, C::Error>> + Send;
 }
 
-/// A closure that runs the tasks of a class, in one of its two forms.
+/// A closure that runs the tasks of class `C`, with or without a context argument.
 #[diagnostic::on_unimplemented(
-    message = "this closure does not run the tasks of `{C}`",
-    label = "its input or its output is not that of `{C}`",
+    message = "this closure cannot run tasks of `{C}`",
+    label = "the input or output type does not match `{C}`",
     note = "write `async |input| Ok(output)`, or `async |cx: TaskContext<{C}>, input| Ok(output)`"
 )]
 pub trait RunTask<C: JobClass, A>: Send + Sync + 'static {
-    /// Runs one.
+    /// Runs one task.
     fn run(
         &self,
         cx: TaskContext<C>,
@@ -152,18 +157,19 @@ pub trait RunTask<C: JobClass, A>: Send + Sync + 'static {
     ) -> impl Future<Output = Result<C::Output, C::Error>> + Send;
 }
 
-/// A closure that handles the events of a class, in one of its two forms.
+/// A closure that handles the events of class `C`, with or without a context argument.
 #[diagnostic::on_unimplemented(
-    message = "this closure does not handle the events of `{C}`",
-    label = "it does not take an event of `{C}`, or it returns something",
+    message = "this closure cannot handle events of `{C}`",
+    label = "the closure must take an event of `{C}` and return `()`",
     note = "write `async |event| {{ … }}`, or `async |cx: EventContext, event| {{ … }}`"
 )]
 pub trait HandleEvent<C: JobClass, A>: Send + Sync + 'static {
-    /// Handles one.
+    /// Handles one event.
     fn handle(&self, cx: &EventContext, event: C::Event) -> impl Future<Output = ()> + Send;
 }
 
-// `AsyncFn` lets no closure pass that changes what it has captured; `FnOnce` names the future.
+// The `AsyncFn` bound rejects closures that mutate their captures. The `FnOnce` bound names the future's
+// type.
 
 impl<C: JobClass, F, R> AnswerRequest<C, Alone> for F
 where

@@ -1,19 +1,21 @@
-//! How a control node asks a worker whether a task does its work, as the task's own checks say.
+//! The query with which a control node gets the result of a task's health checks from its worker.
 //!
-//! A class of its own, which each worker names among its classes: so those that choose a worker see whether it knows such checks.
+//! This is a separate job class so that it appears in each worker's class list. A scheduler can then see
+//! whether the worker supports health checks.
 
 use crate::class::{JobClass, Nothing};
 use crate::wire::TaskId;
 
-/// The built-in job class of this question. Workers of version 0.1.6 and before do not have it.
+/// The built-in job class for querying a task's health. Workers of version 0.1.6 and earlier do not have it.
 pub enum HealthQuestions {}
 
 impl JobClass for HealthQuestions {
     const NAME: &'static str = "phalanx.health";
     const VERSION: u32 = 1;
-    /// Which task.
+    /// The task to query.
     type Request = TaskId;
-    /// What its last check has said; `None` until there is one, and where the worker does not run the task.
+    /// Whether the task passed its latest health check. `None` before the first result, or if the task is not
+    /// running on the worker.
     type Reply = Option<bool>;
     type Task = Nothing;
     type Output = Nothing;
@@ -30,7 +32,7 @@ mod tests {
     use super::*;
     use crate::wire::CallId;
 
-    /// Nodes of neighbouring versions say this to each other.
+    /// Nodes of adjacent versions exchange these bytes, so the encoding must not change.
     #[test]
     fn the_wire_format_is_pinned() {
         let caller = Boot { node: NodeId::new("c").unwrap(), generation: Generation::from_u64(7) };

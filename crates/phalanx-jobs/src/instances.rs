@@ -1,46 +1,50 @@
-//! The worker's fence for instances of jobs: of each it runs one attempt at a time, and never an earlier one after a later.
+//! Fencing of job instances on a worker. The worker runs one attempt of each instance at a time, and never an
+//! earlier attempt after a later one.
 //!
-//! Two control nodes that take each other for dead may both start a replacement of the same thing. Call ids do not see
-//! that, since these are two calls; the attempt does. What this boot of the worker has forgotten, or another worker runs,
-//! is beyond this table: the supervisor of the instance orders those.
+//! Two control nodes that consider each other dead may both start a replacement for the same instance. Call
+//! IDs cannot detect this because the calls differ, but attempt numbers can. The table does not cover
+//! attempts that this boot has forgotten or that run on other workers. The job supervisor orders those.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use crate::outcome::Reason;
 use crate::wire::{Instance, TaskId};
 
-/// Of how many instances without a task the greatest attempt is remembered: as many as ended tasks are kept. When more
-/// have ended, the oldest are forgotten, and a start of them that was under way all that time would begin.
+/// The maximum number of instances without a task whose latest attempt number is remembered. It equals the
+/// number of finished tasks that a worker retains. Beyond it, the oldest instances are forgotten, and a stale
+/// start for one of them that was delayed for that long would be accepted.
 pub const ENDED_INSTANCES_MAX: usize = 4_096;
 
-/// A job and the name of one of its instances.
+/// A job's name and the name of one of its instances.
 type Key = (String, String);
 
 #[derive(Debug, Default)]
 struct Known {
     attempt: u64,
-    /// Its tasks that have not ended, the one that runs first. At most two: the second waits for the first.
+    /// The instance's unfinished tasks, the running one first. There are at most two: the second waits for
+    /// the first.
     tasks: VecDeque<TaskId>,
-    /// Its place among those without a task.
+    /// The instance's key in `InstanceTable::ended`, if it has no task.
     ended: Option<u64>,
 }
 
-/// The table. See the module's page.
+/// The latest attempt of each job instance on a worker. Ensures that one attempt runs at a time, and never an
+/// earlier one after a later one.
 #[derive(Debug, Default)]
 pub struct InstanceTable {
     known: BTreeMap<Key, Known>,
     of_task: BTreeMap<TaskId, Key>,
-    /// The instances without a task, in the order in which they lost it.
+    /// The instances without a task, ordered by when their last task ended.
     ended: BTreeMap<u64, Key>,
     ends: u64,
 }
 
-/// What a new attempt finds of its instance.
+/// The earlier attempts of an instance that are unfinished when a new attempt is accepted.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Predecessors {
-    /// An earlier attempt that runs: the new one waits for its end.
+    /// An earlier attempt that is running. The new attempt waits for it to end.
     pub running: Option<TaskId>,
-    /// One between that has not begun, and need not any more.
+    /// An earlier attempt that was waiting to start and is now obsolete.
     pub waiting: Option<TaskId>,
 }
 
@@ -49,10 +53,11 @@ fn key(instance: &Instance) -> Key {
 }
 
 impl InstanceTable {
-    /// Whether an attempt is later than each that is remembered.
+    /// Checks that an attempt is later than every remembered attempt of its instance.
     ///
     /// # Errors
-    /// [`Reason::Superseded`] where it is not.
+    ///
+    /// Returns [`Reason::Superseded`] if the same or a later attempt was already accepted.
     pub fn check(&self, instance: &Instance) -> Result<(), Reason> {
         match self.known.get(&key(instance)) {
             Some(known) if known.attempt >= instance.attempt() => Err(Reason::Superseded),
@@ -60,8 +65,8 @@ impl InstanceTable {
         }
     }
 
-    /// An attempt was accepted; only after [`InstanceTable::check`] has let it through. Says what it finds: the caller ends
-    /// both, and begins the task when nothing runs.
+    /// Records an attempt that has passed [`InstanceTable::check`], and returns its predecessors. The caller
+    /// must end them, and start the new task once none is running.
     pub fn accept(&mut self, instance: &Instance, task: TaskId) -> Predecessors {
         let key = key(instance);
         let known = self.known.entry(key.clone()).or_default();
@@ -76,7 +81,7 @@ impl InstanceTable {
         found
     }
 
-    /// A task has ended, whichever it was. Returns the one that has waited for it, which runs now.
+    /// Records the end of any task. Returns the attempt that was waiting for it and can now start, if any.
     pub fn end(&mut self, task: &TaskId) -> Option<TaskId> {
         let key = self.of_task.remove(task)?;
         let known = self.known.get_mut(&key)?;
@@ -122,17 +127,21 @@ mod tests {
         assert_eq!(found, Predecessors { running: Some(task(1)), waiting: None });
         let found = table.accept(&attempt(0, 5), task(3));
         assert_eq!(found, Predecessors { running: Some(task(1)), waiting: Some(task(2)) });
-        assert_eq!(table.end(&task(2)), None, "it never ran");
+        assert_eq!(table.end(&task(2)), None, "the waiting attempt never ran");
         assert_eq!(table.end(&task(1)), Some(task(3)));
         assert_eq!(table.check(&attempt(0, 4)), Err(Reason::Superseded));
         assert_eq!(table.end(&task(3)), None);
-        assert_eq!(table.check(&attempt(0, 5)), Err(Reason::Superseded), "the end does not allow it again");
-        assert_eq!(table.check(&attempt(1, 1)), Ok(()), "other instances are not concerned");
+        assert_eq!(
+            table.check(&attempt(0, 5)),
+            Err(Reason::Superseded),
+            "a finished attempt must not start again"
+        );
+        assert_eq!(table.check(&attempt(1, 1)), Ok(()), "other instances are unaffected");
     }
 
     proptest! {
-        /// Against a model that forgets nothing: attempts of an instance are accepted in a growing order, one runs at a
-        /// time, and the one that waits comes next.
+        /// Checks against a model that forgets nothing: an instance's attempts are accepted in increasing
+        /// order, one runs at a time, and the waiting one runs next.
         #[test]
         fn one_attempt_runs_at_a_time_and_none_after_a_later_one(
             steps in prop::collection::vec((0usize..3, 0u64..8, any::<bool>()), 1..120),
@@ -142,7 +151,7 @@ mod tests {
             for (sequence, (name, number, end)) in steps.into_iter().enumerate() {
                 let live: &mut Vec<TaskId> = &mut alive[name];
                 if end && !live.is_empty() {
-                    // The first runs; what waits may end too.
+                    // End either the running attempt, which is first, or the waiting one.
                     let at = usize::try_from(number).unwrap() % live.len();
                     let ended = live.remove(at);
                     let next = live.first().cloned().filter(|_| at == 0);
@@ -169,7 +178,7 @@ mod tests {
             }
         }
 
-        /// However many instances end, the table keeps to its cap, and those that run are never forgotten.
+        /// The table stays within its limit however many instances end, and never forgets a running instance.
         #[test]
         fn the_table_is_bounded(again in prop::collection::vec(0usize..64, 0..40)) {
             let mut table = InstanceTable::default();
@@ -185,7 +194,7 @@ mod tests {
                 prop_assert!(table.known.len() <= ENDED_INSTANCES_MAX + 1);
             }
             prop_assert_eq!(table.check(&attempt(usize::MAX, 9)), Err(Reason::Superseded));
-            prop_assert!(table.check(&attempt(5, 1)).is_ok(), "it was forgotten");
+            prop_assert!(table.check(&attempt(5, 1)).is_ok(), "the oldest instance should be forgotten");
         }
     }
 }

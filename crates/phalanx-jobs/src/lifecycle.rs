@@ -1,7 +1,7 @@
-//! The life of a task in one word, and its end in a few: what listings, details and events say.
+//! Task states and summaries of task outcomes, as shown in listings, details and events.
 //!
-//! Seen from the worker that runs it. Whether a task waits for a worker, or is on one that is out of reach, is known by
-//! those who start tasks, and is no word of these.
+//! These reflect the view of the worker that runs the task. Only the node that starts a task knows whether it
+//! is waiting for a worker or is on an unreachable one, so there are no states for those cases.
 
 use std::fmt;
 
@@ -9,33 +9,33 @@ use serde::{Deserialize, Serialize};
 
 use crate::outcome::{Reason, TaskEnd, shortened};
 
-/// How a task is.
+/// The lifecycle state of a task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum TaskState {
-    /// It is accepted, and runs when an earlier attempt of its instance has ended here.
+    /// The task was accepted, and waits for an earlier attempt of its instance on the same worker to end.
     Starting,
-    /// It runs.
+    /// The task is running.
     Running,
-    /// It runs, and was told to stop.
+    /// The task is still running but was asked to stop.
     Stopping,
-    /// It has ended with its output.
+    /// The task finished and returned its output.
     Succeeded,
-    /// It has ended with an error of its class, by a panic, or since it never took its input.
+    /// The task returned its class's error, panicked, or never accepted its input.
     Failed,
-    /// It was ended from outside, or was told to stop and did.
+    /// The task was killed, or ended after being asked to stop.
     Killed,
-    /// It ended with the boot of its worker.
+    /// The task was lost because its worker stopped or restarted.
     Lost,
 }
 
 impl TaskState {
-    /// Whether it has ended. Nothing follows then.
+    /// Returns whether the task has ended. Such a state is final.
     #[must_use]
     pub fn has_ended(self) -> bool {
         matches!(self, Self::Succeeded | Self::Failed | Self::Killed | Self::Lost)
     }
 
-    /// The state in one word.
+    /// Returns the state's name in lower case.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -56,36 +56,36 @@ impl fmt::Display for TaskState {
     }
 }
 
-/// How a task has ended, without what it left: that is asked for by its output.
+/// A summary of how a task ended, without its output or error value. Request the task's output to get those.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum EndSummary {
-    /// With its output.
+    /// The task returned its output.
     #[error("it has ended with its output")]
     Done,
-    /// With the class's own error.
-    #[error("it has ended with an error of its class")]
+    /// The task returned its class's error.
+    #[error("its handler returned an error")]
     Failed,
-    /// It was told to stop, and has ended after that: by itself, or since its time had passed.
+    /// The task was asked to stop and then ended, either on its own or because its grace period expired.
     #[error("it was told to stop")]
     Stopped,
-    /// Without a word of its own: a panic's text is in the reason.
+    /// The task ended without returning a result. For a panic, the reason contains the panic message.
     #[error("{0}")]
     Aborted(Reason),
-    /// With the boot of its worker.
-    #[error("the boot of its worker has ended")]
+    /// The task was lost because its worker stopped or restarted.
+    #[error("it was lost when its worker stopped or restarted")]
     Lost,
-    /// It was killed.
+    /// The task was killed.
     #[error("it was killed")]
     Killed,
 }
 
 impl EndSummary {
-    /// The state that it leaves the task in.
+    /// Returns the final state of a task that ended this way.
     #[must_use]
     pub fn state(&self) -> TaskState {
         match self {
             Self::Done => TaskState::Succeeded,
-            // A later attempt has taken its place before it began.
+            // `Superseded` means that a later attempt replaced the task before it started.
             Self::Aborted(Reason::Superseded) | Self::Stopped | Self::Killed => TaskState::Killed,
             Self::Failed | Self::Aborted(_) => TaskState::Failed,
             Self::Lost => TaskState::Lost,
@@ -99,7 +99,7 @@ impl From<&TaskEnd> for EndSummary {
             TaskEnd::Done(_) => Self::Done,
             TaskEnd::Failed(_) => Self::Failed,
             TaskEnd::Stopped => Self::Stopped,
-            // As long as a worker likes, which does not keep to what is usual.
+            // A misbehaving worker can send text of any length, so truncate it.
             TaskEnd::Aborted(Reason::Panicked(text)) => Self::Aborted(Reason::Panicked(shortened(text))),
             TaskEnd::Aborted(reason) => Self::Aborted(reason.clone()),
             TaskEnd::Lost => Self::Lost,

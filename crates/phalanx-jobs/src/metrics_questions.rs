@@ -1,6 +1,7 @@
-//! How another node asks this one for its metrics. The nodes on the way do not read them.
+//! The query with which one node fetches another's metrics. Relaying nodes treat the messages as opaque.
 //!
-//! A built-in class, so that a node of an earlier version refuses the question by name: it has none to tell.
+//! This is a separate built-in class, so an older node, which has no metrics to report, refuses the query as
+//! an unknown class.
 
 use bytes::Bytes;
 
@@ -9,15 +10,15 @@ use crate::handler::JobHandler;
 use crate::registry::JobHandlers;
 use crate::wire::ClassId;
 
-/// The built-in job class of this question. Nodes of version 0.1.5 and before do not have it.
+/// The built-in job class for fetching a node's metrics. Nodes of version 0.1.5 and earlier do not have it.
 pub enum MetricsQuestions {}
 
 impl JobClass for MetricsQuestions {
     const NAME: &'static str = "phalanx.metrics";
     const VERSION: u32 = 1;
-    /// Nothing, until a later version has something to say.
+    /// Currently empty. Reserved for later versions.
     type Request = Bytes;
-    /// The metrics, in a form of their own.
+    /// The node's metrics, in an encoding that is opaque to this crate.
     type Reply = Bytes;
     type Task = Nothing;
     type Output = Nothing;
@@ -28,7 +29,7 @@ impl JobClass for MetricsQuestions {
 }
 
 impl JobHandlers {
-    /// Says how this node tells its metrics to others. Returns the name of the class.
+    /// Registers the handler that reports this node's metrics to other nodes. Returns the class's ID.
     pub fn answer_metrics(&mut self, handler: impl JobHandler<MetricsQuestions>) -> ClassId {
         self.register_builtin::<MetricsQuestions, _>(handler)
     }

@@ -1,59 +1,60 @@
-//! The seam for programs that check promises: what a worker decides, at the moment it does.
+//! A hook that reports a worker's decisions as they are made, for checking invariants.
 //!
-//! A log is for people; this is for programs, such as a simulator that compares what happened with what was promised.
+//! Unlike the log, this is meant for programs, such as a simulator that checks a run against the system's
+//! guarantees.
 
 use phalanx_base::{Boot, Fence, Generation};
 
 use crate::wire::{CallId, TaskId};
 
-/// What a worker has decided.
+/// A decision that a worker made, as reported to an [`Observer`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Observation<'a> {
-    /// A control node has become the owner.
+    /// The worker accepted a control node as its owner.
     Granted {
-        /// Who has decided.
+        /// The worker that granted the claim.
         worker: &'a Boot,
-        /// The owner, as its link has proved it.
+        /// The new owner, as authenticated by its link.
         control: &'a Boot,
-        /// Its fence.
+        /// The fence issued to the new owner.
         fence: Fence,
-        /// Whether the owner before has handed the worker over.
+        /// Whether the previous owner handed the worker over.
         given: bool,
     },
-    /// The owner is lost, and there is none now.
+    /// The worker lost its owner and has none now.
     Orphaned {
-        /// Who has lost it.
+        /// The worker that lost its owner.
         worker: &'a Boot,
     },
-    /// A request, a task or a command begins.
+    /// The worker started executing a request, a task or a command.
     Begun {
-        /// Where.
+        /// The worker that executes the call.
         worker: &'a Boot,
-        /// Which call.
+        /// The call's ID.
         call: &'a CallId,
-        /// For which boot of the worker it was meant.
+        /// The generation of the worker boot to which the call was addressed.
         generation: Generation,
-        /// The fence that came with it.
+        /// The fence that the call carried.
         fence: Fence,
     },
-    /// The owner has handled the events of a task up to a number.
+    /// The owner acknowledged a task's events up to a sequence number.
     Acknowledged {
-        /// Whose task.
+        /// The worker that runs the task.
         worker: &'a Boot,
-        /// Which task.
+        /// The task whose events were acknowledged.
         task: &'a TaskId,
-        /// The last event that was handled.
+        /// The sequence number of the last handled event.
         through: u64,
     },
 }
 
-/// Is told what workers decide. It runs on the task of the worker, so it must not block.
+/// A receiver of workers' decisions. It is called on the worker's driver task, so it must not block.
 pub trait Observer: Send + Sync + 'static {
-    /// Something was decided.
+    /// Records one decision of a worker.
     fn observe(&self, observation: Observation<'_>);
 }
 
-/// Hears nothing.
+/// An [`Observer`] that ignores all observations.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct NoObserver;
 

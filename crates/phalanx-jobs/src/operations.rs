@@ -1,7 +1,8 @@
-//! What every worker can be asked and told: a job class like any other, for which each worker has a handler.
+//! The built-in operations that every worker supports. They form an ordinary job class, for which each worker
+//! has a handler.
 //!
-//! [`WorkerHandle`](crate::WorkerHandle) has a method for each of these; the class itself is public so that other tools
-//! can use it in their own way.
+//! [`WorkerHandle`](crate::WorkerHandle) has a method for each operation. The class is public so that other
+//! tools can call it directly.
 
 use phalanx_base::{Boot, Labels, NodeStatus};
 use serde::{Deserialize, Serialize};
@@ -26,172 +27,178 @@ impl JobClass for Operations {
     type Error = Nothing;
 }
 
-/// Something to ask or tell a worker.
+/// A built-in request that reads or changes a worker's state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Operation {
-    /// Who it is, how it is, what it runs.
+    /// Gets the worker's identity, status, labels and job classes.
     Info,
-    /// How it is.
+    /// Gets the worker's status.
     Status,
-    /// The tasks that have not ended, those after this one in the order of their ids, [`TASKS_PAGE_MAX`] at most.
+    /// Lists one page of up to [`TASKS_PAGE_MAX`] unfinished tasks, ordered by ID.
     Tasks {
-        /// The last task of the page before.
+        /// The last task of the previous page, or `None` for the first page.
         after: Option<TaskId>,
     },
-    /// What it is labelled with.
+    /// Gets the worker's labels.
     Labels,
-    /// Label it anew, until it starts again.
+    /// Replaces the worker's labels until it restarts.
     SetLabels(Labels),
-    /// Take new tasks.
+    /// Makes the worker accept new tasks.
     Ready,
-    /// Take no new task.
+    /// Makes the worker refuse new tasks.
     Standby,
-    /// Take no new task, and stop those that run, but for those that outlive the worker's process.
+    /// Makes the worker refuse new tasks and stop its running ones, except those that outlive its process.
     Stop {
-        /// How long they may take, in milliseconds.
+        /// The time that tasks get to stop before they are killed, in milliseconds.
         grace_ms: u64,
     },
-    /// How far it is with stopping. A worker of an earlier version does not know the question, and says that it is malformed.
+    /// Gets the worker's progress in stopping its tasks. Older workers do not support this and report it as
+    /// malformed.
     Stopping,
-    /// All that it knows of one task, which runs or has ended.
+    /// Gets the details of one running or finished task.
     Task {
-        /// Which task.
+        /// The task to describe.
         task: TaskId,
     },
-    /// The ended tasks that it keeps, those after this one in the order of their ids, [`ENDED_TASKS_PAGE_MAX`] at most.
+    /// Lists one page of up to [`ENDED_TASKS_PAGE_MAX`] finished tasks that the worker retains, ordered by
+    /// ID.
     EndedTasks {
-        /// The last task of the page before.
+        /// The last task of the previous page, or `None` for the first page.
         after: Option<TaskId>,
     },
 }
 
-/// How many tasks one answer names.
+/// The maximum number of tasks in one reply to [`Operation::Tasks`].
 pub const TASKS_PAGE_MAX: usize = 1_024;
 
-/// How many ended tasks one answer names: each may carry the text of a panic.
+/// The maximum number of tasks in one reply to [`Operation::EndedTasks`]. The page is smaller because each
+/// entry may carry a panic message.
 pub const ENDED_TASKS_PAGE_MAX: usize = 512;
 
-/// The answer to an [`Operation`].
+/// The reply to an [`Operation`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum OperationReply {
-    /// To [`Operation::Info`].
+    /// The reply to [`Operation::Info`].
     Info(NodeInfo),
-    /// To [`Operation::Status`], and how it is after [`Operation::Ready`], [`Operation::Standby`], [`Operation::Stop`].
+    /// The reply to [`Operation::Status`], or the new status after [`Operation::Ready`],
+    /// [`Operation::Standby`] or [`Operation::Stop`].
     Status(NodeStatus),
-    /// To [`Operation::Tasks`].
+    /// The reply to [`Operation::Tasks`].
     Tasks {
-        /// The tasks.
+        /// One page of unfinished tasks, ordered by ID.
         tasks: Vec<TaskInfo>,
-        /// Whether more follow after the last one.
+        /// Whether more tasks follow this page.
         more: bool,
     },
-    /// To [`Operation::Labels`], and the labels after [`Operation::SetLabels`].
+    /// The reply to [`Operation::Labels`], or the new labels after [`Operation::SetLabels`].
     Labels(Labels),
-    /// To [`Operation::Stopping`].
+    /// The reply to [`Operation::Stopping`].
     Stopping(StopProgress),
-    /// To [`Operation::Task`]; `None` where there is no such task (any more).
+    /// The reply to [`Operation::Task`]. `None` if the task is unknown or already forgotten.
     Task(Option<TaskDetails>),
-    /// To [`Operation::EndedTasks`].
+    /// The reply to [`Operation::EndedTasks`].
     EndedTasks {
-        /// The tasks.
+        /// One page of finished tasks, ordered by ID.
         tasks: Vec<EndedTask>,
-        /// Whether more follow after the last one.
+        /// Whether more tasks follow this page.
         more: bool,
     },
 }
 
-/// How many tasks the answer to [`Operation::Stopping`] names: as many as a person reads. The rest is counted, and
-/// [`Operation::Tasks`] names them.
+/// The maximum number of tasks listed in the reply to [`Operation::Stopping`], which is meant for people to
+/// read. Further tasks are only counted; [`Operation::Tasks`] lists them all.
 pub const STOPPING_NAMED_MAX: usize = 16;
 
-/// How far a worker is with stopping.
+/// A worker's progress in stopping its tasks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StopProgress {
-    /// How it is: `Stopping` while tasks that it was told to stop with still run, `Stopped` when none is left.
+    /// The worker's status: `Stopping` while any task that must stop with the worker is still running, then
+    /// `Stopped`.
     pub status: NodeStatus,
-    /// How many tasks run.
+    /// The number of running tasks.
     pub tasks: u32,
-    /// How many of these were told to stop.
+    /// The number of running tasks that were asked to stop.
     pub told: u32,
-    /// The tasks that run, those first that may run for the longest time; [`STOPPING_NAMED_MAX`] at most.
+    /// Up to [`STOPPING_NAMED_MAX`] running tasks, starting with those that have the most time left.
     pub named: Vec<StoppingTask>,
 }
 
-/// A task that runs on a worker that may be stopping.
+/// A running task in a worker's [`StopProgress`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoppingTask {
-    /// Its id.
+    /// The task's ID.
     pub task: TaskId,
-    /// Its class.
+    /// The task's job class.
     pub class: ClassId,
-    /// In how many milliseconds it is ended if it has not ended by itself; `None` for one that was not told to stop.
+    /// The milliseconds left until the task is killed. `None` if it was not asked to stop.
     pub ends_in_ms: Option<u64>,
 }
 
-/// What a worker says of itself.
+/// A worker's description of itself.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeInfo {
-    /// Its name and boot.
+    /// The worker's name and generation.
     pub boot: Boot,
-    /// How it is.
+    /// The worker's status.
     pub status: NodeStatus,
-    /// How many tasks run.
+    /// The number of running tasks.
     pub tasks: u32,
-    /// What it is labelled with.
+    /// The worker's labels.
     pub labels: Labels,
-    /// The job classes that it runs, the built-in ones among them.
+    /// The job classes that the worker has handlers for, including the built-in ones.
     pub classes: Vec<ClassId>,
-    /// The version of this library that it was built with.
+    /// The version of this library that the worker was built with.
     pub version: String,
 }
 
-/// A task that has not ended.
+/// A summary of an unfinished task.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TaskInfo {
-    /// Its id.
+    /// The task's ID.
     pub task: TaskId,
-    /// Its class.
+    /// The task's job class.
     pub class: ClassId,
-    /// Which attempt of which instance of a job it is, if it is one.
+    /// The job, instance and attempt that the task belongs to, if any.
     pub instance: Option<Instance>,
-    /// How it is.
+    /// The task's current state.
     pub state: TaskState,
 }
 
-/// A task that has ended.
+/// A summary of a finished task.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EndedTask {
-    /// Its id.
+    /// The task's ID.
     pub task: TaskId,
-    /// Its class.
+    /// The task's job class.
     pub class: ClassId,
-    /// Which attempt of which instance of a job it was, if it was one.
+    /// The job, instance and attempt that the task belonged to, if any.
     pub instance: Option<Instance>,
-    /// For how many milliseconds it ran.
+    /// How long the task ran, in milliseconds.
     pub ran_ms: u64,
-    /// How many milliseconds ago it ended.
+    /// The time since the task ended, in milliseconds.
     pub ended_ms_ago: u64,
-    /// How it ended.
+    /// How the task ended.
     pub end: EndSummary,
 }
 
-/// All that a worker knows of a task.
+/// A worker's record of a running or finished task.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TaskDetails {
-    /// Its id.
+    /// The task's ID.
     pub task: TaskId,
-    /// Its class.
+    /// The task's job class.
     pub class: ClassId,
-    /// Which attempt of which instance of a job it is, if it is one.
+    /// The job, instance and attempt that the task belongs to, if any.
     pub instance: Option<Instance>,
-    /// How it is.
+    /// The task's current state.
     pub state: TaskState,
-    /// For how many milliseconds it has run, or ran; of one that is starting, has waited.
+    /// How long the task has run, in milliseconds. For a task that is still `Starting`, how long it has
+    /// waited.
     pub running_ms: u64,
-    /// How many milliseconds ago it ended.
+    /// The time since the task ended, in milliseconds. `None` if it has not ended.
     pub ended_ms_ago: Option<u64>,
-    /// How it ended.
+    /// How the task ended. `None` if it has not ended.
     pub end: Option<EndSummary>,
-    /// The last lines that it has logged, the oldest first: [`LOG_LINES_MAX`](crate::LOG_LINES_MAX) at most.
+    /// The task's last log lines, oldest first, up to [`LOG_LINES_MAX`](crate::LOG_LINES_MAX).
     pub log: Vec<String>,
 }

@@ -1,7 +1,8 @@
-//! What operators ask a node through the gateway of another one: messages of their own protocol, which the nodes on the way do not
-//! read.
+//! Operator requests that reach a node through another node's gateway. They use the operator protocol, which
+//! relaying nodes treat as opaque.
 //!
-//! A built-in class, so that a node of an earlier version refuses the question by name, and the operator does without.
+//! This is a separate built-in class, so an older node refuses the request as an unknown class and the
+//! operator can continue without the reply.
 
 use bytes::Bytes;
 
@@ -10,15 +11,15 @@ use crate::handler::JobHandler;
 use crate::registry::JobHandlers;
 use crate::wire::ClassId;
 
-/// The built-in job class of these questions. Only a node that serves operators has it.
+/// The built-in job class for relayed operator requests. Only nodes that serve operators have it.
 pub enum OperatorQuestions {}
 
 impl JobClass for OperatorQuestions {
     const NAME: &'static str = "phalanx.operator";
     const VERSION: u32 = 1;
-    /// A message of the operators' protocol.
+    /// An encoded request of the operator protocol.
     type Request = Bytes;
-    /// The answer to it, in the same protocol.
+    /// An encoded reply of the operator protocol.
     type Reply = Bytes;
     type Task = Nothing;
     type Output = Nothing;
@@ -29,7 +30,8 @@ impl JobClass for OperatorQuestions {
 }
 
 impl JobHandlers {
-    /// Says how this node answers operators who are connected to another one. Returns the name of the class.
+    /// Registers the handler for requests from operators who are connected to another node. Returns the
+    /// class's ID.
     pub fn answer_operators(&mut self, handler: impl JobHandler<OperatorQuestions>) -> ClassId {
         self.register_builtin::<OperatorQuestions, _>(handler)
     }

@@ -1,185 +1,186 @@
-//! How calls and tasks end: the words on the wire, and the errors a caller matches on.
+//! The outcomes of calls and tasks: their wire types, and the errors that callers match on.
 //!
-//! The four ends of a call are promises, not descriptions: *not executed* is said only by the worker, or by a node
-//! that never sent the call on; *unknown* is the honest rest.
+//! A call's outcome is a guarantee. Only the worker, or a node that never forwarded the call, may report it
+//! as *not executed*. Whenever that is not certain, the outcome is *unknown*.
 
 use bytes::Bytes;
 use phalanx_base::{NodeId, NodeStatus};
 use serde::{Deserialize, Serialize};
 
-/// The longest text that a panic or a log line contributes to a reason, in bytes.
+/// The maximum length of a panic message or log line in a [`Reason`], in bytes.
 pub const REASON_TEXT_BYTES_MAX: usize = 512;
 
-/// Why a call did not run, was ended, or is in doubt.
+/// Why a call did not run, was aborted, or has an unknown outcome.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum Reason {
-    /// No control node knows a worker of that name (any more: one that was lost is forgotten after two minutes).
-    #[error("no control node knows this worker: check its name, or wait until it has attached (again)")]
+    /// No control node knows a worker with that name. A lost worker is forgotten after two minutes.
+    #[error("no control node knows this worker: check its name, or wait for it to connect")]
     NotFound,
-    /// The worker is known, but has no link now.
-    #[error("the worker is not connected: it attaches again by itself, try again then")]
+    /// The worker is known but currently has no link.
+    #[error("the worker is not connected: try again after it has reconnected")]
     NotConnected,
-    /// The control node that was asked does not host the worker's proxy (any more).
-    #[error("the worker's proxy is not hosted here: ask its owner")]
+    /// The control node that received the call does not host the worker's proxy, or no longer does.
+    #[error("this control node does not host the worker: call the worker's owner instead")]
     NotHosted,
-    /// The control node to forward to cannot be reached.
-    #[error("control node {0} cannot be reached: try again when the cluster has noticed")]
+    /// The control node to which the call must be forwarded is unreachable.
+    #[error("control node {0} cannot be reached: try again after the cluster has detected the failure")]
     OwnerUnreachable(NodeId),
-    /// The link was lost after the call had been sent.
-    #[error("the link was lost while the call was under way")]
+    /// The link was lost after the call was sent.
+    #[error("the link was lost while the call was in flight")]
     LinkLost,
-    /// The worker takes no such call in its state.
-    #[error("the worker is {0}, which does not take this call")]
+    /// The worker does not accept this kind of call in its current status.
+    #[error("the worker is {0} and does not accept this call")]
     NotReady(NodeStatus),
-    /// The call came under a fence that is not the present one.
-    #[error("the call came from a control node that no longer hosts the worker's proxy")]
+    /// The call carried a fence that is no longer current.
+    #[error("the call came from a control node that no longer hosts the worker")]
     Fenced,
-    /// The call was meant for another boot of the worker.
-    #[error("the worker has restarted since the call was addressed")]
+    /// The call was addressed to a different boot of the worker.
+    #[error("the worker has restarted since the call was made")]
     OtherGeneration,
-    /// The deadline passed.
+    /// The call's deadline passed.
     #[error("the deadline passed")]
     DeadlineExceeded,
-    /// The caller went away.
-    #[error("the caller went away")]
+    /// The caller cancelled the call or went away.
+    #[error("the caller cancelled the call")]
     Cancelled,
-    /// A cap was reached: the call may be repeated later.
-    #[error("{0} is at its cap: try again later")]
+    /// A limit was reached. The call can be retried later.
+    #[error("{0} has reached its limit: try again later")]
     Busy(Cap),
     /// The worker has no handler for the class.
     #[error("the worker has no handler for this job class: register it there with `.job::<…>(…)`")]
     NoSuchClass,
-    /// The worker's handler is for another version of the class.
-    #[error("the worker has version {theirs} of this job class, the caller has version {ours}")]
+    /// The worker's handler implements a different version of the class.
+    #[error("the worker has version {theirs} of this job class, but the caller has version {ours}")]
     OtherVersion {
-        /// The caller's version.
+        /// The caller's version of the job class.
         ours: u32,
-        /// The worker's version.
+        /// The worker's version of the job class.
         theirs: u32,
     },
     /// The handler does not implement this kind of call.
-    #[error("the handler of this job class does not take this kind of call")]
+    #[error("the handler of this job class does not support this kind of call")]
     NotSupported,
-    /// The worker has no such task (any more).
-    #[error("the worker has no such task (any more)")]
+    /// The worker does not know the task, or has already forgotten it.
+    #[error("the worker has no such task, or no longer retains it")]
     NoSuchTask,
-    /// The task has ended.
+    /// The task to which the call was addressed has ended.
     #[error("the task has ended")]
     TaskEnded,
-    /// The task let go of the command without an answer.
-    #[error("the task let go of the command without an answer")]
+    /// The task dropped the command without replying.
+    #[error("the task dropped the command without replying")]
     NoReply,
-    /// A command before this one is missing.
-    #[error("an earlier command of this handle did not arrive: send it again before this one")]
+    /// An earlier command from the same task handle did not arrive.
+    #[error("an earlier command from this handle did not arrive: resend it before this one")]
     CommandOutOfOrder,
-    /// The message is larger than its cap.
-    #[error("{bytes} bytes are more than the cap of {bytes_max}: send them as a transfer")]
+    /// The message exceeds the size limit.
+    #[error("a message of {bytes} bytes exceeds the limit of {bytes_max} bytes: send the data as a transfer")]
     TooLarge {
-        /// Its size.
+        /// The message's size in bytes.
         bytes: u64,
-        /// The cap.
+        /// The size limit in bytes.
         bytes_max: u64,
     },
-    /// The message does not decode as the class's type.
-    #[error("the message does not decode as the type of its class: the two ends disagree on it")]
+    /// The message cannot be decoded as the type that its class declares.
+    #[error("cannot decode the message: the caller and the worker define its type differently")]
     Malformed,
-    /// Code of the job class has failed, with this text (shortened): its handler has panicked, or one of its types cannot travel, see
-    /// [`PayloadError`](crate::PayloadError).
+    /// The job class's code failed, with the given (truncated) message. Either its handler panicked or one of
+    /// its types cannot be serialized; see [`PayloadError`](crate::PayloadError).
     #[error("{}", failure(.0))]
     Panicked(String),
-    /// The id lies below the window that the worker keeps.
-    #[error("the worker no longer keeps what became of this call")]
+    /// The call's ID is older than the window of calls that the worker remembers.
+    #[error("the worker no longer remembers the outcome of this call")]
     Forgotten,
-    /// The node shuts down.
-    #[error("the node shuts down")]
+    /// The node is shutting down.
+    #[error("the node is shutting down")]
     ShuttingDown,
-    /// The worker has seen this attempt of the instance, or a later one.
+    /// The worker has already accepted this attempt of the instance, or a later one.
     #[error(
-        "this attempt of the instance, or a later one, was started on the worker before: start a later one"
+        "the worker has already started this attempt of the instance or a later one: use a higher \
+         attempt number"
     )]
     Superseded,
-    /// The task is accepted, and an earlier attempt of its instance has not ended yet.
-    #[error("the task waits for the end of an earlier attempt: try again when it runs")]
+    /// The task was accepted but is waiting for an earlier attempt of its instance to end.
+    #[error("the task is waiting for an earlier attempt to end: try again when it is running")]
     TaskStarting,
 }
 
-/// The bounded things that can be full.
+/// The limit that a call reached, reported in [`Reason::Busy`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum Cap {
-    /// Requests that run at one time.
+    /// The limit on concurrent requests on a worker.
     #[error("the worker's number of running requests")]
     RunningRequests,
-    /// Tasks that run at one time.
+    /// The limit on concurrent tasks on a worker.
     #[error("the worker's number of tasks")]
     Tasks,
-    /// Commands that wait in one task.
-    #[error("the task's queue of commands")]
+    /// The limit on pending commands for one task.
+    #[error("the task's command queue")]
     Commands,
-    /// Event logs that wait to be acknowledged.
+    /// The limit on a worker's event logs that await acknowledgement.
     #[error("the worker's number of unacknowledged event logs")]
     EventLogs,
-    /// Calls in flight on one session.
+    /// The limit on calls in flight on one session.
     #[error("the number of calls in flight to the worker")]
     CallsInFlight,
-    /// An inbox inside a node.
-    #[error("a node's inbox")]
+    /// The capacity of an internal message queue on a node.
+    #[error("a node's internal queue")]
     Inbox,
-    /// Callers that a worker remembers.
+    /// The limit on the callers that a worker remembers.
     #[error("the worker's number of known callers")]
     Callers,
 }
 
-/// How a call ended, as it travels.
+/// The outcome of a call, as sent on the wire.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Outcome {
-    /// It ran, and this is its answer.
+    /// The call ran and returned this encoded reply.
     Done(Bytes),
-    /// It ran, and ended with the class's own error.
+    /// The call ran and returned this encoded error of its class.
     Failed(Bytes),
-    /// It began, and was ended without an answer.
+    /// The call started but was aborted without a reply.
     Aborted(Reason),
-    /// It never began, and never will.
+    /// The call never started and never will.
     NotExecuted(Reason),
-    /// It may have begun.
+    /// The call may or may not have started.
     Unknown(Reason),
 }
 
-/// How a task ended, as it travels. It never changes once it is said.
+/// The outcome of a task, as sent on the wire. It never changes once it has been reported.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TaskEnd {
-    /// With its output.
+    /// The task returned this encoded output.
     Done(Bytes),
-    /// With the class's own error.
+    /// The task returned this encoded error of its class.
     Failed(Bytes),
-    /// Because it was told to stop.
+    /// The task ended because it was asked to stop.
     Stopped,
-    /// Without a word: it panicked, or did not take the class's message.
+    /// The task ended without a result, for example because it panicked or did not accept its input.
     Aborted(Reason),
-    /// With the boot of the worker that ran it.
+    /// The task was lost because its worker stopped or restarted.
     Lost,
-    /// Because it was killed.
+    /// The task was killed.
     Killed,
 }
 
-/// Why a request or a command has no answer.
+/// The error returned when a request or a command produces no reply.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CallError<E> {
-    /// It ran, and this is the class's own error.
+    /// The call ran and returned this error of its class.
     #[error("the job failed: {0:?}")]
     Failed(E),
-    /// It began on the worker and was ended there; its effects may be partial.
-    #[error("the call was ended on the worker: {0}")]
+    /// The call started on the worker and was aborted there. It may have had partial effects.
+    #[error("the call was aborted on the worker: {0}")]
     Aborted(Reason),
-    /// It never began: repeating it is safe.
+    /// The call never started, so retrying it is safe.
     #[error("the call was not executed: {0}")]
     NotExecuted(Reason),
-    /// It may have begun: repeat it only if doing it twice is right.
+    /// The call may have started. Retry it only if running it twice is acceptable.
     #[error("the outcome of the call is unknown: {0}")]
     Unknown(Reason),
 }
 
 impl<E> CallError<E> {
-    /// The reason, unless the class itself failed.
+    /// Returns the reason for the error, or `None` if it is the class's own error.
     pub fn reason(&self) -> Option<&Reason> {
         match self {
             Self::Failed(_) => None,
@@ -188,66 +189,69 @@ impl<E> CallError<E> {
     }
 }
 
-/// Why a task has no output.
+/// The error returned when a task produces no output.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TaskError<E> {
-    /// It ended with the class's own error.
+    /// The task returned this error of its class.
     #[error("the task failed: {0:?}")]
     Failed(E),
-    /// It was told to stop.
+    /// The task ended because it was asked to stop.
     #[error("the task was stopped")]
     Stopped,
-    /// It was ended without a word of its own.
-    #[error("the task was ended: {0}")]
+    /// The task ended without returning a result, for example because it panicked.
+    #[error("the task was aborted: {0}")]
     Aborted(Reason),
-    /// It was killed.
+    /// The task was killed.
     #[error("the task was killed")]
     Killed,
-    /// The worker's boot ended with it.
-    #[error("the task was lost with the boot of its worker: start it again")]
+    /// The task was lost because its worker stopped or restarted.
+    #[error("the task was lost when its worker stopped or restarted: start it again")]
     Lost,
-    /// What became of it cannot be learnt.
+    /// The task's outcome cannot be determined.
     #[error("the outcome of the task is unknown: {0}")]
     Unknown(Reason),
 }
 
 impl Outcome {
-    /// What a worker's control node says of a call that was under way when the worker's process ended: no answer will come.
-    /// Nodes of version 0.1 take it for a worker on the move, and wait.
+    /// The outcome that a worker's control node reports for a call that was in flight when the worker's
+    /// process ended, so no reply will come. Nodes of version 0.1 interpret it as a worker that is moving,
+    /// and wait.
     pub(crate) const PROCESS_ENDED: Self = Self::Unknown(Reason::NotHosted);
 }
 
-/// What stands behind the name of a type that cannot travel in each text of [`PayloadError`](crate::PayloadError), and in no text of a
-/// panic.
+/// The marker that follows the type name in every [`PayloadError`](crate::PayloadError) message. It
+/// distinguishes these from panic messages, which do not contain it.
 pub(crate) const CANNOT_TRAVEL: &str = "` cannot travel: ";
 
-/// What stands before the words of [`Reason::not_held`], which no node tells another one.
+/// The prefix that marks the text of [`Reason::not_held`]. This reason is never sent to another node.
 const NOT_HELD: &str = "\0not held\0";
 
-/// What each text begins with by which a control node refuses a call of an operator; no text of a panic does.
+/// The prefix that marks a control node's refusal of an operator's call. It distinguishes the refusal from a
+/// panic message.
 const REFUSED_BY_GATEWAY: &str = "`the gateway` refuses: ";
 
-/// What each text begins with by which a handler ends a call in words of its own; no text of a panic does.
+/// The prefix that marks a handler's refusal with a custom message. It distinguishes the refusal from a panic
+/// message.
 const REFUSED_BY_HANDLER: &str = "`the handler` refuses: ";
 
 impl Reason {
-    /// A worker does not hold what a task was to start beside: so nothing was started there.
+    /// Creates the reason for a task that was not started because the worker does not hold its pinned input.
     #[must_use]
     pub fn not_held(why: &dyn std::fmt::Display) -> Self {
         Self::Panicked(shortened(&format!("{NOT_HELD}{why}")))
     }
 
-    /// A control node does not let an operator call this, for a reason in words.
+    /// Creates the reason for an operator's call that a control node refuses, with the explanation `why`.
     pub(crate) fn refused_by_gateway(why: &str) -> Self {
         Self::Panicked(shortened(&format!("{REFUSED_BY_GATEWAY}{why}")))
     }
 
-    /// A handler ends a call for a reason that its class has no error for.
+    /// Creates the reason for a call that a handler refuses when its class has no suitable error.
     pub(crate) fn refused_by_handler(why: &str) -> Self {
         Self::Panicked(shortened(&format!("{REFUSED_BY_HANDLER}{why}")))
     }
 
-    /// Why a handler has ended a call, where it has done so by
+    /// Returns the handler's explanation if it refused the call with
     /// [`RequestContext::refuse_because`](crate::RequestContext::refuse_because).
     #[must_use]
     pub fn handler_refusal(&self) -> Option<&str> {
@@ -257,7 +261,7 @@ impl Reason {
         }
     }
 
-    /// Why a control node does not let an operator call this, where it does not.
+    /// Returns the control node's explanation if it refused an operator's call.
     #[must_use]
     pub fn gateway_refusal(&self) -> Option<&str> {
         match self {
@@ -267,22 +271,22 @@ impl Reason {
     }
 }
 
-/// The words of [`Reason::Panicked`], which tells of any failure in the code of a job class.
+/// Formats the message of [`Reason::Panicked`], which covers panics, serialization failures and refusals.
 fn failure(text: &str) -> String {
-    let told = [NOT_HELD, REFUSED_BY_GATEWAY, REFUSED_BY_HANDLER];
-    match told.iter().find_map(|told| text.strip_prefix(told)) {
+    let prefixes = [NOT_HELD, REFUSED_BY_GATEWAY, REFUSED_BY_HANDLER];
+    match prefixes.iter().find_map(|prefix| text.strip_prefix(prefix)) {
         Some(why) => why.to_owned(),
         None if text.contains(CANNOT_TRAVEL) => text.to_owned(),
         None => format!("the handler panicked: {text}"),
     }
 }
 
-/// Shortens a text of unknown origin to what a reason may carry.
+/// Truncates untrusted text to the length that a [`Reason`] may carry.
 pub(crate) fn shortened(text: &str) -> String {
     shortened_to(text, REASON_TEXT_BYTES_MAX)
 }
 
-/// The begin of a text, of whole characters.
+/// Truncates `text` to at most `bytes_max` bytes, at a character boundary.
 pub(crate) fn shortened_to(text: &str, bytes_max: usize) -> String {
     let mut end = text.len().min(bytes_max);
     while !text.is_char_boundary(end) {
@@ -291,8 +295,8 @@ pub(crate) fn shortened_to(text: &str, bytes_max: usize) -> String {
     text[..end].to_owned()
 }
 
-/// The text of a caught panic.
+/// Returns the truncated message of a caught panic.
 pub(crate) fn panic_text(panic: &(dyn std::any::Any + Send)) -> String {
     let text = panic.downcast_ref::<&str>().copied().or(panic.downcast_ref::<String>().map(String::as_str));
-    shortened(text.unwrap_or("without a text"))
+    shortened(text.unwrap_or("no panic message"))
 }

@@ -1,6 +1,8 @@
-//! How a control node gives a worker its passport. The crates below the node do not read what both say.
+//! The requests with which a control node delivers a certificate to a worker. The messages are opaque to the
+//! crates below the node.
 //!
-//! A built-in class, so that a worker without a passport of its own refuses the question by name.
+//! This is a separate built-in class, so a worker without its own certificate refuses the request as an
+//! unknown class.
 
 use bytes::Bytes;
 
@@ -9,15 +11,16 @@ use crate::handler::JobHandler;
 use crate::registry::JobHandlers;
 use crate::wire::ClassId;
 
-/// The built-in job class of these questions. Only workers have it that came with an invitation, since version 0.1.8.
+/// The built-in job class for delivering certificates to workers. Only workers of version 0.1.8 or later that
+/// joined with an invitation have it.
 pub enum PassportQuestions {}
 
 impl JobClass for PassportQuestions {
     const NAME: &'static str = "phalanx.passport";
     const VERSION: u32 = 1;
-    /// In a form of its own.
+    /// A certificate request, in an encoding that is opaque to this crate.
     type Request = Bytes;
-    /// In a form of its own.
+    /// The worker's reply, in an encoding that is opaque to this crate.
     type Reply = Bytes;
     type Task = Nothing;
     type Output = Nothing;
@@ -28,7 +31,7 @@ impl JobClass for PassportQuestions {
 }
 
 impl JobHandlers {
-    /// Says how this node takes its passport. Returns the name of the class.
+    /// Registers the handler through which this node receives its certificate. Returns the class's ID.
     pub fn answer_passports(&mut self, handler: impl JobHandler<PassportQuestions>) -> ClassId {
         self.register_builtin::<PassportQuestions, _>(handler)
     }

@@ -1,4 +1,5 @@
-//! Why a value cannot travel, said where it is sent: its type uses something of serde that needs the names of fields.
+//! Serialization of job class messages. A type that uses serde features that need field names is rejected at
+//! the sender.
 
 use std::any::type_name;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -11,62 +12,64 @@ use crate::encoder::{Skipped, write};
 use crate::outcome::{CANNOT_TRAVEL, Reason, shortened};
 use crate::wire::PAYLOAD_BYTES_MAX;
 
-/// Why a value of a job class cannot travel.
+/// Why a job class's value cannot be serialized for the wire.
 ///
-/// It travels in the format of the crate `postcard`, which writes the fields in their order and without names. So it cannot carry what serde
-/// does with names only.
+/// Values are encoded with the `postcard` crate, which writes fields in order and without names. Serde
+/// features that rely on field names are therefore unsupported.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum PayloadError {
-    /// A struct has left out a field: `#[serde(skip_serializing_if = "…")]`.
+    /// A struct skipped a field, usually because of `#[serde(skip_serializing_if = "…")]`.
     #[error(
-        "`{message}{CANNOT_TRAVEL}`{owner}` leaves out its field `{field}`, and the wire format writes no names of fields; remove \
-         `#[serde(skip_serializing_if = \"…\")]` there"
+        "`{message}{CANNOT_TRAVEL}`{owner}` skips its field `{field}`, but the wire format has no field \
+         names; remove `#[serde(skip_serializing_if = \"…\")]` from the field"
     )]
     FieldLeftOut {
-        /// The type of the value that was to be sent.
+        /// The type name of the value being sent.
         message: &'static str,
-        /// The struct or the variant, in it or itself.
+        /// The struct or variant that skipped the field. This is the value itself or a type nested in it.
         owner: &'static str,
-        /// The field.
+        /// The name of the skipped field.
         field: &'static str,
     },
-    /// A list or a map does not say how long it is: `#[serde(flatten)]`.
+    /// A sequence or map has no known length, usually because of `#[serde(flatten)]`.
     #[error(
-        "`{message}{CANNOT_TRAVEL}a list or a map in it does not say its length; remove `#[serde(flatten)]`, or collect the iterator \
-         before it is serialised"
+        "`{message}{CANNOT_TRAVEL}it contains a sequence or map of unknown length; remove \
+         `#[serde(flatten)]`, or collect the iterator before serializing it"
     )]
     LengthUnknown {
-        /// The type of the value that was to be sent.
+        /// The type name of the value being sent.
         message: &'static str,
     },
-    /// Only a format that describes itself can be read as the type: `#[serde(untagged)]`, `#[serde(tag = "…")]`, `serde_json::Value`.
+    /// The type can be deserialized only from a self-describing format. This applies to `#[serde(untagged)]`,
+    /// `#[serde(tag = "…")]` and `serde_json::Value`.
     #[error(
-        "`{message}{CANNOT_TRAVEL}it can be read from a format like JSON only; remove `#[serde(untagged)]` and `#[serde(tag = \"…\")]` \
-         from it and from the types in it, and send a `serde_json::Value` as text"
+        "`{message}{CANNOT_TRAVEL}it needs a self-describing format such as JSON; remove \
+         `#[serde(untagged)]` and `#[serde(tag = \"…\")]` from it and its nested types, and send any \
+         `serde_json::Value` as a string"
     )]
     NotReadable {
-        /// The type of the value that was to be sent.
+        /// The type name of the value being sent.
         message: &'static str,
     },
-    /// The type's own code has refused.
-    #[error("`{message}{CANNOT_TRAVEL}its `Serialize` has failed: {reason}")]
+    /// The type's `Serialize` implementation returned an error.
+    #[error("`{message}{CANNOT_TRAVEL}its `Serialize` implementation failed: {reason}")]
     Refused {
-        /// The type of the value that was to be sent.
+        /// The type name of the value being sent.
         message: &'static str,
-        /// What the serializer says.
+        /// The serializer's error message.
         reason: String,
     },
     /// The value is too large for one message.
     #[error(
-        "`{message}{CANNOT_TRAVEL}{bytes} bytes are more than the cap of {bytes_max}; send them as a transfer"
+        "`{message}{CANNOT_TRAVEL}its {bytes} bytes exceed the limit of {bytes_max}; send them as a transfer"
     )]
     TooLarge {
-        /// The type of the value that was to be sent.
+        /// The type name of the value being sent.
         message: &'static str,
-        /// Its size.
+        /// The encoded size in bytes.
         bytes: usize,
-        /// The cap.
+        /// The size limit in bytes.
         bytes_max: usize,
     },
 }
@@ -82,7 +85,8 @@ impl From<PayloadError> for Reason {
     }
 }
 
-/// Checks that a value can travel, as each call does before it sends one: for the tests of a job class.
+/// Checks that a value can be serialized for the wire and deserialized again. Intended for the tests of a job
+/// class.
 ///
 /// ```
 /// use phalanx_jobs::{PayloadError, check_payload};
@@ -101,22 +105,24 @@ impl From<PayloadError> for Reason {
 /// ```
 ///
 /// # Errors
-/// [`PayloadError`] names the type, and the attribute that is likely to be the cause.
+///
+/// The [`PayloadError`] names the type and the attribute that is the likely cause.
 pub fn check_payload<T: Payload>(value: &T) -> Result<(), PayloadError> {
     let bytes = encode(value)?;
     read_back::<T>(&bytes)
 }
 
-/// What is not longer than this is serialised on the stack, and copied to where it stays with one allocation.
+/// The size up to which a value is serialized on the stack and then copied to the heap with a single
+/// allocation.
 const SMALL_BYTES: usize = 512;
 
-/// The bytes of a value that is to travel. Whether its type can be read shows at the other end only.
+/// Serializes a value for the wire. Whether its type can be deserialized shows only at the receiver.
 pub(crate) fn encode<T: Payload>(value: &T) -> Result<Bytes, PayloadError> {
     let mut small = [0; SMALL_BYTES];
     if let Ok(bytes) = write(value, Slice::new(&mut small)) {
         return Ok(Bytes::copy_from_slice(bytes));
     }
-    // Whatever the first error was, it may have been for want of room.
+    // The first attempt may have failed only because the buffer was too small, so retry on the heap.
     let message = type_name::<T>();
     let bytes = write(value, StdVec::new()).map_err(|error| match error {
         (_, Some(Skipped { owner, field })) => PayloadError::FieldLeftOut { message, owner, field },
@@ -129,8 +135,8 @@ pub(crate) fn encode<T: Payload>(value: &T) -> Result<Bytes, PayloadError> {
     Ok(bytes.into())
 }
 
-/// Reads a value as the other end will. Any other failure says nothing of the type: one end may have no more than a stand-in for what
-/// only the other reads.
+/// Deserializes `bytes` as the receiver will, to detect types that need a self-describing format. Other
+/// failures are ignored, because the sender may have only a stub for a type that only the receiver reads.
 fn read_back<T: Payload>(bytes: &[u8]) -> Result<(), PayloadError> {
     let read = catch_unwind(AssertUnwindSafe(|| postcard::from_bytes::<T>(bytes).err()));
     match read {
@@ -139,7 +145,7 @@ fn read_back<T: Payload>(bytes: &[u8]) -> Result<(), PayloadError> {
     }
 }
 
-/// What is wrong with a type that postcard cannot read.
+/// Returns the error for a type that postcard cannot deserialize.
 pub(crate) fn not_readable<T>() -> PayloadError {
     PayloadError::NotReadable { message: type_name::<T>() }
 }
@@ -172,7 +178,7 @@ mod tests {
         text: u64,
     }
 
-    /// As many types write themselves, the dates of chrono among them.
+    /// Serializes through `Display`, as many types do, including chrono's dates.
     mod as_text {
         use serde::de::Error;
         use serde::{Deserialize, Deserializer, Serializer};
@@ -204,7 +210,7 @@ mod tests {
         }
     }
 
-    /// Also where the end of the small buffer is in the middle of any field.
+    /// The lengths are chosen so that the stack buffer ends inside every field.
     #[test]
     fn the_bytes_are_those_of_postcard() {
         for length in 300..600 {
@@ -283,7 +289,7 @@ mod tests {
         assert_eq!(Reason::from(error), Reason::TooLarge { bytes, bytes_max: bytes - 3 });
     }
 
-    /// A caller may have no more than a stand-in for a type that only the worker reads.
+    /// A caller may have only a stub for a type that only the worker deserializes.
     #[test]
     fn a_type_that_only_the_other_end_reads_is_sent() {
         struct Stub;
@@ -294,7 +300,7 @@ mod tests {
         }
         impl<'de> Deserialize<'de> for Stub {
             fn deserialize<D: serde::Deserializer<'de>>(_: D) -> Result<Self, D::Error> {
-                panic!("the worker reads it");
+                panic!("only the worker deserializes this type");
             }
         }
         assert_eq!(encode(&Stub).unwrap()[..], [1]);

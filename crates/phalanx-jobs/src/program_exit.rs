@@ -1,4 +1,4 @@
-//! How the program of a task has ended, and the words for it.
+//! The exit code or signal of a task's program, and its text form.
 
 use std::fmt;
 
@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 const EXITED: &str = "exited with code ";
 const KILLED: &str = "killed by ";
 
-/// Linux has these, in this order from 1 on. Programs and containers run there only.
+/// The names of the Linux signals, in numerical order starting at 1. Programs and containers run only on
+/// Linux.
 const SIGNALS: [&str; 31] = [
     "SIGHUP",
     "SIGINT",
@@ -42,31 +43,32 @@ const SIGNALS: [&str; 31] = [
     "SIGSYS",
 ];
 
-/// How the program of a task has ended, whatever the task itself makes of that.
+/// How a task's program exited, independent of the task's own outcome.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum ProgramExit {
-    /// By itself, with this code.
+    /// The program exited with this code.
     Code(i64),
-    /// By this signal.
+    /// The program was killed by this signal.
     Signal(i32),
 }
 
 impl ProgramExit {
-    /// Whether it ended by itself with code 0.
+    /// Returns whether the program exited with code 0.
     #[must_use]
     pub fn is_success(self) -> bool {
         self == Self::Code(0)
     }
 
-    /// What ended it, by its name on Linux, such as `SIGKILL`. `None` for an exit with a code, and for a signal without a name.
+    /// Returns the Linux name of the signal that killed the program, such as `SIGKILL`. Returns `None` if the
+    /// program exited with a code or the signal has no name.
     #[must_use]
     pub fn signal_name(self) -> Option<&'static str> {
         let Self::Signal(signal) = self else { return None };
         SIGNALS.get(usize::try_from(signal).ok()?.checked_sub(1)?).copied()
     }
 
-    /// The exit in words.
+    /// Formats the exit for a task's status text. Other nodes parse this format, so it must not change.
     pub(crate) fn words(self) -> String {
         match (self, self.signal_name()) {
             (Self::Code(code), _) => format!("{EXITED}{code}"),
@@ -75,7 +77,7 @@ impl ProgramExit {
         }
     }
 
-    /// The exit that these words tell, which may say why in parentheses behind it.
+    /// Parses an exit from a status text, ignoring any reason in parentheses after it.
     pub(crate) fn from_words(words: &str) -> Option<Self> {
         let words = words.split_once(" (").map_or(words, |(exit, _)| exit);
         if let Some(code) = words.strip_prefix(EXITED) {

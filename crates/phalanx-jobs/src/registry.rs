@@ -1,4 +1,5 @@
-//! What a node has handlers for: typed on the outside, bytes on the inside.
+//! The registries of a node's handlers. They accept typed handlers and expose them to the driver with encoded
+//! messages.
 
 use std::any::Any;
 use std::collections::BTreeMap;
@@ -31,17 +32,20 @@ use crate::wire::{CHECKPOINT_BYTES_MAX, ClassId, EventBody, Instance, OnDisconne
 /// Why a handler cannot be registered.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RegisterError {
-    /// A class of that name has a handler already.
-    #[error("the job class {0:?} has a handler already: register each class once")]
+    /// A class with this name already has a handler.
+    #[error("the job class {0:?} already has a handler: register each class only once")]
     Twice(&'static str),
-    /// The name is empty or longer than [`CLASS_NAME_BYTES_MAX`].
+    /// The class name is empty or longer than [`CLASS_NAME_BYTES_MAX`].
     #[error("the job class name {0:?} is empty or longer than {CLASS_NAME_BYTES_MAX} bytes")]
     Name(&'static str),
-    /// The name begins as those of the built-in classes do.
-    #[error("the job class name {0:?} begins with \"phalanx.\", which is kept for the built-in classes")]
+    /// The class name starts with the prefix reserved for built-in classes.
+    #[error("the job class name {0:?} starts with \"phalanx.\", which is reserved for built-in classes")]
     Reserved(&'static str),
-    /// There are [`JOB_CLASSES_MAX`] classes already.
-    #[error("the job class {0:?} is one more than the {JOB_CLASSES_MAX} that a worker can have: join some")]
+    /// The worker already has [`JOB_CLASSES_MAX`] classes.
+    #[error(
+        "cannot register the job class {0:?}: a worker can have at most {JOB_CLASSES_MAX} classes; \
+         merge some of them"
+    )]
     TooMany(&'static str),
 }
 
@@ -55,7 +59,7 @@ fn check_name(name: &'static str, taken: bool) -> Result<(), RegisterError> {
     if taken { Err(RegisterError::Twice(name)) } else { Ok(()) }
 }
 
-/// The job classes that a worker runs.
+/// The handlers of the job classes that a worker runs.
 #[derive(Clone, Default)]
 pub struct JobHandlers {
     classes: BTreeMap<&'static str, Arc<dyn AnyJob>>,
@@ -63,10 +67,11 @@ pub struct JobHandlers {
 }
 
 impl JobHandlers {
-    /// Adds the worker's half of a class.
+    /// Registers the worker's handler for class `C`.
     ///
     /// # Errors
-    /// [`RegisterError`]; nothing has changed then.
+    ///
+    /// Returns a [`RegisterError`] if the class cannot be registered. The registry is then unchanged.
     pub fn register<C: JobClass, H: JobHandler<C>>(&mut self, handler: H) -> Result<(), RegisterError> {
         check_name(C::NAME, self.classes.contains_key(C::NAME))?;
         if self.classes.len() >= JOB_CLASSES_MAX {
@@ -76,7 +81,7 @@ impl JobHandlers {
         Ok(())
     }
 
-    /// Adds a class that every worker has; it counts for no cap.
+    /// Registers the handler of a built-in class, without checking the name or the class limit.
     pub(crate) fn register_builtin<C: JobClass, H: JobHandler<C>>(&mut self, handler: H) -> ClassId {
         let job = Job { handler: Arc::new(handler), class: PhantomData };
         let name = job.name();
@@ -84,7 +89,7 @@ impl JobHandlers {
         name
     }
 
-    /// Names and versions of the classes.
+    /// Returns the names and versions of the registered classes.
     #[must_use]
     pub fn names(&self) -> Vec<ClassId> {
         self.classes.values().map(|job| job.name()).collect()
@@ -95,43 +100,44 @@ impl JobHandlers {
         self.classes.get_key_value(name).map(|(name, job)| (*name, job.clone()))
     }
 
-    /// All classes, in the order of their names.
+    /// Returns the handlers of all classes, ordered by class name.
     #[cfg_attr(not(feature = "tokio"), expect(dead_code, reason = "the driver runs jobs"))]
     pub(crate) fn all(&self) -> impl Iterator<Item = Arc<dyn AnyJob>> + '_ {
         self.classes.values().cloned()
     }
 }
 
-/// The job classes whose events a control node handles.
+/// The event handlers of a control node, by job class.
 #[derive(Clone, Default)]
 pub struct EventHandlers {
     classes: BTreeMap<&'static str, Arc<dyn AnyEvents>>,
 }
 
 impl EventHandlers {
-    /// Adds the control node's half of a class.
+    /// Registers the control node's event handler for class `C`.
     ///
     /// # Errors
-    /// [`RegisterError`]; nothing has changed then.
+    ///
+    /// Returns a [`RegisterError`] if the class cannot be registered. The registry is then unchanged.
     pub fn register<C: JobClass, H: EventHandler<C>>(&mut self, handler: H) -> Result<(), RegisterError> {
         check_name(C::NAME, self.classes.contains_key(C::NAME))?;
         self.classes.insert(C::NAME, Arc::new(Events { handler: Arc::new(handler), class: PhantomData }));
         Ok(())
     }
 
-    /// Names and versions of the classes.
-    #[cfg_attr(not(feature = "tokio"), expect(dead_code, reason = "the driver tells them to its shards"))]
+    /// Returns the names and versions of the registered classes.
+    #[cfg_attr(not(feature = "tokio"), expect(dead_code, reason = "only the driver lists the classes"))]
     pub(crate) fn names(&self) -> impl Iterator<Item = ClassId> + '_ {
         self.classes.values().map(|events| events.name())
     }
 
-    #[cfg_attr(not(feature = "tokio"), expect(dead_code, reason = "the driver hands events over"))]
+    #[cfg_attr(not(feature = "tokio"), expect(dead_code, reason = "only the driver dispatches events"))]
     pub(crate) fn class(&self, class: &ClassId) -> Option<Arc<dyn AnyEvents>> {
         self.classes.get(&*class.name).filter(|events| events.name().version == class.version).cloned()
     }
 }
 
-/// The ends of a task's channels, before its class is known.
+/// The untyped channels and state from which a task's `TaskContext` is built.
 pub(crate) struct TaskParts {
     pub(crate) task: TaskId,
     pub(crate) instance: Option<Instance>,
@@ -145,7 +151,7 @@ pub(crate) struct TaskParts {
     pub(crate) data: Option<PathBuf>,
 }
 
-/// A task that a handler has kept, before its class is known.
+/// A kept task with its input encoded, so that it does not depend on the class's types.
 pub(crate) struct AnyKept {
     pub(crate) id: TaskId,
     pub(crate) class: ClassId,
@@ -154,15 +160,16 @@ pub(crate) struct AnyKept {
     pub(crate) body: Bytes,
 }
 
-/// A worker's half without its types.
+/// A type-erased [`JobHandler`].
 pub(crate) trait AnyJob: Send + Sync {
     fn name(&self) -> ClassId;
-    /// Runs a request, and tells the driver how it has ended unless it was cancelled: one piece of memory for all of that.
+    /// Returns a future that runs a request and, unless it is cancelled, sends the outcome to the driver. All
+    /// of this takes a single allocation.
     fn request(&self, cx: RequestContext, body: Bytes, answers: Sender<FromUser>) -> Work;
     fn task(&self, parts: TaskParts, body: Bytes) -> BoxFuture<'static, TaskEnd>;
-    /// How many tasks it runs at one time, where that is fewer than the worker may.
+    /// Returns the handler's limit on concurrent tasks, if it has its own.
     fn tasks_max(&self) -> Option<usize>;
-    /// The tasks of earlier boots that go on; none of a handler that panics.
+    /// Returns the tasks from earlier boots to resume. Returns none if the handler panics.
     fn kept(&self) -> BoxFuture<'static, Vec<AnyKept>>;
     fn shelf(&self) -> Option<Arc<dyn Shelf>>;
 }
@@ -172,14 +179,14 @@ struct Job<C, H> {
     class: PhantomData<fn() -> C>,
 }
 
-/// How a handler's future has ended.
+/// How a handler's future finished.
 enum Ran<T> {
     Returned(T),
     Refused,
     Panicked(Reason),
 }
 
-/// Polls a handler, and survives its panic.
+/// Polls a handler's future, turning a panic or a refusal into a result.
 fn poll_handler<T>(
     handler: Pin<&mut impl Future<Output = std::thread::Result<T>>>,
     cx: &mut Context<'_>,
@@ -202,7 +209,8 @@ impl<C: JobClass, H: JobHandler<C>> AnyJob for Job<C, H> {
         let handler = self.handler.clone();
         Box::pin(async move {
             let (call, life) = (cx.call.clone(), cx.life.clone());
-            // What the handler begins with makes room for its future: this is moved a few times for each request.
+            // Create the handler's future lazily so that it reuses the space of its arguments. The enclosing
+            // future is moved several times per request, so its size matters.
             let handling = lazy(|_| match codec::decode(&body) {
                 Ok(request) => Either::Left(handler.request(cx, request).map(Ok)),
                 Err(reason) => Either::Right(ready(Err(reason))),
@@ -221,7 +229,7 @@ impl<C: JobClass, H: JobHandler<C>> AnyJob for Job<C, H> {
             life.end(&outcome);
             let answer = FromUser::Answer(call, outcome);
             if let Err(TrySendError::Full(answer)) = answers.try_send(answer) {
-                // A driver that has stopped answers no caller.
+                // If the driver has stopped, it cannot deliver the reply anyway.
                 let _ = Box::pin(answers.send(answer)).await;
             }
         })
@@ -276,14 +284,14 @@ impl<C: JobClass, H: JobHandler<C>> AnyJob for Job<C, H> {
                 Ok(named) => named,
                 Err(panic) => {
                     let panic = panic_text(panic.as_ref());
-                    tracing::error!(class = C::NAME, panic, "a handler panicked: its kept tasks are lost");
+                    tracing::error!(class = C::NAME, panic, "a handler panicked while listing its kept tasks; they are lost");
                     return Vec::new();
                 }
             };
             let erase = |Kept { id, on_disconnect, instance, task }: Kept<C>| {
                 let encoded = codec::encode(&task);
                 let body = encoded.inspect_err(
-                    |reason| tracing::error!(class = C::NAME, task = %id, %reason, "a kept task is lost"),
+                    |reason| tracing::error!(class = C::NAME, task = %id, %reason, "cannot encode the input of a kept task; the task is lost"),
                 );
                 let class = codec::class_id::<C>();
                 Some(AnyKept { id, class, on_disconnect, instance, body: body.ok()? })
@@ -294,17 +302,19 @@ impl<C: JobClass, H: JobHandler<C>> AnyJob for Job<C, H> {
     }
 }
 
-/// A handler's state for one task, without its type.
+/// An event handler's type-erased state for one task.
 pub(crate) type AnyState = Box<dyn Any + Send>;
 
-/// A control node's half without its types.
+/// A type-erased [`EventHandler`].
 pub(crate) trait AnyEvents: Send + Sync {
     fn name(&self) -> ClassId;
-    /// The state that a checkpoint holds, or the first one.
+    /// Decodes the handler state from `checkpoint`. Returns the default state if there is no valid
+    /// checkpoint.
     fn restore(&self, checkpoint: Option<&[u8]>) -> AnyState;
-    /// The bytes of a state, however many; `None` where it does not encode.
+    /// Encodes a handler state without a size limit. Returns `None` if encoding fails.
     fn save(&self, state: &AnyState) -> Option<Bytes>;
-    /// Hands entries over in order; returns the state, and its checkpoint where it fits.
+    /// Passes `entries` to the handler in order. Returns the new state, and its checkpoint if that is within
+    /// the size limit.
     fn handle(
         &self,
         cx: EventContext,
@@ -326,7 +336,7 @@ impl<C: JobClass, H: EventHandler<C>> Events<C, H> {
                 Ok(event) => handler.event(cx, state, event).await,
                 Err(reason) => tracing::error!(
                     class = C::NAME, task = %cx.task, sequence = cx.sequence, %reason,
-                    "an event does not decode"
+                    "cannot decode an event"
                 ),
             },
             EventBody::Gap { through } => handler.gap(cx, state, cx.sequence..=through).await,
@@ -346,7 +356,7 @@ impl<C: JobClass, H: EventHandler<C>> AnyEvents for Events<C, H> {
             Some(Err(_)) => {
                 tracing::error!(
                     class = C::NAME,
-                    "a checkpoint does not decode: its task begins with the first state"
+                    "cannot decode a checkpoint; the task's event handler starts from its default state"
                 );
                 H::State::default()
             }
@@ -388,7 +398,8 @@ impl<C: JobClass, H: EventHandler<C>> AnyEvents for Events<C, H> {
     }
 }
 
-/// The bytes of a state, where they fit what a worker keeps.
+/// Encodes a handler state as a checkpoint. Returns `None` if encoding fails or the result is too large for a
+/// worker to store.
 fn checkpoint<S: Serialize>(state: &S) -> Option<Bytes> {
     let bytes = postcard::to_stdvec(state).ok()?;
     (bytes.len() <= CHECKPOINT_BYTES_MAX).then(|| bytes.into())

@@ -1,7 +1,8 @@
-//! What a task finds beside it on its worker's disk.
+//! Pinned inputs: data on a worker's disk that is reserved for one task.
 //!
-//! Who starts a task beside some data lets the worker hold that first, and gets a number for it. The number stands behind what the task
-//! starts with: control nodes pass it on unread, and a worker without a shelf does not look for it.
+//! A caller first has the worker pin the data, and gets a number that identifies the pin. The number is
+//! appended to the task's encoded input. Control nodes forward it unread, and a worker without a [`Shelf`]
+//! does not look for it.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -11,28 +12,32 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::wire::TaskId;
 
-/// Stands before the number. By accident a body ends so once in 2 to the power of 128.
+/// The marker that precedes a pin's number. The chance that a body contains it there by accident is 1 in
+/// 2^128.
 const MARK: [u8; 16] =
     [0x9e, 0x1d, 0x53, 0xc8, 0x07, 0xf2, 0x6a, 0xb4, 0x31, 0xdd, 0x8f, 0x40, 0xe6, 0x7b, 0x15, 0xa9];
 
-/// What stands behind a body.
+/// The length of the trailer appended to a body: the marker and the pin's number.
 const LENGTH: usize = 32;
 
-/// What a worker holds for its tasks, each for one of them. All of it may block for a moment.
+/// A worker's store of pinned inputs, each reserved for one task. Its methods may block briefly.
 pub trait Shelf: Send + Sync + 'static {
-    /// Gives a task what is held under a number. The path is good until [`let_go`](Self::let_go).
+    /// Assigns the input pinned under the number `held` to `task` and returns its path. The path is valid
+    /// until [`let_go`](Self::let_go).
     ///
     /// # Errors
-    /// It is not held (any more).
+    ///
+    /// Returns an error if the pin does not exist or has expired.
     fn take(&self, held: u128, task: &TaskId) -> io::Result<PathBuf>;
 
-    /// What a task was given that an earlier boot of the worker has begun.
+    /// Returns the path of the input assigned to a task that an earlier boot of the worker started.
     fn taken(&self, task: &TaskId) -> Option<PathBuf>;
 
-    /// A task has ended.
+    /// Releases the input of a task that has ended.
     fn let_go(&self, task: &TaskId);
 
-    /// The worker has started, and of the tasks of earlier boots these go on.
+    /// Releases the inputs of all tasks from earlier boots except `tasks`, which continue. Called when the
+    /// worker starts.
     fn keep_only(&self, tasks: &BTreeSet<TaskId>);
 
     /// Adds the condition of the store to the worker's metrics. Runs on the worker's driver, so it must not block.
@@ -42,7 +47,7 @@ pub trait Shelf: Send + Sync + 'static {
     }
 }
 
-/// A body, and behind it the number of what is held for its task.
+/// Appends the pin number `held` to a task's encoded input.
 pub(crate) fn join(body: &Bytes, held: u128) -> Bytes {
     let mut joined = BytesMut::with_capacity(body.len() + LENGTH);
     joined.put_slice(body);
@@ -51,7 +56,8 @@ pub(crate) fn join(body: &Bytes, held: u128) -> Bytes {
     joined.freeze()
 }
 
-/// The number behind a body, and the body alone.
+/// Splits a task's encoded input into the original body and the pin number. Returns `None` if there is no pin
+/// number.
 pub(crate) fn split(body: &Bytes) -> Option<(Bytes, u128)> {
     let at = body.len().checked_sub(LENGTH)?;
     let number = body[at..].strip_prefix(&MARK)?;

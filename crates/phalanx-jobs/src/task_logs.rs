@@ -1,26 +1,27 @@
-//! The last lines of each task: what a person reads first to learn why it has ended.
+//! The last log lines of each task, which help an operator see why it ended.
 //!
-//! Lines are not events: no handler takes or acknowledges them, they are not sent anywhere unless asked for, and the oldest
-//! give way without a word. So they may cost little, and what they cost is bounded in all.
+//! Unlike events, log lines are not handled or acknowledged, are sent only on request, and are dropped
+//! silently, oldest first. This keeps them cheap, and their total memory is bounded.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use crate::outcome::shortened_to;
 use crate::wire::TaskId;
 
-/// How many lines of one task are kept.
+/// The maximum number of log lines kept for one task.
 pub const LOG_LINES_MAX: usize = 50;
 
-/// The longest line, in bytes; of a longer one the begin is kept.
+/// The maximum length of a log line in bytes. Longer lines are truncated.
 pub const LOG_LINE_BYTES_MAX: usize = 1_024;
 
-/// How many bytes of lines a worker keeps in all: those of ended tasks go first, the oldest end first.
+/// The maximum total size of the log lines on a worker. Lines of finished tasks are dropped first, starting
+/// with the task that ended earliest.
 pub const LOG_BYTES_MAX: usize = 16 << 20;
 
-/// What a line costs beside its bytes.
+/// The memory charged for each line in addition to its text.
 const LINE_OVERHEAD_BYTES: usize = 32;
 
-/// The lines that a text adds: the last of them, each shortened.
+/// Splits `text` into lines and returns the last `LOG_LINES_MAX` of them, each truncated to the length limit.
 pub(crate) fn lines_of(text: &str) -> Vec<String> {
     let lines = text.lines().rev().take(LOG_LINES_MAX).map(|line| shortened_to(line, LOG_LINE_BYTES_MAX));
     let mut lines: Vec<String> = lines.collect();
@@ -46,11 +47,11 @@ impl Tail {
     }
 }
 
-/// The last lines of all tasks. See the module's page.
+/// The last log lines of all tasks on a worker, with a bounded total size.
 #[derive(Debug)]
 pub(crate) struct TaskLogs {
     tails: BTreeMap<TaskId, Tail>,
-    /// The ended tasks with lines, in the order of their ends.
+    /// The finished tasks that have log lines, in the order in which they ended.
     ended: VecDeque<TaskId>,
     bytes: usize,
     bytes_max: usize,
@@ -67,7 +68,7 @@ impl TaskLogs {
         Self { tails: BTreeMap::new(), ended: VecDeque::new(), bytes: 0, bytes_max }
     }
 
-    /// A task has said something. For a task that has not ended.
+    /// Appends the lines of `text` to a task's log. The task must not have ended.
     pub(crate) fn push(&mut self, task: &TaskId, text: &str) {
         for line in lines_of(text) {
             let tail = self.tails.entry(task.clone()).or_default();
@@ -83,23 +84,24 @@ impl TaskLogs {
         }
     }
 
-    /// A task has ended: its lines stay for a while.
+    /// Marks a task as finished. Its lines are kept until it is forgotten or the space is needed.
     pub(crate) fn end(&mut self, task: &TaskId) {
         if self.tails.contains_key(task) {
             self.ended.push_back(task.clone());
         }
     }
 
-    /// An ended task is forgotten.
+    /// Drops the lines of a finished task.
     pub(crate) fn forget(&mut self, task: &TaskId) {
-        // Tasks are forgotten in the order of their ends, so it stands in front where it stands at all.
+        // Tasks are forgotten in the order in which they ended, so this one is at the front if it is queued
+        // at all.
         if self.ended.front() == Some(task) {
             self.ended.pop_front();
         }
         self.remove(task);
     }
 
-    /// The last lines of a task, the oldest first.
+    /// Returns the last log lines of a task, oldest first.
     pub(crate) fn lines(&self, task: &TaskId) -> Vec<String> {
         self.tails.get(task).map(|tail| tail.lines.iter().cloned().collect()).unwrap_or_default()
     }
@@ -110,8 +112,8 @@ impl TaskLogs {
         }
     }
 
-    /// Makes room: all lines of the oldest end, else the older half of the most talkative task, so that looking for it
-    /// is seldom.
+    /// Frees space by dropping all lines of the earliest finished task. If there is none, drops the older
+    /// half of the largest log, so that the search for it is rarely repeated.
     fn give_way(&mut self) {
         if let Some(oldest) = self.ended.pop_front() {
             return self.remove(&oldest);
@@ -166,15 +168,16 @@ mod tests {
         for number in 2..=u64::try_from(LOG_BYTES_MAX / each).unwrap() + 1 {
             fill(&mut logs, number);
         }
-        assert_eq!(logs.lines(&task(1)), Vec::<String>::new(), "it had ended");
+        assert_eq!(logs.lines(&task(1)), Vec::<String>::new(), "the finished task should be evicted first");
         assert_eq!(logs.lines(&task(0)), ["a quiet one"]);
         fill(&mut logs, 9_999);
-        assert_eq!(logs.lines(&task(0)), ["a quiet one"], "the talkative ones give way");
+        assert_eq!(logs.lines(&task(0)), ["a quiet one"], "the largest logs should be trimmed first");
         assert_eq!(logs.lines(&task(9_999)).len(), LOG_LINES_MAX);
     }
 
     proptest! {
-        /// Whatever is said, ended and forgotten: the bytes are counted right, and no cap is passed.
+        /// For any sequence of logging, ending and forgetting, the byte count is accurate and no limit is
+        /// exceeded.
         #[test]
         fn the_bytes_are_bounded(steps in prop::collection::vec((0u64..12, 0usize..1_200, 0u8..12), 1..60)) {
             let bytes_max = 40_000;

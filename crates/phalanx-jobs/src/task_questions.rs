@@ -1,6 +1,8 @@
-//! What every worker can be asked about its tasks beyond [`Operations`](crate::Operations), whose messages are frozen.
+//! Queries about tasks that every worker supports in addition to [`Operations`](crate::Operations), whose
+//! messages are frozen.
 //!
-//! A class of its own, so that a worker of an earlier version refuses the question by name, and its caller does without.
+//! This is a separate class, so an older worker refuses the query as an unknown class and the caller can
+//! continue without the reply.
 
 use serde::{Deserialize, Serialize};
 
@@ -10,7 +12,7 @@ use crate::outcome::shortened_to;
 use crate::program_exit::ProgramExit;
 use crate::wire::TaskId;
 
-/// The built-in job class of these questions.
+/// The built-in job class for [`TaskQuestion`] queries.
 pub enum TaskQuestions {}
 
 impl JobClass for TaskQuestions {
@@ -26,20 +28,22 @@ impl JobClass for TaskQuestions {
     type Error = Nothing;
 }
 
-/// Something to ask a worker about a task. The order of the variants is the wire form: add at the end. A worker that does not
-/// know one says [`Reason::Malformed`](crate::Reason::Malformed).
+/// A query to a worker about its tasks.
+///
+/// The variant order defines the wire format, so add new variants at the end. A worker that does not know a
+/// variant replies with [`Reason::Malformed`](crate::Reason::Malformed).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum TaskQuestion {
-    /// How its program has ended.
+    /// Gets the exit code or signal of a task's program.
     Exit(TaskId),
-    /// What it runs, and how it has ended.
+    /// Gets a task's [`TaskNote`]: the program that it runs and its exit status.
     Note(TaskId),
-    /// The same of many tasks, in the order of their ids.
+    /// Gets one page of task notes, ordered by task ID.
     Notes {
-        /// Of those that have ended; else of those that have not.
+        /// Whether to list finished tasks rather than unfinished ones.
         ended: bool,
-        /// The last task of the page before.
+        /// The last task of the previous page, or `None` for the first page.
         after: Option<TaskId>,
     },
     /// Sets the time that a task gets between the request to stop and being killed, when the worker itself decides to stop it.
@@ -50,53 +54,56 @@ pub enum TaskQuestion {
     StopGracefully { default_grace_ms: u64 },
 }
 
-/// The answer to a [`TaskQuestion`]. The order of the variants is the wire form: add at the end.
+/// The reply to a [`TaskQuestion`]. The variant order defines the wire format, so add new variants at the
+/// end.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum TaskAnswer {
-    /// To [`TaskQuestion::Exit`]; `None` where the task has no program, its program runs, or there is no such task (any more).
+    /// The reply to [`TaskQuestion::Exit`]. `None` if the task has no program, its program is still running,
+    /// or the task is unknown or already forgotten.
     Exit(Option<ProgramExit>),
-    /// To [`TaskQuestion::Note`]; `None` where there is no such task (any more).
+    /// The reply to [`TaskQuestion::Note`]. `None` if the task is unknown or already forgotten.
     Note(Option<TaskNote>),
-    /// To [`TaskQuestion::Notes`].
+    /// The reply to [`TaskQuestion::Notes`].
     Notes {
-        /// The notes.
+        /// One page of task notes, ordered by task ID.
         notes: Vec<TaskNote>,
-        /// Whether more follow after the last one.
+        /// Whether more notes follow this page.
         more: bool,
     },
-    /// To [`TaskQuestion::SetStopGrace`].
+    /// The reply to [`TaskQuestion::SetStopGrace`].
     #[doc(hidden)]
     StopGraceSet,
-    /// To [`TaskQuestion::StopGracefully`], with the longest grace that a task was given.
+    /// The reply to [`TaskQuestion::StopGracefully`], with the longest grace that a task was given.
     #[doc(hidden)]
     Stopping { longest_grace_ms: u64 },
 }
 
-/// The longest program with its arguments that a worker notes of a task, in bytes: a command line, and no script.
+/// The maximum size in bytes of the command line that a worker records for a task. This fits a typical
+/// command line, but not an inline script.
 pub const PROGRAM_BYTES_MAX: usize = 4 << 10;
 
-/// How many bytes of notes one answer has, but for the note that goes over it.
+/// The size in bytes at which a page of notes is full. The last note may exceed it.
 pub(crate) const NOTES_PAGE_BYTES_MAX: usize = 256 << 10;
 
-/// What a worker has noted of a task for its operators.
+/// A summary of a task for operators: the program that it runs and its exit status.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct TaskNote {
-    /// Which task.
+    /// The task's ID.
     pub task: TaskId,
-    /// The program that it runs and its arguments, where its handler has said so. One that is longer than [`PROGRAM_BYTES_MAX`] ends
-    /// with `…`.
+    /// The task's program and arguments, if its handler reported them. A command line longer than
+    /// [`PROGRAM_BYTES_MAX`] is truncated and ends with `…`.
     pub program: Vec<String>,
-    /// How it has ended, if it has.
+    /// The task's exit status, if it has ended.
     pub ending: Option<TaskEnding>,
 }
 
-/// A program with its arguments, as far as a worker keeps it.
+/// Truncates a program and its arguments to [`PROGRAM_BYTES_MAX`].
 pub(crate) fn program_of(words: impl IntoIterator<Item = String>) -> Vec<String> {
     let (mut kept, mut left) = (Vec::new(), PROGRAM_BYTES_MAX);
     for word in words {
-        // An empty word takes room too.
+        // Count a separator, so that empty arguments also count toward the limit.
         let bytes = word.len() + 1;
         if bytes > left {
             kept.push(format!("{}…", shortened_to(&word, left.saturating_sub("…".len()))));
@@ -116,7 +123,7 @@ mod tests {
     use crate::lifecycle::EndSummary;
     use crate::wire::CallId;
 
-    /// What is added comes behind these, and these never change.
+    /// These encodings must never change. New variants are added after them.
     #[test]
     fn the_wire_format_is_pinned() {
         let caller = Boot { node: NodeId::new("c").unwrap(), generation: Generation::from_u64(7) };

@@ -1,6 +1,8 @@
-//! What control nodes ask each other about topics: who subscribes to what, and what was published. The nodes on the way do not read it.
+//! The requests that control nodes exchange about topics: subscriptions and published messages. Relaying
+//! nodes treat them as opaque.
 //!
-//! A built-in class, so that a node of an earlier version refuses the question by name: it has no subscribers.
+//! These are separate built-in classes, so an older node, which has no subscribers, refuses the request as an
+//! unknown class.
 
 use bytes::Bytes;
 
@@ -9,15 +11,15 @@ use crate::handler::JobHandler;
 use crate::registry::JobHandlers;
 use crate::wire::ClassId;
 
-/// The built-in job class of these questions. Only control nodes have it.
+/// The built-in job class for requests about topics. Only control nodes have it.
 pub enum TopicQuestions {}
 
 impl JobClass for TopicQuestions {
     const NAME: &'static str = "phalanx.topics";
     const VERSION: u32 = 1;
-    /// A question of the topics' protocol.
+    /// An encoded request of the topic protocol.
     type Request = Bytes;
-    /// The answer to it, in the same protocol.
+    /// An encoded reply of the topic protocol.
     type Reply = Bytes;
     type Task = Nothing;
     type Output = Nothing;
@@ -27,15 +29,16 @@ impl JobClass for TopicQuestions {
     type Error = Nothing;
 }
 
-/// The built-in job class of questions about subscriptions that several clients share. Only control nodes since 0.1.5 have it.
+/// The built-in job class for requests about shared subscriptions. Only control nodes of version 0.1.5 or
+/// later have it.
 pub enum ShareQuestions {}
 
 impl JobClass for ShareQuestions {
     const NAME: &'static str = "phalanx.shares";
     const VERSION: u32 = 1;
-    /// A question of the topics' protocol.
+    /// An encoded request of the topic protocol.
     type Request = Bytes;
-    /// The answer to it, in the same protocol.
+    /// An encoded reply of the topic protocol.
     type Reply = Bytes;
     type Task = Nothing;
     type Output = Nothing;
@@ -46,12 +49,13 @@ impl JobClass for ShareQuestions {
 }
 
 impl JobHandlers {
-    /// Says how this node answers other control nodes about subscriptions that several clients share. Returns the name of the class.
+    /// Registers the handler for other control nodes' requests about shared subscriptions. Returns the
+    /// class's ID.
     pub fn answer_shares(&mut self, handler: impl JobHandler<ShareQuestions>) -> ClassId {
         self.register_builtin::<ShareQuestions, _>(handler)
     }
 
-    /// Says how this node answers other control nodes about topics. Returns the name of the class.
+    /// Registers the handler for other control nodes' requests about topics. Returns the class's ID.
     pub fn answer_topics(&mut self, handler: impl JobHandler<TopicQuestions>) -> ClassId {
         self.register_builtin::<TopicQuestions, _>(handler)
     }

@@ -1,7 +1,8 @@
-//! A transfer as its task sees it. Into the task: chunks in order, an end that was verified, or an error. From it: the
-//! question, the chunks that answer it, and what has become of them.
+//! The task's side of a transfer. An incoming transfer yields chunks in order, then a verified end or an
+//! error. An outgoing transfer carries the caller's note, accepts chunks, and reports the result.
 //!
-//! The chunks wait in a short bounded queue: who is slow slows the other end, and nothing else.
+//! Chunks wait in a short bounded queue, so a slow end applies backpressure to the other end and affects
+//! nothing else.
 
 use async_channel::{Receiver, Sender};
 use bytes::Bytes;
@@ -10,50 +11,51 @@ use crate::outcome::Reason;
 use crate::outcome::shortened;
 use crate::wire::{CHUNK_BYTES_MAX, Receipt, TransferId};
 
-/// How many chunks wait for a task, or for the link: with 256 KiB each, two megabytes a transfer, enough to keep the link busy while
-/// the task works.
+/// The maximum number of chunks queued for a task or for the link. At 256 KiB each this is 2 MiB per
+/// transfer, enough to keep the link busy while the task works.
 pub(crate) const CHUNKS_WAITING_MAX: usize = 8;
 
-/// How many transfers each way wait in one task to be taken.
+/// The maximum number of transfers in each direction that can wait for one task to accept them.
 pub(crate) const TRANSFERS_WAITING_MAX: usize = 16;
 
-/// Why a transfer did not arrive as a whole.
+/// Why a transfer did not complete.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TransferError {
-    /// The link was lost on the way: start the transfer again.
+    /// The link was lost during the transfer. Start the transfer again.
     #[error("the link was lost during the transfer: start it again")]
     LinkLost,
-    /// The worker, or the control node in between, does not take it.
+    /// The worker, or the control node that relays the transfer, refused it.
     #[error("the transfer was refused: {0}")]
     Refused(Reason),
-    /// The other end let go of the transfer before its end.
-    #[error("the other end let go of the transfer before its end")]
+    /// The other end dropped the transfer before it was complete.
+    #[error("the other end abandoned the transfer before it was complete")]
     Abandoned,
-    /// Length or hash differ from what the sender announced.
-    #[error("what arrived differs from what was sent")]
+    /// The length or hash of the received data differs from what the sender announced.
+    #[error("the transfer is corrupt: the received length or hash differs from the sender's")]
     Corrupt,
-    /// The source of the chunks failed.
+    /// The sender failed to read the data, with this error message.
     #[error("the source of the transfer failed: {0}")]
     Source(String),
 }
 
-/// For `?` in a handler whose error is a text.
+/// Allows `?` on a transfer in a handler whose error type is `String`.
 impl From<TransferError> for String {
     fn from(error: TransferError) -> Self {
         error.to_string()
     }
 }
 
-/// What the driver puts into a transfer's queue.
+/// An item that the driver queues for the task on an incoming transfer.
 #[derive(Debug)]
 pub(crate) enum Piece {
     Chunk(Bytes),
-    /// All has come and the hash is right. The sender is told once the task has seen this.
+    /// All data has arrived and the hash matches. The task signals the channel when it reads this, and the
+    /// sender then gets its receipt.
     End(Receipt, Sender<()>),
     Failed(TransferError),
 }
 
-/// A transfer into a task.
+/// A stream of bytes that a caller sends into a task.
 #[derive(Debug)]
 pub struct Transfer {
     id: TransferId,
@@ -68,17 +70,19 @@ impl Transfer {
         (sender, Self { id, pieces, receipt: None, over: false })
     }
 
-    /// Its number, unique for its sender and this task.
+    /// Returns the transfer's ID, which is unique for its sender and this task.
     #[must_use]
     pub fn id(&self) -> TransferId {
         self.id
     }
 
-    /// The next chunk; `None` after the last one, when length and hash were found right. Cancellation safe. A transfer
-    /// that is dropped before that is over for its sender too.
+    /// Returns the next chunk, or `None` after the last one once the length and hash are verified. Dropping
+    /// the transfer before then also aborts it for the sender. Cancellation safe.
     ///
     /// # Errors
-    /// [`TransferError`], once; what came before it is not the whole.
+    ///
+    /// Returns a [`TransferError`] once if the transfer fails. The chunks received so far are then
+    /// incomplete.
     pub async fn next(&mut self) -> Option<Result<Bytes, TransferError>> {
         if self.over {
             return None;
@@ -88,7 +92,7 @@ impl Transfer {
             Ok(Piece::End(receipt, seen)) => {
                 self.over = true;
                 self.receipt = Some(receipt);
-                // A sender that is gone does not wait for it.
+                // A send error means that the sender is gone and needs no confirmation.
                 let _ = seen.try_send(());
                 None
             }
@@ -103,14 +107,14 @@ impl Transfer {
         }
     }
 
-    /// Length and hash of the whole, after [`Transfer::next`] has said `None`.
+    /// Returns the length and hash of the complete data, once [`Transfer::next`] has returned `None`.
     #[must_use]
     pub fn receipt(&self) -> Option<&Receipt> {
         self.receipt.as_ref()
     }
 }
 
-/// What a task puts into the queue of a transfer from it.
+/// An item that a task queues for the driver on an outgoing transfer.
 #[derive(Debug)]
 pub(crate) enum Leaving {
     Chunk(Bytes),
@@ -125,8 +129,8 @@ pub(crate) struct Outflow {
     pub(crate) ended: Sender<Result<Receipt, TransferError>>,
 }
 
-/// A transfer from a task, to the caller that has asked for it through a
-/// handle of the task. Dropped before [`OutgoingTransfer::finish`], it is abandoned, and its reader is told.
+/// A stream of bytes from a task to the caller that requested it through a task handle. Dropping it before
+/// [`OutgoingTransfer::finish`] abandons the transfer and notifies the reader.
 #[derive(Debug)]
 pub struct OutgoingTransfer {
     id: TransferId,
@@ -144,23 +148,24 @@ impl OutgoingTransfer {
         (outflow, Self { id, note, leaving, ended: ended_receiver, error: None })
     }
 
-    /// Its number, unique for its caller and this task.
+    /// Returns the transfer's ID, which is unique for its caller and this task.
     #[must_use]
     pub fn id(&self) -> TransferId {
         self.id
     }
 
-    /// What is wanted, in the words of the task's class.
+    /// Returns the caller's note, which describes the requested data. The task's class defines its meaning.
     #[must_use]
     pub fn note(&self) -> &Bytes {
         &self.note
     }
 
-    /// Sends bytes. Waits while as many chunks as a transfer may have wait for the link. Dropping the future may leave a part
-    /// of the bytes sent: drop the transfer too then.
+    /// Sends bytes, waiting while the transfer's queue is full. If the future is dropped, some of the bytes
+    /// may have been sent, so drop the transfer too.
     ///
     /// # Errors
-    /// [`TransferError`]: the transfer is over, and each further call says the same.
+    ///
+    /// Returns a [`TransferError`] if the transfer has failed. Every further call returns the same error.
     pub async fn send(&mut self, mut bytes: Bytes) -> Result<(), TransferError> {
         while !bytes.is_empty() {
             let piece = bytes.split_to(bytes.len().min(CHUNK_BYTES_MAX));
@@ -171,11 +176,12 @@ impl OutgoingTransfer {
         Ok(())
     }
 
-    /// Says that all has been sent, and waits until the reader has all of it. Dropping the future stops the waiting, and not
-    /// the transfer.
+    /// Marks the end of the data and waits until the reader has received all of it. Dropping the future stops
+    /// the wait but not the transfer.
     ///
     /// # Errors
-    /// [`TransferError`]: the reader has not got the whole.
+    ///
+    /// Returns a [`TransferError`] if the reader did not receive all the data.
     pub async fn finish(mut self) -> Result<Receipt, TransferError> {
         let said = self.leaving.send(Leaving::End).await;
         match self.ended.recv().await {
@@ -185,13 +191,14 @@ impl OutgoingTransfer {
         }
     }
 
-    /// Gives up, since the source of the bytes fails, and tells the reader why (shortened).
+    /// Aborts the transfer because the data source failed, and sends the reader the message `why`, truncated
+    /// if necessary.
     pub async fn fail(self, why: &str) {
-        // A reader that is gone needs no reason.
+        // A send error means that the reader is gone and needs no reason.
         let _ = self.leaving.send(Leaving::Failed(shortened(why))).await;
     }
 
-    /// Why nothing can be sent any more.
+    /// Returns the error that ended the transfer.
     async fn why(&mut self) -> TransferError {
         if self.error.is_none() {
             let said = self.ended.recv().await;

@@ -1,17 +1,17 @@
-//! What a core wants sent: to which link, on which lane.
+//! An outgoing frame of a core, with its link and lane.
 
 use phalanx_base::Lane;
 
 use crate::session::LinkNumber;
 use crate::wire::Frame;
 
-/// One frame to be sent.
+/// A frame that a core wants its driver to send.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Transmit {
-    /// Over which link.
+    /// The link to send the frame on.
     pub link: LinkNumber,
-    /// On which lane.
+    /// The lane to send the frame on.
     pub lane: Lane,
-    /// What.
+    /// The encoded message.
     pub frame: Frame,
 }

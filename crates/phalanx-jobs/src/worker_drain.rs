@@ -1,4 +1,4 @@
-//! The drain of a worker: the label that marks it, and the store that makes it outlast a restart.
+//! The drain of a worker: the label that marks it, and the store that persists it across restarts.
 
 use std::sync::Arc;
 
@@ -11,19 +11,19 @@ use crate::registry::JobHandlers;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum DrainKind {
-    /// Ends when the worker restarts or is made ready.
+    /// A drain that ends when the worker restarts or is made ready.
     UntilRestart,
-    /// Like `UntilRestart`, but begun by the provisioner, which may cancel it.
+    /// Like `UntilRestart`, but started by the provisioner, which may cancel it.
     ScaleDown,
-    /// Asks the worker to persist the drain. The worker answers with `Persistent` once the drain is stored. A worker older than
-    /// 0.1.13 echoes the request, so the caller can tell that nothing was stored.
+    /// A request that the worker persist the drain. The worker answers with `Persistent` once the drain is
+    /// stored. A worker older than 0.1.13 echoes the request, so the caller can tell that nothing was stored.
     PersistRequested,
-    /// Is in the worker's store, and ends only when an operator makes the worker ready.
+    /// A drain that is saved in the worker's store, and ends only when an operator makes the worker ready.
     Persistent,
 }
 
 impl DrainKind {
-    /// The drain that these labels mark, if any.
+    /// Returns the kind of drain that `labels` mark, if any.
     #[must_use]
     pub fn of(labels: &Labels) -> Option<Self> {
         let item = labels.item(Labels::DRAINING)?;
@@ -53,13 +53,13 @@ impl DrainKind {
 
 /// Durable storage for one flag: whether the worker is drained.
 pub trait DrainStore: Send + Sync + 'static {
-    /// The flag's current value.
+    /// Returns whether the stored flag marks the worker as drained.
     fn is_drained(&self) -> bool;
 
-    /// Sets the flag. Returns whether it is durable; if not, the flag is cleared.
+    /// Sets the drained flag and returns whether it was persisted. If not, the flag is cleared again.
     fn set(&self) -> BoxFuture<'_, bool>;
 
-    /// Clears the flag. The store retries a failed write by itself.
+    /// Clears the drained flag. The store retries a failed write automatically.
     fn clear(&self) -> BoxFuture<'_, ()>;
 }
 

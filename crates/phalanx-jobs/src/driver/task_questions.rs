@@ -1,4 +1,5 @@
-//! Both halves of [`TaskQuestions`] and of [`HealthQuestions`]: the worker's handlers, and the methods of a worker's handle that ask.
+//! Both sides of [`TaskQuestions`] and [`HealthQuestions`]: the worker's handlers, and the [`WorkerHandle`]
+//! methods that send the queries.
 
 use std::time::Duration;
 
@@ -20,15 +21,15 @@ use crate::task_questions::{NOTES_PAGE_BYTES_MAX, TaskAnswer, TaskNote, TaskQues
 use crate::wire::TaskId;
 use crate::worker::WorkerCore;
 
-/// What the driver is asked, and whom to answer.
+/// A task or health query for the worker's driver, with the channel for its reply.
 pub(super) enum Asked {
     About(TaskQuestion, oneshot::Sender<TaskAnswer>),
     Health(TaskId, oneshot::Sender<Option<bool>>),
 }
 
-/// Hands questions to the driver, which alone has the worker's state.
+/// The handler of [`TaskQuestions`]. Forwards each query to the driver, which owns the worker's state.
 pub(super) struct QuestionsHandler {
-    /// Weak, since the driver holds the handlers.
+    /// The driver's inbox. The reference is weak because the driver owns the handlers.
     pub(super) inbox: mpsc::WeakSender<Input>,
 }
 
@@ -36,7 +37,7 @@ impl JobHandler<TaskQuestions> for QuestionsHandler {
     async fn request(&self, cx: RequestContext, question: TaskQuestion) -> Result<TaskAnswer, Nothing> {
         let (reply, answer) = oneshot::channel();
         if let Some(inbox) = self.inbox.upgrade() {
-            // One that has stopped drops the question, and so the answer.
+            // A stopped driver drops the query and its reply channel, which is handled below.
             let _ = inbox.send(Input::TaskQuestion(Asked::About(question, reply))).await;
         }
         match answer.await {
@@ -46,9 +47,9 @@ impl JobHandler<TaskQuestions> for QuestionsHandler {
     }
 }
 
-/// The same for questions about their health.
+/// The handler of [`HealthQuestions`]. Forwards each query to the driver, which owns the worker's state.
 pub(super) struct HealthHandler {
-    /// Weak, since the driver holds the handlers.
+    /// The driver's inbox. The reference is weak because the driver owns the handlers.
     pub(super) inbox: mpsc::WeakSender<Input>,
 }
 
@@ -56,7 +57,7 @@ impl JobHandler<HealthQuestions> for HealthHandler {
     async fn request(&self, cx: RequestContext, task: TaskId) -> Result<Option<bool>, Nothing> {
         let (reply, answer) = oneshot::channel();
         if let Some(inbox) = self.inbox.upgrade() {
-            // One that has stopped drops the question, and so the answer.
+            // A stopped driver drops the query and its reply channel, which is handled below.
             let _ = inbox.send(Input::TaskQuestion(Asked::Health(task, reply))).await;
         }
         match answer.await {
@@ -66,7 +67,7 @@ impl JobHandler<HealthQuestions> for HealthHandler {
     }
 }
 
-/// Answers a caller, who may be gone.
+/// Answers a query from the worker's state. The reply is discarded if the caller has stopped waiting.
 pub(super) fn answer(core: &mut WorkerCore, asked: Asked) {
     match asked {
         Asked::About(question, reply) => drop(reply.send(about(core, &question))),
@@ -101,13 +102,13 @@ fn about(core: &mut WorkerCore, question: &TaskQuestion) -> TaskAnswer {
     }
 }
 
-/// A worker of an earlier version does not have the class, or does not know the question. An operator may not be allowed to see what may
-/// stand in a note, and does without.
+/// Returns whether `error` means that task notes are unavailable: either the worker is too old to support the
+/// query, or the operator lacks permission to see the contents of notes.
 fn is_without_notes(error: &OperationError) -> bool {
     is_unsupported(error) || error.reason().is_some_and(|reason| reason.gateway_refusal().is_some())
 }
 
-/// Whether the worker is too old to know the query.
+/// Returns whether `error` means that the worker is too old to support the query.
 fn is_unsupported(error: &OperationError) -> bool {
     matches!(error.reason(), Some(Reason::NoSuchClass | Reason::Malformed))
 }
@@ -136,7 +137,8 @@ impl WorkerHandle {
     /// if the task has ended, or if the worker is older than 0.1.13. A worker forgets the value when it restarts.
     ///
     /// # Errors
-    /// As [`info`](Self::info).
+    ///
+    /// Same as [`info`](Self::info).
     #[doc(hidden)]
     pub async fn set_stop_grace(&self, task: &TaskId, grace: Duration) -> Result<(), OperationError> {
         let question = TaskQuestion::SetStopGrace { task: task.clone(), grace_ms: milliseconds(grace) };
@@ -152,7 +154,8 @@ impl WorkerHandle {
     /// has none. Returns the longest grace given, and at least `default_grace`. A worker older than 0.1.13 gives all tasks the default.
     ///
     /// # Errors
-    /// As [`info`](Self::info).
+    ///
+    /// Same as [`info`](Self::info).
     #[doc(hidden)]
     pub async fn stop_tasks_gracefully(&self, default_grace: Duration) -> Result<Duration, OperationError> {
         let question = TaskQuestion::StopGracefully { default_grace_ms: milliseconds(default_grace) };
@@ -166,12 +169,15 @@ impl WorkerHandle {
         }
     }
 
-    /// How the program of a task has ended, as its handler has said by [`TaskContext::program_ended`](crate::TaskContext::program_ended).
-    /// `None` where it has not, where the worker does not know the task (any more), and where the worker is of a version before
-    /// 0.1.1, which does not know the question. Dropping the future cancels the question.
+    /// Returns the exit code or signal of a task's program, as reported by its handler with
+    /// [`TaskContext::program_ended`](crate::TaskContext::program_ended).
+    ///
+    /// Returns `None` if the handler has not reported one, if the task is unknown or already forgotten, or if
+    /// the worker is older than 0.1.1 and does not support the query. Dropping the future cancels the query.
     ///
     /// # Errors
-    /// As [`info`](Self::info).
+    ///
+    /// Same as [`info`](Self::info).
     pub async fn task_exit(&self, task: &TaskId) -> Result<Option<ProgramExit>, OperationError> {
         match self.request::<TaskQuestions>(TaskQuestion::Exit(task.clone())).await {
             Ok(TaskAnswer::Exit(exit)) => Ok(exit),
@@ -181,11 +187,14 @@ impl WorkerHandle {
         }
     }
 
-    /// What a task runs, and how it has ended, as operators are to see it. `None` where the worker does not know the task (any more), and
-    /// where it is of a version before 0.1.2, which does not know the question. Dropping the future cancels the question.
+    /// Returns a summary for operators of what a task runs and how it ended.
+    ///
+    /// Returns `None` if the task is unknown or already forgotten, or if the worker is older than 0.1.2 and
+    /// does not support the query. Dropping the future cancels the query.
     ///
     /// # Errors
-    /// As [`info`](Self::info).
+    ///
+    /// Same as [`info`](Self::info).
     pub async fn task_note(&self, task: &TaskId) -> Result<Option<TaskNote>, OperationError> {
         match self.request::<TaskQuestions>(TaskQuestion::Note(task.clone())).await {
             Ok(TaskAnswer::Note(note)) => Ok(note),
@@ -195,11 +204,15 @@ impl WorkerHandle {
         }
     }
 
-    /// The same of all tasks that have ended and are kept, or of all that have not ended, in the order of their ids. `None` where the
-    /// worker is of a version before 0.1.2. Asked page by page, as [`tasks`](Self::tasks) is.
+    /// Returns the [`task_note`](Self::task_note) of every retained finished task if `ended` is true, or of
+    /// every unfinished task otherwise, ordered by task ID.
+    ///
+    /// Returns `None` if the worker is older than 0.1.2. The list is fetched page by page, like
+    /// [`tasks`](Self::tasks).
     ///
     /// # Errors
-    /// As [`info`](Self::info).
+    ///
+    /// Same as [`info`](Self::info).
     pub async fn task_notes(&self, ended: bool) -> Result<Option<Vec<TaskNote>>, OperationError> {
         let mut pages = Pages::<TaskNote>::default();
         loop {
@@ -217,12 +230,15 @@ impl WorkerHandle {
         }
     }
 
-    /// What the last check of a task has said, by [`TaskContext::note_health`](crate::TaskContext::note_health). `None` until there is one,
-    /// where the worker does not run the task (any more), and where it is of a version before 0.1.7, which does not know the question.
-    /// Dropping the future cancels the question.
+    /// Returns whether a task passed its latest health check, as reported with
+    /// [`TaskContext::note_health`](crate::TaskContext::note_health).
+    ///
+    /// Returns `None` before the first result, if the task is not running on the worker, or if the worker is
+    /// older than 0.1.7 and does not support the query. Dropping the future cancels the query.
     ///
     /// # Errors
-    /// As [`info`](Self::info).
+    ///
+    /// Same as [`info`](Self::info).
     pub async fn task_health(&self, task: &TaskId) -> Result<Option<bool>, OperationError> {
         match self.request::<HealthQuestions>(task.clone()).await {
             Err(error) if error.reason() == Some(&Reason::NoSuchClass) => Ok(None),

@@ -1,4 +1,5 @@
-//! The two ends of a transfer: the worker's, which counts and hashes for itself, and the sender's.
+//! The sending and receiving ends of a transfer. The receiving worker counts and hashes the bytes
+//! independently of the sender.
 
 use async_channel::Sender;
 use bytes::Bytes;
@@ -10,17 +11,18 @@ use crate::outcome::{Reason, shortened};
 use crate::transfer::{Piece, TransferError};
 use crate::wire::{CHUNK_BYTES_MAX, Chunk, Frame, Kind, Opening, Receipt, TransferEnd, TransferReply};
 
-/// Receives one transfer for a task, or says why not. Returns how many bytes have arrived, if all have.
+/// Receives one transfer for a task, or sends the reason for refusing it. Returns the number of bytes if the
+/// transfer completed.
 pub(super) async fn receive(mut stream: Stream, taken: Result<Sender<Piece>, Reason>) -> Option<u64> {
     let reply = match taken {
         Ok(pieces) => match receive_pieces(&mut stream, pieces).await {
             Some(reply) => reply,
-            // The caller that would hear a reply is gone.
+            // The link is lost, so no reply can be sent.
             None => return None,
         },
         Err(reason) => TransferReply::Refused(reason),
     };
-    // A sender that is gone needs no reply.
+    // A send error means that the sender is gone and needs no reply.
     let _ = stream.sink.send(&[reply.to_frame()]).await;
     stream.sink.finish();
     match reply {
@@ -29,9 +31,10 @@ pub(super) async fn receive(mut stream: Stream, taken: Result<Sender<Piece>, Rea
     }
 }
 
-/// Lets the sender begin, and takes what it sends. `None` when the link is lost.
+/// Signals the sender to start and forwards its chunks to the task. Returns the final reply, or `None` if the
+/// link is lost.
 async fn receive_pieces(stream: &mut Stream, pieces: Sender<Piece>) -> Option<TransferReply> {
-    // Where that fails, so does the next read.
+    // If this send fails, the next read fails too and handles the error.
     let _ = stream.sink.send(&[TransferReply::Begun.to_frame()]).await;
     let mut hasher = blake3::Hasher::new();
     loop {
@@ -60,29 +63,31 @@ async fn receive_pieces(stream: &mut Stream, pieces: Sender<Piece>) -> Option<Tr
         }
         let (seen, wait) = async_channel::bounded(1);
         let is_told = pieces.send(Piece::End(receipt.clone(), seen)).await.is_ok();
-        // A task that ends leaves what it has not read in the queue, which is gone only when both of its ends are.
+        // A task that ends leaves unread pieces in the channel, and they are dropped only when both ends are.
+        // Drop this end so that the wait below can finish.
         drop(pieces);
         let ended = is_told && wait.recv().await.is_ok();
         return Some(if ended { TransferReply::Received(receipt) } else { TransferReply::Abandoned });
     }
 }
 
-/// Asks for a transfer, either way, and waits for the first frame of the answer: nothing is sent before it, so that a caller
-/// that is refused may ask elsewhere.
+/// Requests a transfer in either direction and waits for the first frame of the reply. No data is sent before
+/// that frame, so a refused caller can retry elsewhere.
 pub(super) async fn begin(mut stream: Stream, opening: &Opening) -> Result<(Stream, Frame), TransferError> {
     let lost = |CarrierLost| TransferError::LinkLost;
     stream.sink.send(&[opening.to_frame()]).await.map_err(lost)?;
     let first = stream.source.next().await.map_err(lost)?.ok_or(TransferError::LinkLost)?;
     match TransferReply::from_frame(&first) {
-        // Lost behind the control node that carries it: the task may have heard of it, or not.
+        // The link was lost beyond the relaying control node, so the task may or may not have seen the
+        // transfer.
         Ok(TransferReply::Refused(Reason::LinkLost)) => Err(TransferError::LinkLost),
         Ok(TransferReply::Refused(reason)) => Err(TransferError::Refused(reason)),
         _ => Ok((stream, first)),
     }
 }
 
-/// Sends chunks over a stream that has begun with this frame, and waits for the receipt. A reply that comes early ends the
-/// sending.
+/// Sends `chunks` over a stream whose first reply frame was `first`, and waits for the receipt. An early
+/// reply stops the sending.
 pub(super) async fn send<E: std::fmt::Display>(
     mut stream: Stream,
     first: &Frame,
@@ -101,7 +106,8 @@ pub(super) async fn send<E: std::fmt::Display>(
             biased;
             early = &mut reply => early,
             sent = &mut sending => match sent {
-                // A receiver that stops reading has said why; that word may still be on its way.
+                // A receiver that stops reading sends its reason first, and that reply may still be in
+                // flight.
                 Ok(()) | Err(TransferError::LinkLost) => reply.await,
                 Err(error) => return Err(error),
             },
@@ -156,7 +162,7 @@ mod tests {
     use crate::transfer::Transfer;
     use crate::wire::TransferId;
 
-    /// Tells what is written to it.
+    /// A sink that forwards every written frame to a channel.
     struct Told(Sender<Frame>);
 
     impl FrameSink for Told {
@@ -173,7 +179,7 @@ mod tests {
         fn finish(&mut self) {}
     }
 
-    /// Says this, and then nothing.
+    /// A source that yields the given frames and then stays pending forever.
     struct Says(Vec<Frame>);
 
     impl FrameSource for Says {
@@ -194,9 +200,12 @@ mod tests {
         let stream = Stream { sink: Box::new(Told(told)), source: Box::new(source) };
         let (pieces, transfer) = Transfer::new(TransferId(1));
         let mut receiving = std::pin::pin!(receive(stream, Ok(pieces)));
-        assert!(receiving.as_mut().now_or_never().is_none(), "all of it waits for the task");
+        assert!(
+            receiving.as_mut().now_or_never().is_none(),
+            "the whole transfer should be waiting for the task"
+        );
         drop(transfer);
-        timeout(Duration::from_secs(10), receiving).await.expect("the sender is told");
+        timeout(Duration::from_secs(10), receiving).await.expect("the sender should get a reply");
         let replies = std::iter::from_fn(|| tells.try_recv().ok());
         let replies: Vec<_> = replies.map(|frame| TransferReply::from_frame(&frame).unwrap()).collect();
         assert_eq!(replies, [TransferReply::Begun, TransferReply::Abandoned]);

@@ -1,4 +1,5 @@
-//! Tasks in their encoded form: for those who keep them running, and need not know their classes.
+//! Starting and awaiting tasks in encoded form, for supervisors that keep tasks running without knowing their
+//! classes.
 
 use bytes::Bytes;
 use phalanx_base::Generation;
@@ -10,7 +11,8 @@ use crate::lifecycle::EndSummary;
 use crate::outcome::{CallError, Outcome, Reason, TaskError};
 use crate::wire::{ClassId, TaskId};
 
-/// A task of any class. Its caller reads neither the output nor the error: both decode as `()`, which takes none of their bytes.
+/// A placeholder for any job class. The output and the error both decode as `()`, which consumes no bytes, so
+/// their contents are ignored.
 enum Any {}
 
 impl JobClass for Any {
@@ -27,11 +29,12 @@ impl JobClass for Any {
 }
 
 impl WorkerHandle {
-    /// Starts a task of any class in one boot of the worker, and in no other. It starts at most once; dropping the future does
-    /// not stop a task that has started.
+    /// Starts a task of any class, only if the worker's current boot has the given `generation`. The task
+    /// starts at most once. Dropping the future does not stop a task that has started.
     ///
     /// # Errors
-    /// [`CallError`] says whether it may have started.
+    ///
+    /// The [`CallError`] indicates whether the task may have started.
     pub async fn start_encoded(
         &self,
         class: ClassId,
@@ -48,21 +51,25 @@ impl WorkerHandle {
         }
     }
 
-    /// Waits until a task has ended, as [`task_outcome`](Self::task_outcome) does.
+    /// Waits until a task has ended, like [`task_outcome`](Self::task_outcome), and discards the outcome.
     ///
     /// # Errors
-    /// [`TaskError::Lost`] when it ended with the boot of its worker, and [`TaskError::Unknown`] when the worker is not there
-    /// to be asked.
+    ///
+    /// Returns [`TaskError::Lost`] if the task was lost with the worker boot that ran it, and
+    /// [`TaskError::Unknown`] if the worker cannot be reached.
     pub async fn task_ended(&self, task: &TaskId, generation: Generation) -> Result<(), TaskError<Nothing>> {
         self.task_outcome(task, generation).await.map(drop)
     }
 
-    /// Waits until a task has ended, however long that takes, through lost links and moves of its proxy. Says what it has left:
-    /// one that was told to stop may have an output all the same, which [`task_details`](Self::task_details) knows while
-    /// the worker does. Cancellation safe.
+    /// Waits until a task has ended and returns a summary of its outcome. The wait has no timeout, and
+    /// survives lost links and moves of the worker's proxy.
+    ///
+    /// A stopped task may still have an output, which [`task_details`](Self::task_details) returns for as
+    /// long as the worker retains it. Cancellation safe.
     ///
     /// # Errors
-    /// As [`task_ended`](Self::task_ended).
+    ///
+    /// Same as [`task_ended`](Self::task_ended).
     pub async fn task_outcome(
         &self,
         task: &TaskId,

@@ -1,67 +1,69 @@
-//! What a control node tells its subscribers of the workers that it hosts.
+//! The notifications that a control node sends its subscribers about the workers that it hosts.
 
 use phalanx_base::{Fence, NodeId, NodeStatus};
 
 use crate::lifecycle::EndSummary;
 use crate::wire::{ClassId, Instance, TaskId};
 
-/// What has changed about the workers whose proxies this node hosts.
+/// A change to the workers whose proxies this node hosts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum WorkerChange {
-    /// How a worker is now.
+    /// A worker's status or hosting changed.
     Status {
-        /// Which worker.
+        /// The worker's name.
         worker: NodeId,
-        /// How it is; `NotConnected` when its link is lost.
+        /// The worker's new status. `NotConnected` if its link is lost.
         status: NodeStatus,
-        /// Under which fence this node hosts its proxy, if it does.
+        /// The fence under which this node hosts the worker's proxy, or `None` if it does not host it.
         hosted: Option<Fence>,
     },
-    /// A worker has new labels.
+    /// A worker's labels changed.
     Labelled {
-        /// Which worker.
+        /// The worker's name.
         worker: NodeId,
     },
-    /// A worker has a task. Each owner of the worker tells it once, when it starts the task or first learns of it: so the next
-    /// owner tells it again after a move. The task's id says whether it is the same one.
+    /// A task is running on a worker. Each owner reports this once, when it starts the task or first learns
+    /// of it, so a new owner reports it again after a move. Use the task ID to detect duplicates.
     TaskStarted {
-        /// Which worker.
+        /// The worker that runs the task.
         worker: NodeId,
-        /// Which task.
+        /// The task's ID.
         task: TaskId,
-        /// Its class.
+        /// The task's job class.
         class: ClassId,
-        /// Which attempt of which instance of a job it is, if it is one.
+        /// The job, instance and attempt that the task belongs to, if any.
         instance: Option<Instance>,
     },
-    /// A task has ended that this node has told to have started. The owner at that time tells it, once; no node can tell it of a
-    /// worker that is lost for good.
+    /// A task that this node reported as started has ended. The worker's current owner reports this once. It
+    /// is never reported if the worker is permanently lost.
     TaskEnded {
-        /// Which worker.
+        /// The worker that ran the task.
         worker: NodeId,
-        /// Which task.
+        /// The task's ID.
         task: TaskId,
-        /// Its class.
+        /// The task's job class.
         class: ClassId,
-        /// Which attempt of which instance of a job it was, if it was one.
+        /// The job, instance and attempt that the task belonged to, if any.
         instance: Option<Instance>,
-        /// How. `Lost` when the worker has started anew since.
+        /// How the task ended. `Lost` if the worker has restarted in the meantime.
         end: EndSummary,
     },
-    /// Events came twice after a lost link or a move, and were dropped by their number.
+    /// Task events were redelivered after a lost link or a move, and were dropped as duplicates by sequence
+    /// number.
     Redelivered {
-        /// How many.
+        /// The number of duplicate events.
         count: u64,
     },
-    /// More than half of the workers that this node hosts, of four or more, were lost within thirty seconds without having
-    /// said that they stop: rather the way to them is lost than they are. It is said once, and lasts until
-    /// [`WorkerChange::MassFailureEnded`].
+    /// More than half of the workers that this node hosts (at least four hosted) were lost within 30 seconds
+    /// without a graceful shutdown. A network failure is then more likely than a failure of the workers.
+    /// Reported once; the condition lasts until [`WorkerChange::MassFailureEnded`].
     MassFailure {
-        /// How many were lost.
+        /// The number of workers that were lost.
         lost: usize,
-        /// Of how many.
+        /// The total number of workers that this node knows, including the lost ones.
         known: usize,
     },
-    /// Most of the workers that were lost in a mass failure are back, or forgotten since they have been lost for so long.
+    /// A mass failure is over: most of the lost workers have returned, or have been gone long enough to be
+    /// forgotten.
     MassFailureEnded,
 }

@@ -1,4 +1,4 @@
-//! A worker, as a user of a control node sees it.
+//! The handle through which an application calls a worker.
 
 use std::time::Duration;
 
@@ -19,7 +19,8 @@ use crate::outcome::{CallError, Outcome, Reason};
 use crate::shelf;
 use crate::wire::{ClassId, Instance, OnDisconnect, TaskId, Verb};
 
-/// A worker, by its name. Cheap to clone; making and dropping it does nothing.
+/// A handle for calling a worker by name. It is cheap to clone, and creating or dropping it has no side
+/// effects.
 #[derive(Clone)]
 pub struct WorkerHandle {
     service: Entrance,
@@ -31,7 +32,8 @@ pub struct WorkerHandle {
 }
 
 impl ControlService {
-    /// A handle to a worker, by its name. It does no I/O; an unknown name is an error of the call.
+    /// Returns a handle to the worker with the given name. This does no I/O; if the name is unknown, calls
+    /// through the handle fail.
     #[must_use]
     pub fn worker(&self, worker: NodeId) -> WorkerHandle {
         WorkerHandle::new(Entrance::Control(self.clone()), worker)
@@ -39,7 +41,8 @@ impl ControlService {
 }
 
 impl Gateway {
-    /// A handle to a worker, by its name. It does no I/O; an unknown name is an error of the call.
+    /// Returns a handle to the worker with the given name. This does no I/O; if the name is unknown, calls
+    /// through the handle fail.
     #[must_use]
     pub fn worker(&self, worker: NodeId) -> WorkerHandle {
         WorkerHandle::new(Entrance::Gateway(self.clone()), worker)
@@ -52,33 +55,37 @@ impl WorkerHandle {
         Self { service, worker, options, on_disconnect, instance: None, held: None }
     }
 
-    /// Its name.
+    /// Returns the worker's name.
     #[must_use]
     pub fn id(&self) -> &NodeId {
         &self.worker
     }
 
-    /// Whether each call fails from now on, whatever becomes of the worker: the control node is gone that the calls of this program enter
-    /// the cluster through. Get a handle through another one. Handles of a control node itself are never cut off.
+    /// Returns whether the gateway connection behind this handle is lost. If so, every further call fails
+    /// regardless of the worker's state; get a new handle through another control node. Always `false` for
+    /// handles created on a control node.
     #[must_use]
     pub fn is_cut_off(&self) -> bool {
         self.service.is_lost()
     }
 
-    /// The same worker, called with other options.
+    /// Returns a handle to the same worker that uses `options` for its calls.
     #[must_use]
     pub fn with(mut self, options: CallOptions) -> Self {
         self.options = options;
         self
     }
 
-    /// The same worker; each call through this handle, and through those of the tasks that it starts, belongs to this trace. It is for a
-    /// program that keeps its traces by itself: with a [`Tracer`](crate::Tracer), and within handlers, calls find their trace without it.
+    /// Returns a handle whose calls belong to `trace`, as do the calls through the task handles that it
+    /// creates.
+    ///
+    /// Use this in an application that manages its own traces. With a [`Tracer`](crate::Tracer), and inside
+    /// handlers, calls pick up their trace automatically.
     ///
     /// ```
     /// # use phalanx_jobs::{TraceParent, WorkerHandle};
     /// fn traced(worker: WorkerHandle, header: &str) -> WorkerHandle {
-    ///     // The header `traceparent` of a request over HTTP. A wrong one is left out.
+    ///     // `header` is the `traceparent` header of an HTTP request. Ignore it if it is invalid.
     ///     match header.parse::<TraceParent>() {
     ///         Ok(trace) => worker.in_trace(trace),
     ///         Err(_) => worker,
@@ -91,47 +98,52 @@ impl WorkerHandle {
         self
     }
 
-    /// The same worker; tasks started through this handle do so when their worker loses its owner.
+    /// Sets what the tasks started through this handle do when the worker loses its owner.
     #[must_use]
     pub fn on_disconnect(mut self, on_disconnect: OnDisconnect) -> Self {
         self.on_disconnect = on_disconnect;
         self
     }
 
-    /// The same worker; a task started through this handle is this attempt of an instance of a job.
+    /// Marks a task started through this handle as the given attempt of a job instance.
     ///
-    /// The worker fences by it: an attempt that is not later than each that it has seen of the instance, in this boot of it,
-    /// is refused as [`Reason::Superseded`] before anything runs. A later one is accepted at once: an earlier one that still
-    /// runs there is told to stop, with [`SUPERSEDED_GRACE`](crate::SUPERSEDED_GRACE), and the new one is
-    /// [`Starting`](crate::TaskState::Starting) until that has ended.
+    /// The worker uses the attempt number for fencing. An attempt that is not later than every attempt of the
+    /// instance seen in the worker's current boot is refused with [`Reason::Superseded`] before anything
+    /// runs. A later attempt is accepted at once. If an earlier one is still running there, it is asked to
+    /// stop within [`SUPERSEDED_GRACE`](crate::SUPERSEDED_GRACE), and the new one stays
+    /// [`Starting`](crate::TaskState::Starting) until it has ended.
     #[must_use]
     pub fn for_instance(mut self, instance: Instance) -> Self {
         self.instance = Some(instance);
         self
     }
 
-    /// The same worker; a task started through this handle finds beside it what the worker holds under this number: see
-    /// [`Shelf`](crate::Shelf). It is for one task.
+    /// Gives a task started through this handle the input that the worker has pinned under the number `held`.
+    /// A pin can be used by only one task. See [`Shelf`](crate::Shelf).
     #[must_use]
     pub fn beside(mut self, held: u128) -> Self {
         self.held = Some(held);
         self
     }
 
-    /// Asks the worker something. The question runs at most once; dropping the future cancels it.
+    /// Sends a request to the worker and returns its reply. The request runs at most once. Dropping the
+    /// future cancels it.
     ///
     /// # Errors
-    /// [`CallError`] says whether it ran, and what to do.
+    ///
+    /// The [`CallError`] indicates whether the request ran, and so whether it is safe to retry.
     pub async fn request<C: JobClass>(&self, request: C::Request) -> Result<C::Reply, CallError<C::Error>> {
         let body = codec::encode(&request).map_err(CallError::NotExecuted)?;
         let verb = Verb::Request { class: codec::class_id::<C>(), body };
         self.service.call(&self.worker, &verb, None, &self.options).await.outcome.typed()
     }
 
-    /// Starts a task. It starts at most once; dropping the future does not stop a task that has started.
+    /// Starts a task on the worker. The task starts at most once. Dropping the future does not stop a task
+    /// that has started.
     ///
     /// # Errors
-    /// [`CallError`] says whether it may have started.
+    ///
+    /// The [`CallError`] indicates whether the task may have started.
     pub async fn start<C: JobClass>(&self, task: C::Task) -> Result<TaskHandle<C>, CallError<C::Error>> {
         let body = codec::encode(&task).map_err(CallError::NotExecuted)?;
         let called = self.start_body(codec::class_id::<C>(), body, None).await;
@@ -144,12 +156,15 @@ impl WorkerHandle {
         }
     }
 
-    /// A handle to a task of this worker that another caller has started, here or at another control node; also to one that has
-    /// ended, while the worker keeps its end. Dropping the future cancels the question.
+    /// Returns a handle to an existing task on this worker, which any caller on any control node may have
+    /// started. This also works for a finished task while the worker retains its outcome. Dropping the future
+    /// cancels the query.
     ///
     /// # Errors
-    /// [`CallError`] with [`Reason::NoSuchTask`] where the worker has no task of that name, or it is of another class;
-    /// [`Reason::OtherVersion`] where it is of another version; else why the worker could not be asked.
+    ///
+    /// Returns a [`CallError`] with [`Reason::NoSuchTask`] if the worker has no such task or the task is of
+    /// another class, and with [`Reason::OtherVersion`] if its class version differs. Other errors mean that
+    /// the worker could not be queried.
     pub async fn task<C: JobClass>(&self, task: &TaskId) -> Result<TaskHandle<C>, OperationError> {
         let body = codec::encode(&Operation::Task { task: task.clone() }).map_err(CallError::NotExecuted)?;
         let verb = Verb::Request { class: codec::class_id::<Operations>(), body };
@@ -169,20 +184,24 @@ impl WorkerHandle {
         Ok(self.handle_of(generation, task.clone()))
     }
 
-    /// Tells a task to stop, and ends it after `grace` if it has not; one that has ended is left as it is. Returns when the
-    /// worker has taken that over. It needs no handle, and so not the class either.
+    /// Asks a task to stop, and kills it if it is still running after `grace`. Has no effect on a finished
+    /// task. Returns once the worker has accepted the request. This needs no task handle, so the caller does
+    /// not have to know the task's class.
     ///
     /// # Errors
-    /// [`CallError`] says whether the worker knows; [`Reason::NoSuchTask`] where it has no such task (any more).
+    ///
+    /// The [`CallError`] indicates whether the worker received the request. Its reason is
+    /// [`Reason::NoSuchTask`] if the task is unknown or already forgotten.
     pub async fn stop_task(&self, task: &TaskId, grace: Duration) -> Result<(), OperationError> {
         let grace_ms = u64::try_from(grace.as_millis()).unwrap_or(u64::MAX);
         self.tell(Verb::Stop { task: task.clone(), grace_ms }).await
     }
 
-    /// Ends a task now: its future is dropped, and it has ended as killed. One that has ended is left as it is.
+    /// Kills a task immediately by dropping its future. Has no effect on a finished task.
     ///
     /// # Errors
-    /// As [`stop_task`](Self::stop_task).
+    ///
+    /// Same as [`stop_task`](Self::stop_task).
     pub async fn kill_task(&self, task: &TaskId) -> Result<(), OperationError> {
         self.tell(Verb::Kill { task: task.clone() }).await
     }

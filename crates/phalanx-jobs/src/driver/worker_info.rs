@@ -1,14 +1,14 @@
-//! What a control node says of each worker that it knows.
+//! A control node's summary of each worker that it knows.
 
 use phalanx_base::{Fence, NodeId, NodeStatus};
 
-/// One worker that this node knows.
+/// A summary of one worker that this node knows.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WorkerInfo {
-    /// Which worker.
+    /// The worker's name.
     pub worker: NodeId,
-    /// How it is.
+    /// The worker's current status.
     pub status: NodeStatus,
-    /// Under which fence this node hosts its proxy, if it does.
+    /// The fence under which this node hosts the worker's proxy, or `None` if it does not host it.
     pub hosted: Option<Fence>,
 }

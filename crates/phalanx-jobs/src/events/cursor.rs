@@ -1,35 +1,36 @@
-//! The control node's end of an event log: what has arrived, and what has been handled.
+//! The control node's end of an event log, which tracks the events received and handled.
 
 use crate::wire::EventBody;
 
-/// How far one task's events have come on this control node.
+/// The position up to which a control node has received and handled one task's events.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Cursor {
     received: u64,
     handled: u64,
 }
 
-/// What to do with an entry that has arrived.
+/// How an incoming log entry relates to a [`Cursor`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Received {
-    /// Handle it; it is the next one.
+    /// The entry is the next in sequence and should be handled.
     Next,
-    /// Drop it; it has been handled, or waits for it.
+    /// The entry is a duplicate and should be dropped. It was already handled or is queued for handling.
     Repeat,
-    /// The peer has left numbers out without saying so.
+    /// The worker skipped sequence numbers without reporting a gap.
     Missing,
 }
 
 impl Cursor {
-    /// The session is lost. What waited is dropped and comes again, but what the handler has in hand, through
-    /// `in_hand`, does not: it will have been handled.
+    /// Rewinds the cursor after the session is lost, so that queued entries, which are dropped, are accepted
+    /// again. Entries up to `in_hand`, which the handler is currently processing, still count as received.
     pub fn lose(&mut self, in_hand: Option<u64>) {
         self.received = self.handled.max(in_hand.unwrap_or(0));
     }
 
-    /// A new session starts, whose worker has been told that everything up to `acked` was handled. Says whether others
-    /// have handled more than this node, whose own state is out of date then. Where this node knows more, since its
-    /// last acknowledgement was lost, its own knowledge stays.
+    /// Starts a new session in which the worker considers everything up to `acked` handled.
+    ///
+    /// Returns `true` if other control nodes have handled more than this one, which makes this node's handler
+    /// state stale. If this node is ahead because its last acknowledgement was lost, the cursor is unchanged.
     pub fn resume(&mut self, acked: u64) -> bool {
         let behind = acked > self.received;
         if behind {
@@ -39,7 +40,7 @@ impl Cursor {
         behind
     }
 
-    /// An entry has arrived.
+    /// Classifies an incoming entry, and advances the cursor if the entry is the next one.
     pub fn receive(&mut self, sequence: u64, body: &EventBody) -> Received {
         let through = match body {
             EventBody::Gap { through } => *through,
@@ -48,7 +49,7 @@ impl Cursor {
         if through <= self.received {
             return Received::Repeat;
         }
-        // A gap may have grown at its end since it was seen first; its head may be known already.
+        // A gap may have grown since it was first received, so its start may already be known.
         let known_head = sequence <= self.received && matches!(body, EventBody::Gap { .. });
         if sequence != self.received + 1 && !known_head {
             return Received::Missing;
@@ -57,18 +58,18 @@ impl Cursor {
         Received::Next
     }
 
-    /// The handler has returned for everything up to this number.
+    /// Records that the handler has finished all entries up to and including `through`.
     pub fn handle(&mut self, through: u64) {
         self.handled = self.handled.max(through);
     }
 
-    /// Everything up to this number has arrived.
+    /// Returns the sequence number up to which all entries have been received.
     #[must_use]
     pub fn received(&self) -> u64 {
         self.received
     }
 
-    /// Everything up to this number has been handled.
+    /// Returns the sequence number up to which all entries have been handled.
     #[must_use]
     pub fn handled(&self) -> u64 {
         self.handled

@@ -1,4 +1,4 @@
-//! The event log of one task, at its worker: what is not acknowledged, and how far it was sent.
+//! The worker's event log for one task: the unacknowledged entries and the send position.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -7,15 +7,15 @@ use phalanx_base::TraceParent;
 
 use crate::wire::{ClassId, EventBody, Instance};
 
-/// What an entry costs beside its bytes.
+/// The memory charged for each log entry in addition to its payload.
 pub(super) const ENTRY_OVERHEAD_BYTES: usize = 64;
 
-/// One entry: a number, or of a gap a range of them.
+/// An entry in a task's event log. It covers one sequence number, or a range of them if it is a gap.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Entry {
-    /// The first number.
+    /// The first sequence number that the entry covers.
     pub from: u64,
-    /// What it is.
+    /// The entry's content: an event, a gap or the task's end.
     pub body: EventBody,
 }
 
@@ -32,43 +32,44 @@ impl Entry {
     }
 }
 
-/// The log of one task.
+/// The event log of one task.
 #[derive(Debug)]
 pub struct Log {
     pub(super) class: ClassId,
     pub(super) instance: Option<Instance>,
     entries: VecDeque<Entry>,
-    /// The traces of those that belong to one, by their numbers.
+    /// The trace of each traced entry, by sequence number.
     traces: BTreeMap<u64, TraceParent>,
     pub(super) bytes: usize,
     next: u64,
     sent: u64,
-    /// The greatest number that any session has carried: what an owner may have handled, and so may acknowledge.
+    /// The highest sequence number sent in any session. An owner cannot have handled more, so this bounds
+    /// acknowledgements.
     reached: u64,
     pub(super) acked: u64,
-    /// The entries that this session has carried and its owner has not acknowledged. An entry counts even if it was
-    /// pushed out since: the receiver may hold it all the same.
+    /// The entries sent in this session and not yet acknowledged. An entry counts even if it has since been
+    /// evicted, because the receiver may still hold it.
     pub(super) under_way: VecDeque<UnderWay>,
     pub(super) checkpoint: Option<Bytes>,
-    /// The task has ended, and nothing follows.
+    /// Whether the task has ended, so that no more entries follow.
     pub(super) ended: bool,
 }
 
-/// An entry on its way: its last number, and what it costs.
+/// An entry that was sent but not acknowledged: its last sequence number and its size.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct UnderWay {
     through: u64,
     bytes: usize,
 }
 
-/// What an acknowledgement leaves room for.
+/// The capacity that an acknowledgement frees.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Freed {
-    /// Bytes of entries that are not kept any more.
+    /// The total size of the entries removed from the log.
     pub(super) bytes: usize,
-    /// Entries that are not under way any more.
+    /// The number of entries that are no longer in flight.
     pub(super) in_flight: usize,
-    /// Their bytes.
+    /// The total size of the entries that are no longer in flight.
     pub(super) in_flight_bytes: usize,
 }
 
@@ -90,7 +91,7 @@ impl Log {
         }
     }
 
-    /// Adds an entry, and says how many bytes that takes.
+    /// Appends an entry and returns its size in bytes.
     pub(super) fn push(&mut self, body: EventBody) -> usize {
         self.ended = matches!(body, EventBody::Ended(_));
         let entry = Entry { from: self.next, body };
@@ -101,39 +102,39 @@ impl Log {
         bytes
     }
 
-    /// The next entry belongs to this trace.
+    /// Assigns `trace` to the next entry that is appended.
     pub(super) fn note_trace(&mut self, trace: TraceParent) {
         self.traces.insert(self.next, trace);
     }
 
-    /// The trace that an entry belongs to.
+    /// Returns the trace of the entry with sequence number `number`, if it has one.
     pub(super) fn trace_of(&self, number: u64) -> Option<TraceParent> {
         self.traces.get(&number).copied()
     }
 
-    /// How many entries it has, gaps among them.
+    /// Returns the number of entries, including gaps.
     pub(super) fn len(&self) -> usize {
         self.entries.len()
     }
 
-    /// Whether an entry can be pushed out.
+    /// Returns whether the log has an entry that can be evicted.
     pub(super) fn has_victim(&self) -> bool {
         self.victim().is_some()
     }
 
-    /// A new session starts: what is not acknowledged is sent again.
+    /// Rewinds the send position for a new session, so that unacknowledged entries are resent.
     pub(super) fn rewind(&mut self) {
         self.sent = self.acked;
         self.under_way.clear();
     }
 
-    /// The mistake of a worker that takes what it has sent for received.
+    /// Returns the send position. Used only by the injected bug that treats sent events as acknowledged.
     #[cfg(phalanx_planted)]
     pub(super) fn sent(&self) -> u64 {
         self.sent
     }
 
-    /// The next entry that this session has not carried: it is under way from now on.
+    /// Returns the next entry not yet sent in this session, and marks it as in flight.
     pub(super) fn send(&mut self) -> Option<Entry> {
         let entry = self.first_unsent()?.clone();
         self.sent = entry.through();
@@ -142,7 +143,7 @@ impl Log {
         Some(entry)
     }
 
-    /// Everything up to `through` has been handled.
+    /// Acknowledges all entries up to and including `through`, and returns the capacity that this frees.
     pub(super) fn ack(&mut self, through: u64, checkpoint: Option<Bytes>) -> Freed {
         let mut freed = Freed::default();
         let through = through.min(self.reached);
@@ -160,12 +161,13 @@ impl Log {
         self.bytes -= freed.bytes;
         self.sent = self.sent.max(through);
         self.acked = through;
-        // Without one the state has outgrown its cap: an older one would be a wrong state, not an old one.
+        // `None` means that the handler state has outgrown the checkpoint limit. The previous checkpoint
+        // would not match the acknowledged position, so it must not be kept.
         self.checkpoint = checkpoint;
         freed
     }
 
-    /// Whether the end of the task is acknowledged, which is the last entry.
+    /// Returns whether the final entry, the task's end, has been acknowledged.
     pub(super) fn is_done(&self) -> bool {
         self.ended && self.entries.is_empty()
     }
@@ -175,16 +177,16 @@ impl Log {
         self.entries.get(at)
     }
 
-    /// Where the next entry to push out stands, if one may go. The end of a task is never pushed out: it is the one
-    /// entry that a caller surely waits for.
+    /// Returns the index of the next entry to evict, if any. A task's end is never evicted, because callers
+    /// wait for it.
     fn victim(&self) -> Option<usize> {
         let head_is_gap = matches!(self.entries.front(), Some(Entry { body: EventBody::Gap { .. }, .. }));
         let at = usize::from(head_is_gap);
         matches!(self.entries.get(at), Some(Entry { body: EventBody::Emitted(_), .. })).then_some(at)
     }
 
-    /// Makes the oldest entry part of a gap at the head of the log, and says how many bytes that frees; `None` when
-    /// nothing can go.
+    /// Evicts the oldest event by merging it into a gap at the head of the log. Returns the bytes freed, or
+    /// `None` if nothing can be evicted.
     pub(super) fn push_out_oldest(&mut self) -> Option<usize> {
         let before = self.bytes;
         let victim = self.victim()?;
@@ -194,7 +196,8 @@ impl Log {
         let through = entry.through();
         match self.entries.front_mut() {
             Some(gap) if victim == 1 => {
-                // A gap that is under way grows at its end: the receiver knows its head already.
+                // If the gap was already sent, resend it with its new end. The receiver accepts a gap whose
+                // start it already knows.
                 if self.sent >= gap.from && self.sent < through {
                     self.sent = self.sent.min(gap.from - 1);
                 }

@@ -1,8 +1,9 @@
-//! The event log of a task, from both ends: the worker's [`Outbox`] keeps what is not acknowledged, the control node's
-//! [`Cursor`] says what has been handled.
+//! Both ends of a task's event log. The worker's [`Outbox`] keeps unacknowledged events, and the control
+//! node's [`Cursor`] tracks which events have been handled.
 //!
-//! A number is acknowledged only after the control node's handler has returned. So a lost link repeats what was not
-//! handled, the cursor drops what was, and nothing is lost in silence: what did not fit is a gap with its bounds.
+//! A sequence number is acknowledged only after the control node's handler has returned. After a lost link
+//! the worker resends all unacknowledged events, and the cursor drops those that were already handled. No
+//! event is lost silently: events that did not fit in the outbox are reported as a gap with its bounds.
 
 mod cursor;
 mod log;

@@ -1,7 +1,8 @@
-//! The worker's end of the event logs: a bounded store of what is not acknowledged yet.
+//! The worker's end of the event logs: a bounded buffer of unacknowledged events.
 //!
-//! Emitting never waits for the network. What does not fit pushes out the oldest entries of the largest log, which
-//! become a gap there: a task that shouts loses its own words, not its neighbour's.
+//! Emitting an event never waits for the network. When the outbox is full, the oldest entries of the largest
+//! log are evicted and replaced by a gap, so a noisy task loses its own events rather than those of other
+//! tasks.
 
 use std::collections::BTreeMap;
 
@@ -12,21 +13,23 @@ use super::log::{Entry, Log};
 use crate::counts::WorkerCounts;
 use crate::wire::{ClassId, CursorsDigest, EventBody, Instance, TaskId, TaskSnapshot};
 
-/// How many events may be under way unacknowledged on one session: a round trip's worth at a hundred thousand events a
-/// second and 10 ms, and what a control node must be ready to hold for one worker.
+/// The maximum number of unacknowledged events in flight on one session. This covers a 10 ms round trip at
+/// 100,000 events per second, and bounds what a control node must buffer for one worker.
 pub const EVENTS_IN_FLIGHT_MAX: usize = 1_024;
 
-/// How many bytes of events may be under way unacknowledged before no more is sent: with large events the number alone
-/// would let a control node hold a gigabyte for one worker.
+/// The number of unacknowledged event bytes in flight at which a worker stops sending. With only a limit on
+/// the count, large events could make a control node buffer a gigabyte for one worker.
 pub const EVENTS_IN_FLIGHT_BYTES_MAX: usize = 8 << 20;
 
-/// How many logs a worker keeps, those of ended tasks that wait for their last acknowledgement among them.
+/// The maximum number of event logs on a worker, including those of finished tasks that await their final
+/// acknowledgement.
 pub const LOGS_MAX: usize = 8_192;
 
-/// How many entries one log keeps, gaps among them: small events cost more than their bytes.
+/// The maximum number of entries in one log, including gaps. Small events cost more than their payload size
+/// suggests.
 const LOG_ENTRIES_MAX: usize = 65_536;
 
-/// All logs of a worker.
+/// A worker's buffer of unacknowledged events, with one log per task.
 #[derive(Debug)]
 pub struct Outbox {
     logs: BTreeMap<TaskId, Log>,
@@ -34,17 +37,18 @@ pub struct Outbox {
     bytes_max: usize,
     in_flight: usize,
     in_flight_bytes: usize,
-    /// How many logs were acknowledged to their end in this session.
+    /// The number of logs that were fully acknowledged and removed in this session.
     closed: u64,
-    /// Where the next round over the logs starts, so that no task waits for another one's flood.
+    /// The task whose entry was sent last. Round-robin sending continues after it, so that one busy task
+    /// cannot starve the others.
     turn: Option<TaskId>,
-    /// How many events tasks have told, and how many of them were pushed out.
+    /// The number of events that tasks have emitted. `lost` counts those that were evicted.
     emitted: u64,
     lost: u64,
 }
 
 impl Outbox {
-    /// An empty outbox of so many bytes.
+    /// Creates an empty outbox that holds up to `bytes_max` bytes.
     #[must_use]
     pub fn new(bytes_max: usize) -> Self {
         Self {
@@ -60,7 +64,7 @@ impl Outbox {
         }
     }
 
-    /// Whether another log can be opened. Ends of tasks are never pushed out, so they can fill the outbox.
+    /// Returns whether another log can be opened. Task ends are never evicted, so they can fill the outbox.
     #[must_use]
     pub fn has_room(&self) -> bool {
         self.logs.len() < LOGS_MAX && self.bytes <= self.bytes_max
@@ -71,7 +75,7 @@ impl Outbox {
         self.logs.entry(task).or_insert_with(|| Log::new(class, instance));
     }
 
-    /// Adds an entry to a log that is open. Says whether it was.
+    /// Appends an entry to a task's log. Returns `false` if the log does not exist or the task has ended.
     pub fn push(&mut self, task: &TaskId, body: EventBody) -> bool {
         let Some(log) = self.logs.get_mut(task).filter(|log| !log.ended) else { return false };
         self.emitted += u64::from(matches!(body, EventBody::Emitted(_)));
@@ -83,7 +87,7 @@ impl Outbox {
             self.lost += 1;
         }
         while self.bytes > self.bytes_max {
-            // Not simply the largest: one that holds nothing but the end of its task gives nothing.
+            // Skip logs with nothing to evict: the largest one may hold only its task's end.
             let with_victims = self.logs.values_mut().filter(|log| log.has_victim());
             let Some(largest) = with_victims.max_by_key(|log| log.bytes) else { break };
             let Some(freed) = largest.push_out_oldest() else { break };
@@ -93,7 +97,8 @@ impl Outbox {
         true
     }
 
-    /// Adds an entry that belongs to a trace to a log that is open. Says whether it was.
+    /// Appends an entry that belongs to `trace` to a task's log. Returns `false` if the log does not exist or
+    /// the task has ended.
     pub fn push_traced(&mut self, task: &TaskId, body: EventBody, trace: TraceParent) -> bool {
         if let Some(log) = self.logs.get_mut(task).filter(|log| !log.ended) {
             log.note_trace(trace);
@@ -101,19 +106,19 @@ impl Outbox {
         self.push(task, body)
     }
 
-    /// The trace that an entry belongs to, until it is acknowledged.
+    /// Returns the trace of a task's entry, if the entry is traced and not yet acknowledged.
     #[must_use]
     pub fn trace_of(&self, task: &TaskId, number: u64) -> Option<TraceParent> {
         self.logs.get(task)?.trace_of(number)
     }
 
-    /// A new session starts: everything that is not acknowledged is sent again.
+    /// Rewinds all logs for a new session, so that unacknowledged entries are resent.
     pub fn rewind(&mut self) {
         (self.in_flight, self.in_flight_bytes, self.closed) = (0, 0, 0);
         self.logs.values_mut().for_each(Log::rewind);
     }
 
-    /// The mistake of a worker that takes what it has sent for received.
+    /// Injected bug: treats sent events as acknowledged.
     #[cfg(phalanx_planted)]
     pub(crate) fn forget_unsent(&mut self) {
         let tasks: Vec<(TaskId, u64)> =
@@ -121,7 +126,7 @@ impl Outbox {
         tasks.into_iter().for_each(|(task, sent)| self.ack(&task, sent, None));
     }
 
-    /// The next entry to send, while the window is open; logs take turns.
+    /// Returns the next entry to send, unless the in-flight window is full. Logs are served round-robin.
     pub fn poll_send(&mut self) -> Option<(TaskId, Entry)> {
         if self.in_flight >= EVENTS_IN_FLIGHT_MAX || self.in_flight_bytes >= EVENTS_IN_FLIGHT_BYTES_MAX {
             return None;
@@ -134,7 +139,8 @@ impl Outbox {
         Some((task, entry))
     }
 
-    /// Everything of a task up to `through` has been handled, perhaps in an earlier session whose acknowledgement was lost.
+    /// Acknowledges a task's entries up to and including `through`. They may have been handled in an earlier
+    /// session whose acknowledgement was lost.
     pub fn ack(&mut self, task: &TaskId, through: u64, checkpoint: Option<Bytes>) {
         let Some(log) = self.logs.get_mut(task) else { return };
         let freed = log.ack(through, checkpoint);
@@ -147,7 +153,7 @@ impl Outbox {
         }
     }
 
-    /// What a new owner is told: each log, and how far it has been handled.
+    /// Returns a snapshot of each log, with its acknowledged position and checkpoint, to send to a new owner.
     pub fn snapshots(&self, fence: phalanx_base::Fence) -> impl Iterator<Item = TaskSnapshot> + '_ {
         self.logs.iter().map(move |(task, log)| TaskSnapshot {
             fence,
@@ -159,25 +165,25 @@ impl Outbox {
         })
     }
 
-    /// How far each log is acknowledged.
+    /// Returns a digest of the acknowledged positions of all logs.
     #[must_use]
     pub fn cursors(&self) -> CursorsDigest {
         CursorsDigest::of(self.closed, self.logs.iter().map(|(task, log)| (task, log.acked)))
     }
 
-    /// How many events tasks have told, how many of them found no room, and what those take that wait.
+    /// Writes the numbers of emitted and evicted events, and the buffered bytes, to `counts`.
     pub(crate) fn tell_counts(&self, counts: &mut WorkerCounts) {
         (counts.events_emitted, counts.events_lost) = (self.emitted, self.lost);
         counts.outbox_bytes = self.bytes as u64;
     }
 
-    /// How many logs there are.
+    /// Returns the number of logs.
     #[must_use]
     pub fn len(&self) -> usize {
         self.logs.len()
     }
 
-    /// Whether there is none.
+    /// Returns whether the outbox has no logs.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.logs.is_empty()
@@ -236,7 +242,7 @@ mod tests {
         assert!(!outbox.push(&task(1), EventBody::Emitted(Bytes::new())));
         outbox.poll_send();
         outbox.ack(&task(1), 2, None);
-        assert_eq!(outbox.len(), 1, "what was not sent cannot be acknowledged");
+        assert_eq!(outbox.len(), 1, "an unsent entry cannot be acknowledged");
         outbox.poll_send();
         outbox.ack(&task(1), 2, None);
         assert!(outbox.is_empty());
@@ -260,8 +266,8 @@ mod tests {
     }
 
     proptest! {
-        /// Through losses, repeats and overflow: each task's numbers are handled in order, each exactly once, as an
-        /// event or inside a gap; and the outbox keeps to its bytes.
+        /// Despite lost sessions, redelivery and overflow, each task's sequence numbers are handled in order
+        /// and exactly once, as an event or within a gap. The outbox stays within its size limit.
         #[test]
         fn each_number_is_handled_once(actions in prop::collection::vec(action(), 1..300)) {
             let mut outbox = Outbox::new(1_500);
@@ -283,7 +289,7 @@ mod tests {
                             match cursors[at].receive(entry.from, &entry.body) {
                                 Received::Next => waiting.push_back((at, entry)),
                                 Received::Repeat => {}
-                                Received::Missing => prop_assert!(false, "a hole without a gap: {entry:?}"),
+                                Received::Missing => prop_assert!(false, "sequence numbers were skipped without a gap: {entry:?}"),
                             }
                         }
                     }

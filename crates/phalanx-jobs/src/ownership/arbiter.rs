@@ -1,7 +1,8 @@
-//! The worker's half: whom it accepts, and the fences it issues.
+//! The worker's side of ownership: which claims it accepts, and the fences that it issues.
 //!
-//! At most one control node holds the present fence, because one worker decides alone and in order. Everything that
-//! causes work carries the fence, so a control node that lost it can cause nothing, whatever it still believes.
+//! At most one control node holds the current fence, because the worker alone decides claims, one at a time.
+//! Every message that causes work carries the fence, so a former owner cannot cause any work even if it still
+//! believes that it owns the worker.
 
 use std::time::Instant;
 
@@ -11,40 +12,40 @@ use crate::config::OWNER_HELD_MIN;
 use crate::session::LinkNumber;
 use crate::wire::Attach;
 
-/// The control node that holds the present fence.
+/// A worker's current owner: the control node that holds the current fence.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Present {
-    /// Which boot of which control node.
+    /// The owner's name and generation.
     pub control: Boot,
-    /// Over which link.
+    /// The link to the owner.
     pub link: LinkNumber,
-    /// How much of the roster it knew when it last spoke.
+    /// The latest roster version that the owner has reported.
     pub roster: RosterVersion,
-    /// Under which fence.
+    /// The fence issued to the owner.
     pub fence: Fence,
     held_since: Instant,
 }
 
-/// What became of a claim.
+/// A worker's decision on a control node's claim.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Verdict {
-    /// The claimant holds the present fence now; the former holder, if any, is to stand down.
+    /// The claimant now holds the current fence. The former owner, if any, must stand down.
     Granted {
-        /// The new fence.
+        /// The fence issued to the claimant.
         fence: Fence,
-        /// Who held the one before.
+        /// The previous owner, if there was one.
         former: Option<Present>,
     },
-    /// The present owner stays.
+    /// The claim is refused, and the current owner remains.
     Refused {
-        /// Who that is.
+        /// The name of the current owner.
         present: NodeId,
-        /// The present fence.
+        /// The current owner's fence.
         fence: Fence,
     },
 }
 
-/// Decides about claims. The root of the promise that a worker has at most one owner.
+/// Decides control nodes' claims on a worker. This is what guarantees that a worker has at most one owner.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
 pub struct Arbiter {
     present: Option<Present>,
@@ -52,19 +53,20 @@ pub struct Arbiter {
 }
 
 impl Arbiter {
-    /// The present owner.
+    /// Returns the current owner, if any.
     #[must_use]
     pub fn present(&self) -> Option<&Present> {
         self.present.as_ref()
     }
 
-    /// Whether this link carries the present session under this fence.
+    /// Returns whether `link` leads to the current owner and `fence` is the current fence.
     #[must_use]
     pub fn holds(&self, link: LinkNumber, fence: Fence) -> bool {
         self.present.as_ref().is_some_and(|present| present.link == link && present.fence == fence)
     }
 
-    /// Judges a claim, and grants a fence if it wins. `given`: the claim bears the present owner's valid token.
+    /// Decides a claim, and issues a new fence if it wins. `given` is whether the claim carries a valid
+    /// handover token from the current owner.
     pub fn handle_attach(
         &mut self,
         now: Instant,
@@ -88,20 +90,21 @@ impl Arbiter {
         Verdict::Granted { fence, former: self.present.replace(present) }
     }
 
-    /// The owner has told how much of the roster it knows now.
+    /// Records the roster version from the owner's heartbeat.
     pub fn handle_beat(&mut self, link: LinkNumber, roster: RosterVersion) {
         if let Some(present) = self.present.as_mut().filter(|present| present.link == link) {
             present.roster = present.roster.max(roster);
         }
     }
 
-    /// The link is lost, or its owner gave the worker up: says whether that was the present owner.
+    /// Handles a lost link, or a control node's release of the worker. Returns whether `link` belonged to the
+    /// current owner.
     pub fn handle_lost(&mut self, link: LinkNumber) -> bool {
         self.present.take_if(|present| present.link == link).is_some()
     }
 }
 
-/// Whether a claim wins over a live owner.
+/// Returns whether a claim wins against a live owner.
 fn wins(now: Instant, present: &Present, link: LinkNumber, control: &Boot, attach: &Attach) -> bool {
     if present.control.node == control.node {
         return control.generation > present.control.generation
@@ -210,7 +213,8 @@ mod tests {
     }
 
     proptest! {
-        /// Whatever is claimed and lost, no fence is issued twice, and each is above what the claimant knew.
+        /// For any sequence of claims and losses, no fence is issued twice, and each is greater than the
+        /// claimant's last known fence.
         #[test]
         fn fences_grow(steps in prop::collection::vec((0u64..6, 0usize..3, 0u64..4, 0u64..50, 0u64..20, any::<bool>()), 1..60)) {
             let mut now = Instant::now();

@@ -1,24 +1,28 @@
-//! Who is said to host a worker: a hint, where [`Owners`](super::Owners) say who should.
+//! Hints about which control node actually hosts a worker. In contrast, [`Owners`](super::Owners) determines
+//! which one should.
 
 use std::future::pending;
 
 use futures_util::future::BoxFuture;
 use phalanx_base::NodeId;
 
-/// Where the proxies of workers are said to be, such as by a table that all control nodes keep. Nothing rests on it: who is
-/// named is asked, and an entry that is out of date costs one question.
+/// A source of hints about where workers' proxies are, such as a table that all control nodes replicate.
+/// Correctness does not depend on it: the named node is queried, and a stale entry costs one extra query.
 pub trait Directory: Send + Sync + 'static {
-    /// The control node that is said to host the proxy of `worker`. Asked on the way of calls, so it must not wait.
+    /// Returns the control node that is believed to host the proxy of `worker`. This is called while routing
+    /// calls, so it must not block.
     fn location(&self, worker: &NodeId) -> Option<NodeId>;
 
-    /// Resolves once [`location`](Self::location) says something else than what is known. Calls to a worker without a control node wait
-    /// for it, and ask around by themselves only now and then. Without an implementation of its own it never resolves.
+    /// Resolves once [`location`](Self::location) differs from the known location. Calls to a worker without
+    /// a host wait on this, and poll other nodes only occasionally. The default implementation never
+    /// resolves.
     fn moved(&self, _worker: &NodeId, _known: Option<&NodeId>) -> BoxFuture<'static, ()> {
         Box::pin(pending())
     }
 }
 
-/// Says nothing: a call asks the control node that should host the worker, and then all of them.
+/// A [`Directory`] without entries. A call tries the control node that should host the worker, and then all
+/// the others.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct NoDirectory;
 

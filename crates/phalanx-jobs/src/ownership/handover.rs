@@ -1,94 +1,101 @@
-//! The present owner's half of a handover: from the decision to give a worker away to the word that it is gone.
+//! The current owner's side of a handover, from the decision to move a worker until the worker's stand-down
+//! message.
 //!
-//! Make before break: while the receiver is being called the owner serves as before. Only when the receiver has a link to
-//! the worker and asks does the owner fall quiet, and from its offer on it handles no event, so that the receiver begins
-//! exactly where it has ended. Whatever goes wrong, it becomes the owner again, since it never stopped being it.
+//! A handover is make-before-break: the owner keeps serving while the worker connects to the receiver. Only
+//! when the receiver has a link to the worker and requests it does the owner quiesce. After its offer the
+//! owner handles no more events, so the receiver continues exactly where the owner stopped. If anything
+//! fails, the owner resumes, because it never gave up ownership.
 
 use std::time::{Duration, Instant};
 
 use phalanx_base::NodeId;
 
-/// How long each step of a handover may take: to be asked, to fall quiet, to be told to stand down.
+/// The timeout for each step of a handover: waiting for the receiver's request, quiescing, and waiting for
+/// the stand-down message.
 pub const GIVING_STEP_MAX: Duration = Duration::from_secs(30);
 
-/// How long after a failed handover the next try is made.
+/// The backoff before a failed handover is retried.
 pub const GIVING_PAUSE: Duration = Duration::from_secs(10);
 
-/// How long a worker may take to link to the receiver before it holds up others no more: one that cannot reach it never will, and takes
-/// the whole time of the step.
+/// How long a worker may take to connect to the receiver before its handover stops counting against the
+/// concurrency limit. A worker that cannot reach the receiver would otherwise delay other handovers for the
+/// whole step timeout.
 const LINK_LATE: Duration = Duration::from_secs(5);
 
-/// How far a handover is.
+/// The stage of a handover.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Stage {
-    /// The worker has been told to link to the receiver, which has not asked yet.
+    /// The worker was asked to connect to the receiver, which has not requested it yet.
     Calling,
-    /// The receiver has asked; handlers still have events in hand.
+    /// The receiver has requested the worker, and the owner is waiting for running event handlers to finish.
     Quieting,
-    /// The offer is out.
+    /// The owner has sent its offer to the receiver.
     Offered,
 }
 
-/// One handover, as the giver sees it.
+/// The state of one handover at the current owner.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Handover {
     to: NodeId,
     stage: Stage,
     until: Instant,
-    /// Until when it counts as one that moves, while the receiver has not asked.
+    /// When the handover stops counting against the concurrency limit if the receiver has not requested the
+    /// worker.
     late_at: Option<Instant>,
 }
 
 impl Handover {
-    /// The worker shall go to that control node.
+    /// Starts a handover of the worker to the control node `to`.
     #[must_use]
     pub fn new(now: Instant, to: NodeId) -> Self {
         Self { to, stage: Stage::Calling, until: now + GIVING_STEP_MAX, late_at: Some(now + LINK_LATE) }
     }
 
-    /// Who shall have it.
+    /// Returns the control node that receives the worker.
     #[must_use]
     pub fn to(&self) -> &NodeId {
         &self.to
     }
 
-    /// How far it is.
+    /// Returns the handover's current stage.
     #[must_use]
     pub fn stage(&self) -> Stage {
         self.stage
     }
 
-    /// Whether it counts among those that move at one time.
+    /// Returns whether the handover counts against the limit on concurrent moves.
     #[must_use]
     pub fn counts(&self) -> bool {
         self.late_at.is_some() || self.stage != Stage::Calling
     }
 
-    /// When to call [`handle_timeout`](Self::handle_timeout).
+    /// Returns when to call [`handle_timeout`](Self::handle_timeout).
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Instant> {
         self.late_at.filter(|_| self.stage == Stage::Calling)
     }
 
-    /// Time has passed.
+    /// Stops counting the handover against the concurrency limit if the worker is slow to connect to the
+    /// receiver.
     pub fn handle_timeout(&mut self, now: Instant) {
         self.late_at.take_if(|at| *at <= now);
     }
 
-    /// When the present step has had its time.
+    /// Returns the deadline of the current step.
     #[must_use]
     pub fn until(&self) -> Instant {
         self.until
     }
 
-    /// A control node asks for the worker. Nothing happens unless it is the one that shall have it.
+    /// Handles a control node's request for the worker. Requests from any node but the intended receiver are
+    /// ignored.
     pub fn handle_wanted(&mut self, now: Instant, by: &NodeId) {
         if *by == self.to && self.stage == Stage::Calling {
             (self.stage, self.until) = (Stage::Quieting, now + GIVING_STEP_MAX);
         }
     }
 
-    /// No handler has anything in hand: says whether the offer is to be made now.
+    /// Records that no event handler is running. Returns whether the offer should be sent now.
     pub fn handle_quiet(&mut self, now: Instant) -> bool {
         let ready = self.stage == Stage::Quieting;
         if ready {
@@ -108,10 +115,10 @@ mod tests {
         let now = Instant::now();
         let node = |name| NodeId::new(name).unwrap();
         let mut handover = Handover::new(now, node("b"));
-        assert!(!handover.handle_quiet(now), "nobody has asked");
+        assert!(!handover.handle_quiet(now), "the receiver has not requested the worker");
         assert!(handover.counts());
         handover.handle_timeout(handover.poll_timeout().unwrap());
-        assert!(!handover.counts(), "others may move meanwhile");
+        assert!(!handover.counts(), "a slow handover must not delay others");
         handover.handle_wanted(now, &node("c"));
         assert_eq!(handover.stage(), Stage::Calling);
         let later = now + Duration::from_secs(29);

@@ -1,8 +1,10 @@
-//! Who hosts a worker's proxy: the worker arbitrates, the control nodes claim.
+//! Decides which control node hosts a worker's proxy. Control nodes claim the worker, and the worker
+//! arbitrates between them.
 //!
-//! The worker's half is the [`Arbiter`], which issues fences and nothing else does, and the [`Finder`], which looks for
-//! an owner. The control node's half is the [`Steward`]: from who should act and what the proxy holds it says the next
-//! step. A worker that shall move is given away ([`Handover`]) at a pace ([`Pacer`]). Owners themselves come from outside, through [`Owners`], since placement is no business of this crate.
+//! On the worker, the [`Arbiter`] is the only issuer of fences, and the [`Finder`] searches for an owner. On
+//! a control node, the [`Steward`] is the ownership policy: it derives the next step from the acting owner
+//! and the proxy's state. A worker is moved by a [`Handover`], at a rate that the [`Pacer`] limits. Placement
+//! is outside this crate, and supplies the owners through [`Owners`].
 
 mod arbiter;
 mod directory;
@@ -22,50 +24,53 @@ use phalanx_base::{AddressList, NodeId, RosterVersion};
 
 use crate::wire::Standby;
 
-/// Who should host a worker's proxy now, as the asked control node sees it.
+/// The control node that should currently host a worker's proxy, according to this node's view.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Acting {
-    /// The acting owner.
+    /// The name of the acting owner.
     pub node: NodeId,
-    /// Where it is reached.
+    /// The acting owner's addresses.
     pub addresses: AddressList,
-    /// Who takes over if it is lost, best first.
+    /// The control nodes that take over if the acting owner fails, in order of preference.
     pub standbys: Vec<Standby>,
 }
 
 impl Acting {
-    /// The owner as it is named to a worker.
+    /// Returns the acting owner's name and addresses in the form sent to workers.
     #[must_use]
     pub fn as_standby(&self) -> Standby {
         Standby { node: self.node.clone(), addresses: self.addresses.clone() }
     }
 
-    /// Whom a worker dials when its link is lost, best first: the owner, then the standbys.
+    /// Returns the control nodes that a worker dials when its link is lost, in order: the owner, then the
+    /// standbys.
     #[must_use]
     pub fn to_dial(&self) -> Vec<Standby> {
         std::iter::once(self.as_standby()).chain(self.standbys.iter().cloned()).collect()
     }
 }
 
-/// The answers of placement and membership: an immutable view that is replaced when either changes.
+/// An immutable view of placement and membership. It is replaced whenever either changes.
 pub trait Owners: Send + Sync + 'static {
-    /// Who should host the proxy of `worker`; `None` while no control node owns anything.
+    /// Returns the control node that should host the proxy of `worker`, or `None` while no control node owns
+    /// any partition.
     fn acting(&self, worker: &NodeId) -> Option<Acting>;
-    /// Whether this is the control node that asks.
+    /// Returns whether `control` is the local node.
     fn is_me(&self, control: &NodeId) -> bool;
-    /// Whether membership sees this control node down.
+    /// Returns whether membership considers `control` down.
     fn is_down(&self, control: &NodeId) -> bool;
-    /// Every control node that may host a worker, this one among them: all that have neither left nor been given up,
-    /// whether they are seen alive or not.
+    /// Returns every control node that may host a worker, including this one. These are all that have neither
+    /// left nor been evicted, whether or not they appear alive.
     fn controls(&self) -> Vec<NodeId>;
-    /// How much of the roster the view knows.
+    /// Returns the version of the roster that this view is based on.
     fn roster(&self) -> RosterVersion;
-    /// Whether workers may be given away: not while this node sees at most half of the roster, since the other half may
-    /// see it otherwise.
+    /// Returns whether this node may hand over workers. It must not while it sees at most half of the roster,
+    /// because the other half may have a different view.
     fn may_give(&self) -> bool {
         true
     }
-    /// Whether this node is about to leave, so that it gives away all it has without waiting for the roster to settle.
+    /// Returns whether this node is about to leave. If so, it hands over all its workers without waiting for
+    /// the roster to settle.
     fn is_leaving(&self) -> bool {
         false
     }

@@ -1,20 +1,22 @@
-//! How fast workers change hands: after the roster has settled, so many a second, and so many at one time.
+//! Rate limiting of handovers. They start only after the roster has settled, and are limited per second and
+//! in concurrency.
 //!
-//! Rates are kept by the generic cell rate algorithm (ITU-T I.371): one instant says when the bucket would be empty.
+//! The rate is enforced by the generic cell rate algorithm (ITU-T I.371), whose only state is the instant at
+//! which the bucket would be empty.
 
 use std::time::{Duration, Instant};
 
-/// How many workers a control node gives away in a second.
+/// The maximum number of workers that a control node hands over per second.
 pub const MOVES_PER_SECOND: u32 = 100;
 
-/// How many workers a control node gives away at one time. Each costs a handshake, and all that are under way wait for each other
-/// where they come to the same node, as calls to it do.
+/// The maximum number of concurrent handovers from one control node. Each costs a handshake, and handshakes
+/// with the same receiver delay each other and the calls to that node.
 pub const MOVES_IN_FLIGHT_MAX: usize = 16;
 
-/// How many moves may start at once after a rest.
+/// The number of moves that may start at once after an idle period.
 const BURST: u32 = 10;
 
-/// The pace of one shard's moves.
+/// The rate limiter for the handovers of one proxy shard.
 #[derive(Debug)]
 pub struct Pacer {
     settle: Duration,
@@ -23,13 +25,14 @@ pub struct Pacer {
     in_flight_max: usize,
     settled_at: Option<Instant>,
     leaving: bool,
-    /// When everything that has started has had its interval.
+    /// When the bucket will be empty, that is, when the intervals of all started moves have elapsed.
     spent_until: Option<Instant>,
 }
 
 impl Pacer {
-    /// The pace of one of so many shards, which share what the node may do. With more of them than [`MOVES_IN_FLIGHT_MAX`] each
-    /// still has one move at a time. Nothing moves for balance before the cluster has been at rest for `settle`.
+    /// Creates the limiter for one of `shards` shards, which split the node's limits evenly. Each shard can
+    /// run at least one move, even with more than [`MOVES_IN_FLIGHT_MAX`] shards. Rebalancing starts only
+    /// after the cluster has been stable for `settle`.
     #[must_use]
     pub fn new(settle: Duration, shards: usize) -> Self {
         let shards = u32::try_from(shards.max(1)).unwrap_or(u32::MAX);
@@ -44,13 +47,15 @@ impl Pacer {
         }
     }
 
-    /// The cluster has changed: it has to settle anew.
+    /// Restarts the settle time after a cluster change. The settle time does not apply if this node is
+    /// `leaving`.
     pub fn handle_change(&mut self, now: Instant, leaving: bool) {
         self.settled_at = Some(now + self.settle);
         self.leaving = leaving;
     }
 
-    /// Whether a move may start while so many are under way; if so, it counts as started.
+    /// Returns whether a move may start while `in_flight` others are in progress, and if so counts it as
+    /// started.
     pub fn start(&mut self, now: Instant, in_flight: usize) -> bool {
         let may = in_flight < self.in_flight_max && self.ready_at().is_none_or(|at| at <= now);
         if may {
@@ -60,7 +65,8 @@ impl Pacer {
         may
     }
 
-    /// When the next move may start, if not at once; `None` while too many are under way.
+    /// Returns when the next move may start. Returns `None` if there is no time to wait for, or if too many
+    /// moves are in flight.
     #[must_use]
     pub fn poll_timeout(&self, in_flight: usize) -> Option<Instant> {
         if in_flight < self.in_flight_max { self.ready_at() } else { None }

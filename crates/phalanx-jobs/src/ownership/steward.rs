@@ -1,60 +1,62 @@
-//! The control node's half: from who should act and what the proxy holds, the next step.
+//! The control node's ownership policy, which derives the next step from the acting owner and the proxy's
+//! state.
 //!
-//! The decision is a pure function of three facts, so that it can be read as a table and tested as one. A suspect
-//! counts as alive: only a node that membership sees down is passed over, which [`Owners::acting`](super::Owners) does.
+//! The decision is a pure function of three facts, so it can be read and tested as a table. A suspected node
+//! counts as alive: [`Owners::acting`](super::Owners) skips only nodes that membership considers down.
 
 use super::Acting;
 
-/// What a control node holds of a worker.
+/// A control node's current relationship with a worker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Holding {
-    /// No link to it.
+    /// The node has no link to the worker.
     NoLink,
-    /// A link, and no session under a fence.
+    /// The node has a link to the worker but holds no fence.
     Link,
-    /// A link on which the worker has been sent to its owner already.
+    /// The node has a link to the worker and has already redirected it to its owner.
     Redirected,
-    /// A claim that has not been answered yet.
+    /// The node has claimed the worker and awaits the reply.
     Claiming,
-    /// The present fence.
+    /// The node holds the worker's current fence.
     Active,
-    /// The present fence, while it is being given to the acting owner.
+    /// The node holds the current fence and is handing the worker over to its acting owner.
     Giving,
-    /// The present fence, while it is being given to one that is not the acting owner any more.
+    /// The node holds the current fence and is handing the worker over to a node that is no longer its acting
+    /// owner.
     GivingAstray,
-    /// The present fence, after an offer that cannot be taken back.
+    /// The node holds the current fence and has sent a handover offer, which cannot be withdrawn.
     Offered,
 }
 
-/// What to do next.
+/// The action that a control node should take next for a worker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Step {
-    /// Nothing.
+    /// Do nothing for now.
     Wait,
-    /// Ask the worker to accept this node.
+    /// Ask the worker to accept this node as its owner.
     Claim,
-    /// Tell the worker whom to ask.
+    /// Redirect the worker to its acting owner.
     Redirect,
-    /// Give the worker to its acting owner, when the pace allows.
+    /// Hand the worker over to its acting owner when the rate limit allows.
     Give,
-    /// Keep it after all.
+    /// Cancel the handover and keep the worker.
     Keep,
 }
 
-/// Applies the plan to one worker at a time.
+/// The ownership policy, which decides whether a control node claims, redirects or hands over a worker.
 #[derive(Debug, Clone, Copy)]
 pub struct Steward;
 
 impl Steward {
-    /// The next step. `acting` is who should host the proxy, `mine` whether that is this node, and `by_dialling`
-    /// whether the worker reaches its owner by dialling it: a control node does not, since it has a link to each other
-    /// one anyway.
+    /// Returns the next step for one worker. `acting` is the node that should host the proxy, and `mine` is
+    /// whether that is this node. `by_dialling` is whether the worker must dial its owner. A control node's
+    /// own worker need not, because it is already linked to all control nodes.
     #[must_use]
     pub fn next(holding: Holding, acting: Option<&Acting>, mine: bool, by_dialling: bool) -> Step {
         use Holding::{Active, Claiming, Giving, GivingAstray, Link, NoLink, Offered, Redirected};
         match (holding, acting.is_some(), mine) {
             (GivingAstray, ..) => Step::Keep,
-            // While no node owns anything, what is there stays as it is.
+            // Change nothing while there is no acting owner.
             (_, false, _) | (NoLink | Claiming | Giving | Offered, ..) => Step::Wait,
             (Link | Redirected, true, true) => Step::Claim,
             (Link, true, false) if by_dialling => Step::Redirect,

@@ -1,7 +1,7 @@
-//! One session between a control node and a worker: the same core on both ends.
+//! The session between a control node and a worker. Both ends run the same state machine.
 //!
-//! A session knows which frames its peer may send now, under which fence, and when the peer has been silent for too
-//! long. What the frames mean is decided above: by the worker's core on one end, by the proxy on the other.
+//! A session tracks which frames the peer may currently send, under which fence, and when the peer has timed
+//! out. The layer above interprets the frames: the worker's core on one end, and the proxy on the other.
 //!
 //! Call [`Session::admit`] for each frame, [`Session::handle_timeout`] when [`Session::poll_timeout`] has passed, and
 //! [`Session::grant`] or [`Session::retire`] when the fence is decided. The caller owns the clock.
@@ -13,7 +13,8 @@ use phalanx_base::{Boot, Fence, Lane, NodeId, Role};
 use crate::config::{Config, LINGER};
 use crate::wire::{DecodeError, Direction, Frame, Kind, Message, rule};
 
-/// A link, by a number that grows with each link of this node. The carrier gives it, and may have an id of its own beside it.
+/// A local identifier for a link, which increases with each new link of this node. The carrier assigns it,
+/// and may also have its own link ID.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LinkNumber(pub u64);
 
@@ -21,19 +22,21 @@ pub struct LinkNumber(pub u64);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SessionLink {
     number: LinkNumber,
-    /// It carries more than the session, so that it stays when no control node claims the worker.
+    /// Whether the link also carries other traffic, so that it stays open even if no control node claims the
+    /// worker.
     is_shared: bool,
 }
 
 impl SessionLink {
-    /// The link of a worker with this role: that of a control node's own worker is shared.
+    /// Describes the link to a worker with the given role. The link of a control node's own worker is shared
+    /// with other traffic.
     #[must_use]
     pub fn new(number: LinkNumber, worker: Role) -> Self {
         Self { number, is_shared: worker == Role::Control }
     }
 }
 
-/// A link, and whether it is shared.
+/// Converts a link's number and whether the link is shared with other traffic.
 impl From<(LinkNumber, bool)> for SessionLink {
     fn from((number, is_shared): (LinkNumber, bool)) -> Self {
         Self { number, is_shared }
@@ -43,98 +46,104 @@ impl From<(LinkNumber, bool)> for SessionLink {
 /// Which end of a session this is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Side {
-    /// The proxy's end.
+    /// The control node's end, which is the worker's proxy.
     Control,
-    /// The worker's end.
+    /// The worker's end of the session.
     Worker,
 }
 
-/// How many of its control node's intervals a worker waits before it reports without a beat. What it has to say goes with its
-/// answer to a beat, so that the control node decides which workers report together: a dozen datagrams at once cost it hardly
-/// more than three by themselves.
+/// How long a worker waits for a heartbeat before it reports unprompted, as a multiple of the heartbeat
+/// interval.
+///
+/// Reports normally answer heartbeats, so the control node decides which workers report together. A batch of
+/// a dozen datagrams costs it little more than three separate ones.
 const UNASKED: f64 = 1.1;
 
-/// The version of the wire since which a control node takes the acknowledgements of a link for signs of life.
+/// The first wire version in which a control node treats link-level acknowledgements as signs of life.
 const ACKNOWLEDGED_SINCE: u16 = 7;
 
-/// How far a session is.
+/// The stage of a session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Stage {
-    /// No fence yet.
+    /// No fence has been granted yet.
     Opening,
-    /// Under the present fence.
+    /// The session holds the current fence.
     Granted(Fence),
-    /// The fence is another one's now; replies may still pass until then.
+    /// Another session holds the current fence. Replies may still pass until the given time.
     Retired(Fence, Instant),
 }
 
-/// What a peer did that no correct peer does. The link is closed.
+/// A protocol violation by a session's peer. The link must be closed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Violation {
-    /// The frame is no message.
+    /// The frame cannot be decoded as a message.
     #[error(transparent)]
     Decode(#[from] DecodeError),
-    /// The message came on a lane that is not its own.
-    #[error("a {0:?} came on lane {1:?}")]
+    /// The message arrived on the wrong lane.
+    #[error("{0:?} message arrived on the wrong lane ({1:?})")]
     WrongLane(Kind, Lane),
-    /// The message is not the peer's to send.
-    #[error("a {0:?} is not for this peer to send")]
+    /// The peer's role does not permit it to send this kind of message.
+    #[error("the peer is not permitted to send {0:?} messages")]
     NotPermitted(Kind),
-    /// The message does not fit the state of the session.
-    #[error("a {0:?} does not fit the state of the session")]
+    /// The message is not valid in the session's current state.
+    #[error("{0:?} message is not valid in the session's current state")]
     OutOfOrder(Kind),
-    /// The message is longer than its kind may be.
-    #[error("a {0:?} is longer than its cap")]
+    /// The message exceeds the size limit for its kind.
+    #[error("{0:?} message exceeds its size limit")]
     TooLarge(Kind),
-    /// More was sent than was granted.
+    /// The peer exceeded its flow control window.
     #[error("the peer sent more than its window allows")]
     Flood,
 }
 
-/// A frame that may be acted upon, or one that came too late to matter.
+/// A valid frame from the peer: either a message to handle, or a stale one to ignore.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Admitted {
-    /// Act upon it.
+    /// A decoded message that should be handled.
     Message(Message),
-    /// It carries a fence that is not the present one: ignore it.
+    /// A message whose fence is not the current one. It should be ignored.
     Stale(Kind),
 }
 
-/// What the passing of time asks for.
+/// The action required when a session's timer expires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SessionTimeout {
-    /// Give a sign of life.
+    /// Send a heartbeat or report to the peer.
     Beat,
-    /// The peer has been silent for too long.
+    /// The peer has timed out.
     Lost,
-    /// The replies of a retired session have had their time.
+    /// A retired session's time for delivering replies is over.
     Ended,
 }
 
-/// One session. See the module's page for the order of calls.
+/// One end of a session between a control node and a worker. It validates frames and tracks heartbeats. See
+/// the module documentation for the order of calls.
 #[derive(Debug)]
 pub struct Session {
     side: Side,
     peer: Boot,
     link: SessionLink,
     stage: Stage,
-    /// The greatest fence this session has held: what still comes under it, or under one before it, is late and no lie.
+    /// The highest fence that this session has held. A message under this or an older fence is merely late,
+    /// not a violation.
     held: Option<Fence>,
     heard_at: Instant,
     beat_at: Instant,
-    /// After how long this end beats of its own accord.
+    /// How long this end waits before it sends a heartbeat or report unprompted.
     beat_interval: Duration,
     silence_max: Duration,
-    /// The version of the wire that both ends speak.
+    /// The wire version that both ends agreed on.
     wire: u16,
-    /// How many acknowledgements of the peer's process have come over the link, if it has any.
+    /// The number of acknowledgements received from the peer's process, if the link provides them.
     acknowledged: Option<u64>,
 }
 
 impl Session {
-    /// A session over `link`, without a fence. The first beat is spread by the worker's id, so that a thousand
-    /// sessions that open together do not beat together. Over a shared link an unclaimed session waits for ever, and a
-    /// retired one opens again.
+    /// Creates a session over `link` that has no fence yet.
+    ///
+    /// The first heartbeat is offset by a hash of the worker's name, so sessions that open together do not
+    /// send heartbeats together. On a shared link, an unclaimed session never times out, and a retired one
+    /// reopens.
     #[must_use]
     pub fn new(
         now: Instant,
@@ -163,18 +172,19 @@ impl Session {
         }
     }
 
-    /// Both ends speak this version of the wire. Until that is told, it is the first.
+    /// Sets the wire version that both ends agreed on. The default is 1.
     pub fn set_wire(&mut self, wire: u16) {
         self.wire = wire;
     }
 
-    /// The version of the wire that both ends speak.
+    /// Returns the wire version that both ends agreed on.
     #[must_use]
     pub fn wire(&self) -> u16 {
         self.wire
     }
 
-    /// So many acknowledgements of the peer's process have come over the link. More of them than before are a sign of life.
+    /// Records the total number of acknowledgements received from the peer's process over the link. An
+    /// increase counts as a sign of life.
     pub fn handle_acknowledged(&mut self, now: Instant, count: u64) {
         let before = self.acknowledged.replace(count);
         if self.is_acknowledged() && self.fence().is_some() && before.is_some_and(|before| before < count) {
@@ -182,32 +192,32 @@ impl Session {
         }
     }
 
-    /// Whether the link answers beats by itself, so that a worker without news need not. A link that carries more than the
-    /// session says nothing about it.
+    /// Returns whether link-level acknowledgements answer heartbeats, so that a worker with nothing to report
+    /// need not. This is never true on a shared link, whose acknowledgements may be for other traffic.
     #[must_use]
     pub fn is_acknowledged(&self) -> bool {
         self.wire >= ACKNOWLEDGED_SINCE && self.acknowledged.is_some() && !self.link.is_shared
     }
 
-    /// A claim starts, or starts anew: the peer gets the full time to answer.
+    /// Returns the session to its opening stage for a new claim, and restarts the peer's timeout.
     pub fn reopen(&mut self, now: Instant) {
         self.stage = Stage::Opening;
         self.heard_at = now;
     }
 
-    /// The other end.
+    /// Returns the name and generation of the peer.
     #[must_use]
     pub fn peer(&self) -> &Boot {
         &self.peer
     }
 
-    /// The link it runs over.
+    /// Returns the link that the session runs over.
     #[must_use]
     pub fn link(&self) -> LinkNumber {
         self.link.number
     }
 
-    /// The present fence, while the session holds it.
+    /// Returns the current fence if this session holds it.
     #[must_use]
     pub fn fence(&self) -> Option<Fence> {
         match self.stage {
@@ -216,47 +226,49 @@ impl Session {
         }
     }
 
-    /// Whether the session has given its fence up and only carries replies.
+    /// Returns whether the session has lost its fence and only carries replies.
     #[must_use]
     pub fn is_retired(&self) -> bool {
         matches!(self.stage, Stage::Retired(..))
     }
 
-    /// Whether no control node has claimed the worker over its link, which carries nothing else.
+    /// Returns whether the session is on a dedicated link and no control node has claimed the worker over it.
     #[must_use]
     pub fn is_unclaimed(&self) -> bool {
         self.stage == Stage::Opening && !self.link.is_shared
     }
 
-    /// The session holds this fence from now on.
+    /// Records that the session now holds `fence`.
     pub fn grant(&mut self, now: Instant, fence: Fence) {
         self.stage = Stage::Granted(fence);
         self.held = self.held.max(Some(fence));
         self.heard_at = now;
         if self.side == Side::Worker {
-            // It has just said all that there is to report.
+            // The worker has just sent its full state, so no report is due yet.
             self.beat_at = now + self.beat_interval;
         }
     }
 
-    /// The session's fence is not the present one any more; replies pass for [`LINGER`].
+    /// Records that the session's fence is no longer current. Replies may still pass for [`LINGER`].
     pub fn retire(&mut self, now: Instant) {
         if let Stage::Granted(fence) = self.stage {
             self.stage = Stage::Retired(fence, now + LINGER);
         }
     }
 
-    /// Something is still under way on a retired session: it stays for another [`LINGER`].
+    /// Extends a retired session by another [`LINGER`] because something is still in flight on it.
     pub fn linger(&mut self, now: Instant) {
         if let Stage::Retired(fence, _) = self.stage {
             self.stage = Stage::Retired(fence, now + LINGER);
         }
     }
 
-    /// Checks a frame from the peer against the table of verbs, and decodes it only then.
+    /// Validates a frame from the peer against the table of message rules, and decodes it only if it passes.
     ///
     /// # Errors
-    /// A [`Violation`]: close the link. Nothing of the frame has had an effect.
+    ///
+    /// Returns a [`Violation`] if the frame is invalid. The frame has then had no effect, and the caller must
+    /// close the link.
     pub fn admit(&mut self, now: Instant, lane: Lane, frame: &Frame) -> Result<Admitted, Violation> {
         let Some(rule) = rule(frame.kind) else {
             return Err(DecodeError::UnknownKind(frame.kind).into());
@@ -277,7 +289,8 @@ impl Session {
         let message = Message::from_frame(frame)?;
         if rule.fenced && message.fence() != self.fence() {
             return match self.stage {
-                // Lanes overtake each other, so what was sent under a former fence may come after the session has opened anew.
+                // Lanes are not ordered relative to each other, so a message under an older fence can arrive
+                // after the session has reopened.
                 Stage::Opening if message.fence() > self.held => Err(Violation::OutOfOrder(rule.kind)),
                 Stage::Opening | Stage::Granted(_) | Stage::Retired(..) => Ok(Admitted::Stale(rule.kind)),
             };
@@ -289,7 +302,8 @@ impl Session {
         Ok(Admitted::Message(message))
     }
 
-    /// A beat is answered by a report, unless there was one just before or the link has answered.
+    /// Schedules a report in response to a heartbeat, unless one was just sent or the link's acknowledgement
+    /// suffices.
     fn answer(&mut self, now: Instant) {
         if self.is_acknowledged() {
             self.beat_at = now + self.beat_interval;
@@ -301,12 +315,12 @@ impl Session {
         }
     }
 
-    /// When the last sign of life arrived from the peer.
+    /// Returns when the last sign of life arrived from the peer.
     pub(crate) fn heard_at(&self) -> Instant {
         self.heard_at
     }
 
-    /// When to call [`Session::handle_timeout`].
+    /// Returns when to call [`Session::handle_timeout`].
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Instant> {
         match self.stage {
@@ -317,7 +331,7 @@ impl Session {
         }
     }
 
-    /// What the time asks for, if anything; call again until it is `None`.
+    /// Returns the next action that is due, if any. Call this repeatedly until it returns `None`.
     pub fn handle_timeout(&mut self, now: Instant) -> Option<SessionTimeout> {
         match self.stage {
             Stage::Retired(_, until) if now < until => None,
@@ -329,7 +343,7 @@ impl Session {
             Stage::Retired(..) => Some(SessionTimeout::Ended),
             _ if now >= self.heard_at + self.silence_max => Some(SessionTimeout::Lost),
             Stage::Granted(_) if now >= self.beat_at => {
-                // Beats keep their phase where they are a moment late, and none is made up for.
+                // A slightly late heartbeat keeps the phase. Missed heartbeats are skipped.
                 let next = self.beat_at + self.beat_interval;
                 self.beat_at = if next > now { next } else { now + self.beat_interval };
                 Some(SessionTimeout::Beat)
@@ -339,7 +353,8 @@ impl Session {
     }
 }
 
-/// A fraction from 0 to 1 that depends on the worker's name alone (FNV-1a, as it needs no more than spreading).
+/// Returns a fraction from 0 to 1 that depends only on the worker's name. FNV-1a is good enough to spread out
+/// heartbeats.
 fn phase(worker: &NodeId) -> f64 {
     let hash = worker
         .as_str()

@@ -1,4 +1,4 @@
-//! When a session takes a peer for alive, what it admits, and how it ends.
+//! Tests of a session's liveness detection, frame validation and retirement.
 
 use super::*;
 use crate::wire::{Beat, Report, StandDown};
@@ -49,9 +49,13 @@ fn a_worker_reports_when_it_is_beaten_to_and_else_by_itself() {
         }
         control.admit(now, Lane::Control, &report.to_frame()).unwrap();
     }
-    assert!((9..=10).contains(&reports), "one for each pair of beats, and none else: {reports}");
+    assert!((9..=10).contains(&reports), "expected one report per pair of heartbeats, got {reports}");
     now = worker.poll_timeout().unwrap();
-    assert_eq!(worker.handle_timeout(now), Some(SessionTimeout::Beat), "nobody has beaten");
+    assert_eq!(
+        worker.handle_timeout(now),
+        Some(SessionTimeout::Beat),
+        "the worker should report without a heartbeat"
+    );
     assert_eq!(worker.poll_timeout(), Some(now + interval.mul_f64(UNASKED)));
 }
 
@@ -63,7 +67,7 @@ fn beats_keep_their_phase_and_none_is_made_up_for() {
     control.grant(now, Fence(1));
     let due = control.poll_timeout().unwrap();
     assert_eq!(control.handle_timeout(due + interval / 10), Some(SessionTimeout::Beat));
-    assert_eq!(control.poll_timeout(), Some(due + interval), "a little late");
+    assert_eq!(control.poll_timeout(), Some(due + interval), "a slightly late heartbeat keeps the phase");
     let late = due + interval.mul_f64(2.5);
     control.heard_at = late;
     assert_eq!(control.handle_timeout(late), Some(SessionTimeout::Beat));
@@ -110,7 +114,7 @@ fn a_link_that_answers_beats_is_a_sign_of_life() {
         assert_eq!(control.handle_timeout(now), Some(SessionTimeout::Beat));
         control.handle_acknowledged(now, count);
         worker.admit(now, Lane::Control, &beat(1)).unwrap();
-        assert_eq!(worker.handle_timeout(now), None, "the link has answered");
+        assert_eq!(worker.handle_timeout(now), None, "the link's acknowledgement replaces the report");
     }
     let heard_at = now;
     while control.handle_timeout(now) != Some(SessionTimeout::Lost) {

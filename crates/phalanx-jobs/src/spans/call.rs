@@ -1,4 +1,4 @@
-//! The trace of a call, at its caller: most calls have none, which costs a look.
+//! The caller's side of a call's trace. Most calls are not traced, and cost only a check.
 
 use std::sync::Arc;
 
@@ -10,24 +10,24 @@ use crate::class::BUILTIN_PREFIX;
 use crate::outcome::Outcome;
 use crate::wire::{TaskId, Verb};
 
-/// The trace that a call belongs to, and the span of the attempt at it that is under way.
+/// The trace that a call belongs to, and the span of its current attempt.
 #[derive(Debug, Default)]
 pub(crate) struct CallTrace(Option<Box<Parts>>);
 
 #[derive(Debug)]
 struct Parts {
-    /// What the caller has named.
+    /// The trace that the caller specified explicitly.
     given: Option<TraceParent>,
     scope: Option<Scope>,
 }
 
 impl CallTrace {
-    /// The caller has named the trace.
+    /// Sets the trace that the caller specified explicitly.
     pub(crate) fn set(&mut self, given: TraceParent) {
         self.0 = Some(Box::new(Parts { given: Some(given), scope: None }));
     }
 
-    /// The call begins, or is made anew.
+    /// Begins the span for the call's first attempt or a retry, if the call is traced.
     pub(crate) fn begin(&mut self, tracer: Option<&Arc<dyn Tracer>>, worker: &NodeId, verb: &Verb) {
         if tracer.is_some() || self.0.is_some() || current_trace().is_some() {
             self.begin_span(tracer, worker, verb);
@@ -37,7 +37,7 @@ impl CallTrace {
     fn begin_span(&mut self, tracer: Option<&Arc<dyn Tracer>>, worker: &NodeId, verb: &Verb) {
         let given = self.0.as_ref().and_then(|parts| parts.given);
         let parent = given.or_else(|| tracer.and_then(|tracer| tracer.current())).or_else(current_trace);
-        // What nodes ask each other by themselves begins no trace, and neither does a question about a task.
+        // Built-in classes and calls to an existing task do not start new traces.
         let class = class_of(verb);
         if parent.is_none() && class.is_none_or(|class| class.starts_with(BUILTIN_PREFIX)) {
             return;
@@ -52,13 +52,13 @@ impl CallTrace {
         self.0 = Some(Box::new(Parts { given, scope }));
     }
 
-    /// What goes out with the call.
+    /// Returns the trace context to send with the call.
     pub(crate) fn get(&self) -> Option<TraceParent> {
         let parts = self.0.as_deref()?;
         parts.scope.as_ref().map(Scope::trace).or(parts.given)
     }
 
-    /// The call has come to this.
+    /// Ends the call's span with `outcome`.
     pub(crate) fn end(&mut self, outcome: &Outcome) {
         if let Some(scope) = self.0.as_mut().and_then(|parts| parts.scope.take()) {
             scope.end_with(outcome);
@@ -66,7 +66,7 @@ impl CallTrace {
     }
 }
 
-/// What a call asks for, in a word.
+/// Returns the name of a call's verb, for use in span names.
 pub(crate) fn verb_of(verb: &Verb) -> &'static str {
     match verb {
         Verb::Request { .. } => "request",
@@ -78,7 +78,7 @@ pub(crate) fn verb_of(verb: &Verb) -> &'static str {
     }
 }
 
-/// The job class that a call names.
+/// Returns the job class of a request or task start, and `None` for other calls.
 pub(crate) fn class_of(verb: &Verb) -> Option<&str> {
     match verb {
         Verb::Request { class, .. } | Verb::Start { class, .. } => Some(&class.name),

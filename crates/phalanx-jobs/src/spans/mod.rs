@@ -1,8 +1,9 @@
-//! Traces, from the inside: which span the work here belongs to, and the seam for a program that records spans.
+//! Distributed tracing: tracks the current span, and defines the interface for recording spans.
 //!
-//! A call within a trace carries its [`TraceParent`](phalanx_base::TraceParent) from node to node, and so do the events that come of it. Where
-//! a node has a [`Tracer`], that is told of each part of the way, and what follows hangs on its spans. No span outlives a call: what a
-//! task does hangs on the span of its start, which ends when the task has begun.
+//! A traced call carries its [`TraceParent`](phalanx_base::TraceParent) from node to node, as do the events
+//! that result from it. If a node has a [`Tracer`], it creates a span for each step of the call, and later
+//! steps become children of that span. No span outlives a call: a task's work is parented to the span of its
+//! start, which ends once the task has begun.
 
 mod call;
 mod scope;

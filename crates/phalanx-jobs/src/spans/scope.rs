@@ -1,4 +1,4 @@
-//! The span that work runs in: its own, or the one that it hangs on where no tracer has made one.
+//! The span in which work runs: its own span, or its parent's if no tracer created one.
 
 use std::cell::Cell;
 use std::fmt;
@@ -13,25 +13,26 @@ use crate::outcome::{Outcome, TaskEnd};
 use crate::wire::TaskId;
 
 thread_local! {
-    /// Of the handler that is being polled.
+    /// The trace context of the handler that is being polled on this thread.
     static CURRENT: Cell<Option<TraceParent>> = const { Cell::new(None) };
 }
 
-/// The trace, and the span in it, of the handler that runs now: of a request, a task or an event. `None` outside of any, and where the
-/// handler's call belongs to no trace. Calls that a handler makes go on in its trace by themselves; what it hands to tasks or threads of its
-/// own does not.
+/// Returns the trace and span of the currently running request, task or event handler.
+///
+/// Returns `None` outside a handler, or if the handler's call is not traced. Calls that a handler makes join
+/// its trace automatically, but async tasks and threads that it spawns do not.
 #[must_use]
 pub fn current_trace() -> Option<TraceParent> {
     CURRENT.get()
 }
 
-/// Where work stands in a trace.
+/// The trace context of a piece of work, with its span if one is being recorded.
 pub(crate) struct Scope {
     trace: TraceParent,
     span: Option<Box<dyn Span>>,
 }
 
-/// Sets back what was current, also after a panic.
+/// A guard that restores the previous trace context when dropped, even during a panic.
 struct Restore(Option<TraceParent>);
 
 impl Drop for Restore {
@@ -41,7 +42,8 @@ impl Drop for Restore {
 }
 
 impl Scope {
-    /// Begins a span where there is a tracer that wants it; else what follows hangs on the parent. `None` where there is neither.
+    /// Begins a span if the tracer wants to record it, and otherwise uses the parent's context. Returns
+    /// `None` if there is neither a span nor a parent.
     pub(crate) fn begin(tracer: Option<&Arc<dyn Tracer>>, info: &SpanInfo<'_>) -> Option<Self> {
         let span = tracer.and_then(|tracer| tracer.begin(info));
         let trace = span.as_ref().map(|span| span.trace()).or(info.parent)?;
@@ -52,7 +54,7 @@ impl Scope {
         self.trace
     }
 
-    /// Runs work within the span.
+    /// Runs `work` inside the span.
     pub(crate) fn run<T>(&self, work: impl FnOnce() -> T) -> T {
         let _restore = Restore(CURRENT.replace(Some(self.trace)));
         let Some(span) = &self.span else { return work() };
@@ -63,12 +65,12 @@ impl Scope {
             }
         };
         span.within(&mut once);
-        // Where the tracer has not run it, it has only lost its surroundings.
+        // If the tracer did not call the closure, run it here, outside the tracer's context.
         once();
-        done.expect("it has run by now")
+        done.expect("the closure was called at least once")
     }
 
-    /// Polls a future within the span, to its end.
+    /// Polls a future to completion inside the span.
     pub(crate) async fn run_all<F: Future>(&self, future: F) -> F::Output {
         let mut future = pin!(future);
         poll_fn(|cx| self.run(|| future.as_mut().poll(cx))).await
@@ -80,7 +82,7 @@ impl Scope {
         }
     }
 
-    /// Ends the span of a call that has come to this.
+    /// Ends a call's span with the call's outcome.
     pub(crate) fn end_with(&self, outcome: &Outcome) {
         let Some(span) = &self.span else { return };
         match outcome {
@@ -92,7 +94,7 @@ impl Scope {
         }
     }
 
-    /// Ends the span that tells the end of a task.
+    /// Ends the span that records a task's end.
     pub(crate) fn end_with_task(&self, end: &TaskEnd) {
         let Some(span) = &self.span else { return };
         match end {
@@ -106,8 +108,8 @@ impl Scope {
     }
 }
 
-/// What only the caller can read.
-const OWN_ERROR: &str = "it ended with an error of its class";
+/// The span's failure message for a class's own error, which only the caller can decode.
+const OWN_ERROR: &str = "its handler returned an error";
 
 impl fmt::Debug for Scope {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -115,7 +117,7 @@ impl fmt::Debug for Scope {
     }
 }
 
-/// The spans of the events in a batch, which most batches have none of.
+/// The trace contexts of the traced events in a batch. Most batches have none.
 pub(crate) struct EventScopes {
     pub(crate) tracer: Option<Arc<dyn Tracer>>,
     pub(crate) class: String,
@@ -123,7 +125,7 @@ pub(crate) struct EventScopes {
 }
 
 impl EventScopes {
-    /// Lets the handler of an event run within the event's trace.
+    /// Runs an event's handler inside a span of the event's trace, if it has one.
     pub(crate) async fn run_all<F: Future>(
         scopes: Option<&Self>,
         (sequence, worker, task): (u64, &NodeId, &TaskId),
@@ -156,7 +158,7 @@ mod tests {
         TraceParent::new([1; 16], [span; 8], true).unwrap()
     }
 
-    /// A tracer's mistake: it never runs what it is given.
+    /// A faulty span whose `within` never calls its closure.
     struct Idle;
 
     impl Span for Idle {

@@ -1,4 +1,4 @@
-//! The seam for programs that record spans.
+//! The interface for recording spans.
 
 use std::fmt;
 use std::time::Duration;
@@ -7,67 +7,70 @@ use phalanx_base::{NodeId, TraceParent};
 
 use crate::wire::TaskId;
 
-/// Records the spans of a node. The crate `phalanx-telemetry` has one that gives them to OpenTelemetry.
+/// Records the spans of a node. The `phalanx-telemetry` crate has an implementation that exports them to
+/// OpenTelemetry.
 ///
-/// Its methods are called on the threads of callers and handlers, and on those that carry calls: they must not block.
+/// The methods are called on the threads that run callers, handlers and call routing, so they must not block.
 pub trait Tracer: Send + Sync + 'static {
-    /// The span that the code which runs now is in, where that is a span of the program's own. `None` in none.
+    /// Returns the application's own span in which the current code runs, if any.
     fn current(&self) -> Option<TraceParent> {
         None
     }
 
-    /// A span begins. `None` where it is not to be recorded: what would hang on it hangs on its parent then.
+    /// Begins a span. Returns `None` to skip recording it, in which case its children are attached to its
+    /// parent.
     fn begin(&self, info: &SpanInfo<'_>) -> Option<Box<dyn Span>>;
 }
 
-/// A span that has begun. One that is dropped has ended: its caller went away.
+/// A span that a [`Tracer`] has begun. Dropping it ends it, which happens when its caller goes away.
 pub trait Span: Send + Sync + 'static {
-    /// What hangs on it carries this.
+    /// Returns the trace context that the span's children use as their parent.
     fn trace(&self) -> TraceParent;
 
-    /// Runs `work` once, so that the spans which it begins hang on this one. It is also called after the span has ended, for what a task
-    /// does.
+    /// Runs `work` exactly once, so that the spans it begins become children of this one. For a task's work,
+    /// this is also called after the span has ended.
     fn within(&self, work: &mut dyn FnMut()) {
         work();
     }
 
-    /// It has ended now; with what went wrong, if anything did.
+    /// Ends the span. `failure` describes the error, if there was one.
     fn end(&self, failure: Option<&str>);
 }
 
-/// Which part of a call's way a span is.
+/// The step of a call's path that a span covers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[non_exhaustive]
 pub enum SpanKind {
     /// The whole call, as its caller sees it.
     Call,
-    /// From the control node that hosts the worker to the worker, and back.
+    /// The round trip between the worker and the control node that hosts it.
     Relay,
-    /// At the worker: the handler of a request or a command, or the start of a task until it has begun.
+    /// The work on the worker: the handling of a request or command, or the start of a task until it is
+    /// running.
     Work,
-    /// A task has ended. The span has no length, and says how long the task took.
+    /// The end of a task. The span has zero length and records the task's duration.
     End,
-    /// An event of a task, with its handler at a control node.
+    /// The handling of a task's event on a control node.
     Event,
 }
 
-/// What a span is about.
+/// The description of a span, passed to [`Tracer::begin`].
 #[derive(Debug, Clone, Copy)]
 #[non_exhaustive]
 pub struct SpanInfo<'a> {
-    /// Which part of the way it is.
+    /// The step of the call's path that the span covers.
     pub kind: SpanKind,
-    /// The span that it hangs on. `None` where a trace begins.
+    /// The parent span. `None` if this span starts a new trace.
     pub parent: Option<TraceParent>,
-    /// What is done: `request`, `start`, `command`, `output`, `stop`, `kill`, `ended` or `event`.
+    /// The operation: `request`, `start`, `command`, `output`, `stop`, `kill`, `ended` or `event`.
     pub verb: &'static str,
-    /// Of which job class, where that is known.
+    /// The name of the job class, if known.
     pub class: Option<&'a str>,
-    /// The worker.
+    /// The worker that the call or event concerns.
     pub worker: &'a NodeId,
-    /// The task, where there is one already.
+    /// The task that the span concerns, if one exists yet.
     pub task: Option<&'a TaskId>,
-    /// How long the task took that has ended.
+    /// How long the task ran. Set only for [`SpanKind::End`].
     pub lasted: Option<Duration>,
 }
 
@@ -77,7 +80,7 @@ impl<'a> SpanInfo<'a> {
     }
 }
 
-/// The verb and the class: a name that a thousand spans share.
+/// Formats the verb and the class, as a low-cardinality span name.
 impl fmt::Display for SpanInfo<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.class {

@@ -1,4 +1,4 @@
-//! What callers tell a task, and who waits for its end.
+//! The commands sent to tasks, and the calls that wait for tasks to end.
 
 use phalanx_base::planted;
 
@@ -6,32 +6,33 @@ use super::TaskTable;
 use crate::outcome::{Cap, Reason, TaskEnd};
 use crate::wire::{CallId, CommandStream, TaskId};
 
-/// How many commands wait in one task: a task that does not listen must not collect work.
+/// The maximum number of unanswered commands per task, so that an unresponsive task does not accumulate work.
 pub const COMMANDS_MAX: usize = 64;
 
-/// How many streams of commands one task remembers; each handle of a task has one.
+/// The maximum number of command streams that one task tracks. Each task handle has its own stream.
 const COMMAND_STREAMS_MAX: usize = 64;
 
-/// How many callers wait for the end of one task.
+/// The maximum number of callers that can wait for one task to end.
 const WATCHERS_MAX: usize = 1_024;
 
-/// What became of a question for a task's end.
+/// The result of asking to wait for a task's end.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Watch {
-    /// It has ended so.
+    /// The task has already ended with this outcome.
     Ended(TaskEnd),
-    /// The call will be told.
+    /// The task is still running. The call will be answered when it ends.
     Waiting,
-    /// It cannot be told.
+    /// The call cannot wait because the task is unknown or has too many waiting callers.
     Refused(Reason),
 }
 
 impl TaskTable {
-    /// A command has come; `call` is to be told if the task ends first.
+    /// Accepts a command for a task, and records `call` so that it is answered if the task ends first.
     ///
     /// # Errors
-    /// Why it must not be delivered: the task does not run, an earlier command of the stream is missing, or too many
-    /// wait. Nothing has changed then.
+    ///
+    /// Returns the reason if the task is not running, an earlier command of the stream is missing, or too
+    /// many commands are pending. The table is then unchanged.
     pub fn command(
         &mut self,
         task: &TaskId,
@@ -48,7 +49,7 @@ impl TaskTable {
             return Err(Reason::CommandOutOfOrder);
         }
         if !running.streams.contains_key(stream) && running.streams.len() >= COMMAND_STREAMS_MAX {
-            // Streams are named by growing numbers, so the first one is among the oldest of its caller.
+            // Stream IDs increase, so the first stream is among its caller's oldest.
             running.streams.pop_first();
         }
         running.streams.insert(stream.clone(), sequence + 1);
@@ -56,14 +57,14 @@ impl TaskTable {
         Ok(())
     }
 
-    /// A command has been answered.
+    /// Removes a command from the task's pending list once it has been answered.
     pub fn command_done(&mut self, task: &TaskId, call: &CallId) {
         if let Some(running) = self.running.get_mut(task) {
             running.commands.retain(|waiting| waiting != call);
         }
     }
 
-    /// A call wants to know how a task ends.
+    /// Registers `call` as waiting for a task's end, or returns the outcome if the task has already ended.
     pub fn watch(&mut self, task: &TaskId, call: &CallId) -> Watch {
         if let Some(running) = self.running.get_mut(task) {
             if running.watchers.len() >= WATCHERS_MAX {
@@ -80,7 +81,7 @@ impl TaskTable {
         Watch::Ended(told)
     }
 
-    /// A call does not wait any more.
+    /// Removes `call` from the callers that wait for a task's end.
     pub fn unwatch(&mut self, task: &TaskId, call: &CallId) {
         if let Some(running) = self.running.get_mut(task) {
             running.watchers.retain(|waiting| waiting != call);

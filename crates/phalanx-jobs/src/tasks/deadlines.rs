@@ -1,4 +1,4 @@
-//! When something is due of a task: its worker has no owner any more, or it was told to stop.
+//! Task deadlines: when to stop a task after the worker loses its owner, and when to kill a stopping task.
 
 use std::time::{Duration, Instant};
 
@@ -7,12 +7,12 @@ use super::running::Running;
 use crate::wire::{OnDisconnect, TaskId};
 
 impl TaskTable {
-    /// The worker has lost its owner: from now on counts the time of the tasks that do not go on for ever without one.
+    /// Starts the timers of the tasks that must stop some time after the worker loses its owner.
     pub fn on_disconnect(&mut self, now: Instant) {
         self.change_all(|running| {
             running.abandoned_at = match running.on_disconnect {
                 OnDisconnect::Keep => None,
-                // A time beyond the clock's end never passes.
+                // A deadline that overflows the clock never expires.
                 OnDisconnect::StopAfter { milliseconds } => {
                     now.checked_add(Duration::from_millis(milliseconds))
                 }
@@ -20,12 +20,14 @@ impl TaskTable {
         });
     }
 
-    /// The worker has an owner again: who has not been told to stop goes on.
+    /// Cancels the disconnect timers because the worker has an owner again. Tasks that were already asked to
+    /// stop still stop.
     pub fn on_connect(&mut self) {
         self.change_all(|running| running.abandoned_at = None);
     }
 
-    /// The tasks that are to be told to stop now, since the worker has had no owner for too long. Each is named once.
+    /// Returns the tasks that must now be asked to stop because the worker has had no owner for too long.
+    /// Each task is returned once.
     pub fn abandoned(&mut self, now: Instant) -> Vec<TaskId> {
         let tasks = self.due_by(now, |running| running.abandoned_at);
         for task in &tasks {
@@ -42,24 +44,24 @@ impl TaskTable {
         self.running.get(task)?.stop_grace
     }
 
-    /// Whether a task has already been given a deadline to stop that is no later than `at`.
+    /// Returns whether a task already has a deadline to stop that is no later than `at`.
     pub(crate) fn stops_by(&self, task: &TaskId, at: Instant) -> bool {
         self.running.get(task).and_then(|running| running.stop_at).is_some_and(|stop_at| stop_at <= at)
     }
 
-    /// The tasks whose time to stop has passed.
+    /// Returns the stopping tasks whose grace period has expired.
     #[must_use]
     pub fn overdue(&self, now: Instant) -> Vec<TaskId> {
         self.due_by(now, |running| running.stop_at)
     }
 
-    /// When the next task's time to stop passes.
+    /// Returns the earliest deadline of any task.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Instant> {
         self.due.first().map(|(at, _)| *at)
     }
 
-    /// The tasks whose time of this kind has come, in the order of their ids.
+    /// Returns the tasks for which the deadline selected by `time` has passed, ordered by ID.
     fn due_by(&self, now: Instant, time: impl Fn(&Running) -> Option<Instant>) -> Vec<TaskId> {
         let due = self.due.iter().take_while(|(at, _)| *at <= now).map(|(_, task)| task);
         let is_due = |task: &&TaskId| self.running.get(*task).and_then(&time).is_some_and(|at| at <= now);
@@ -68,7 +70,8 @@ impl TaskTable {
         tasks
     }
 
-    /// Changes what is due of a task that runs, or whether it outlives the worker.
+    /// Applies `change` to a running task, and updates the deadline index and the count of outliving tasks to
+    /// match.
     pub(super) fn change(&mut self, task: &TaskId, change: impl FnOnce(&mut Running)) {
         let Some(running) = self.running.get_mut(task) else { return };
         let before = (running.due_at(), running.outlives());

@@ -1,4 +1,4 @@
-//! Tasks that have ended, kept for those who ask late: the last ones, as far as their outputs have room.
+//! The most recently finished tasks, retained for late callers within limits on their number and output size.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
@@ -9,29 +9,29 @@ use crate::lifecycle::EndSummary;
 use crate::outcome::TaskEnd;
 use crate::wire::TaskId;
 
-/// How many ended tasks are kept for those who ask late.
+/// The maximum number of finished tasks that a worker retains for late callers.
 pub const ENDED_TASKS_MAX: usize = 4_096;
 
-/// How many bytes of outputs of ended tasks are kept.
+/// The maximum total size in bytes of the outputs that a worker retains for finished tasks.
 pub const ENDED_OUTPUT_BYTES_MAX: usize = 16 << 20;
 
-/// How long a worker that shuts down waits until those who keep jobs running have heard how its tasks have ended.
+/// How long a worker that is shutting down waits for job supervisors to learn how its tasks ended.
 pub const END_HEARD_MAX: Duration = Duration::from_secs(5);
 
-/// A task that has ended.
+/// The record of a finished task.
 #[derive(Debug)]
 pub(super) struct Ended {
     pub(super) about: About,
     pub(super) end: TaskEnd,
-    /// Whether it was told to stop before.
+    /// Whether the task had been asked to stop.
     pub(super) was_stopped: bool,
-    /// Whether its end was told to a caller that asked for its details.
+    /// Whether the task's end was sent to a caller that requested its details.
     pub(super) is_heard: bool,
     pub(super) at: Instant,
 }
 
 impl Ended {
-    /// How it has ended, for those who do not ask for its output.
+    /// Returns the task's outcome without its output. A task that was asked to stop counts as stopped.
     pub(super) fn summary(&self) -> EndSummary {
         match EndSummary::from(&self.end) {
             EndSummary::Done | EndSummary::Failed | EndSummary::Aborted(_) if self.was_stopped => {
@@ -41,18 +41,18 @@ impl Ended {
         }
     }
 
-    /// What is told of it to operators.
+    /// Returns the task's exit status for operators.
     pub(super) fn ending(&self) -> TaskEnding {
         TaskEnding::new(&self.summary(), self.about.exit, self.about.why.as_deref())
     }
 
-    /// Whether the supervisor of its job may still be about to ask how it has ended.
+    /// Returns whether the task belongs to a job whose supervisor may still request its outcome.
     pub(super) fn is_asked_for(&self, now: Instant) -> bool {
         self.about.instance.is_some() && !self.is_heard && now < self.at + END_HEARD_MAX
     }
 }
 
-/// The last tasks that have ended. Each is told of once.
+/// The most recently finished tasks. Each task is added once.
 #[derive(Debug, Default)]
 pub(super) struct EndedTasks {
     tasks: BTreeMap<TaskId, Ended>,
@@ -69,12 +69,12 @@ impl EndedTasks {
         self.tasks.get_mut(task)
     }
 
-    /// In the order of their ids.
+    /// Returns the finished tasks ordered by ID.
     pub(super) fn iter(&self) -> impl Iterator<Item = (&TaskId, &Ended)> {
         self.tasks.iter()
     }
 
-    /// Keeps one, and returns the oldest ones that it leaves no room for.
+    /// Adds a finished task, and returns the oldest tasks that were evicted to make space for it.
     pub(super) fn push(&mut self, task: TaskId, ended: Ended) -> Vec<TaskId> {
         self.output_bytes += output_bytes(&ended.end);
         self.order.push_back(task.clone());

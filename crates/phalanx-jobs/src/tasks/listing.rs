@@ -1,4 +1,4 @@
-//! What is told of the tasks that run, and of those that have ended and are kept.
+//! Listings, details and statistics of running tasks and retained finished tasks.
 
 use std::time::Instant;
 
@@ -9,7 +9,7 @@ use crate::operations::{EndedTask, TaskDetails, TaskInfo};
 use crate::wire::{ClassId, TaskId};
 
 impl TaskTable {
-    /// The tasks that have not ended, in the order of their ids.
+    /// Returns summaries of the unfinished tasks, ordered by ID.
     pub fn infos(&self) -> impl Iterator<Item = TaskInfo> + '_ {
         self.running.iter().map(|(task, running)| TaskInfo {
             task: task.clone(),
@@ -19,12 +19,12 @@ impl TaskTable {
         })
     }
 
-    /// Tasks of this class may come: so the first that ends is seen as a change.
+    /// Creates zeroed duration metrics for `class`, so that its first finished task shows up as an increase.
     pub(crate) fn expect(&mut self, class: &str) {
         self.durations.place(class);
     }
 
-    /// How many tasks have not ended, by their state, and how long the others ran.
+    /// Adds the number of unfinished tasks by state, and the run times of finished tasks, to `counts`.
     pub(crate) fn tell_counts(&self, counts: &mut WorkerCounts) {
         for running in self.running.values() {
             *counts.tasks.entry(running.state()).or_default() += 1;
@@ -36,7 +36,7 @@ impl TaskTable {
         }
     }
 
-    /// The ended tasks that are kept, in the order of their ids.
+    /// Returns summaries of the retained finished tasks, ordered by ID.
     pub fn ended(&self, now: Instant) -> impl Iterator<Item = EndedTask> + '_ {
         self.ended.iter().map(move |(task, ended)| EndedTask {
             task: task.clone(),
@@ -48,7 +48,7 @@ impl TaskTable {
         })
     }
 
-    /// All that is known of a task, while it runs and is kept.
+    /// Returns the details of a running or retained finished task.
     #[must_use]
     pub fn details(&self, now: Instant, task: &TaskId) -> Option<TaskDetails> {
         let (about, state, until, ended) = match self.running.get(task) {
@@ -72,7 +72,7 @@ impl TaskTable {
         })
     }
 
-    /// The class of a task, while it runs and is kept.
+    /// Returns the class of a running or retained finished task.
     #[must_use]
     pub fn class(&self, task: &TaskId) -> Option<&ClassId> {
         Some(&self.about(task)?.class)

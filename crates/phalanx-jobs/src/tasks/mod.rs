@@ -1,10 +1,11 @@
-//! The worker's table of tasks: what runs, in which order it takes commands, and how it ended.
+//! The worker's task table: which tasks run, the order of their commands, and how they ended.
 //!
-//! A task belongs to its worker, not to a link: nothing here knows of sessions. An end is said once and kept for a
-//! while, with the last lines that the task has logged, so that a caller that asks late still learns it.
+//! A task belongs to its worker rather than to a link, so the table knows nothing about sessions. A task's
+//! outcome is recorded once and retained for a while with its last log lines, so a late caller can still get
+//! it.
 //!
-//! It is asked at each turn of the worker, so nothing that is asked then walks over tasks: what runs and what has ended are
-//! apart, and the times at which something is due are in order.
+//! The worker polls the table on every loop iteration, so those methods never scan all tasks. Running and
+//! finished tasks are stored separately, and deadlines are kept sorted.
 
 mod commands;
 mod deadlines;
@@ -27,74 +28,76 @@ use crate::outcome::{Reason, TaskEnd};
 use crate::task_logs::TaskLogs;
 use crate::wire::{CallId, ClassId, Instance, OnDisconnect, TaskId};
 
-/// What a task starts as.
+/// The parameters with which a task is added to the [`TaskTable`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TaskStart {
-    /// Its class.
+    /// The task's job class.
     pub class: ClassId,
-    /// Which attempt of which instance of a job it is, if it is one.
+    /// The job, instance and attempt that the task belongs to, if any.
     pub instance: Option<Instance>,
-    /// What happens when the worker loses its owner.
+    /// What happens to the task when the worker loses its owner.
     pub on_disconnect: OnDisconnect,
-    /// Another task must end before it begins; see [`TaskTable::begin`].
+    /// Whether the task must wait for another task to end before it runs. See [`TaskTable::begin`].
     pub waits: bool,
 }
 
-/// Who is to be told that a task has ended.
+/// The pending calls that must be answered when a task ends.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Waiting {
-    /// Calls that wait for its output.
+    /// The calls that are waiting for the task's output.
     pub watchers: Vec<CallId>,
-    /// Commands that it has not answered.
+    /// The commands that the task has not answered.
     pub commands: Vec<CallId>,
 }
 
-/// The table. See the module's page.
+/// A worker's table of running and recently finished tasks, with their deadlines, pending calls and log
+/// lines.
 #[derive(Debug, Default)]
 pub struct TaskTable {
     running: BTreeMap<TaskId, Running>,
-    /// When something is to be done about a running task; each is in it at most once.
+    /// The next deadline of each running task that has one, in order. Each task appears at most once.
     due: BTreeSet<(Instant, TaskId)>,
-    /// How many running tasks a worker leaves alone when it stops.
+    /// The number of running tasks that outlive the worker's process.
     outliving: usize,
-    /// How often a task has started or ended.
+    /// The total number of task starts and ends.
     changes: u64,
     ended: EndedTasks,
     logs: TaskLogs,
-    /// How long those ran that have ended.
+    /// The run times of finished tasks, by class.
     durations: ByClass<TaskDurations>,
 }
 
 impl TaskTable {
-    /// How many tasks run.
+    /// Returns the number of running tasks.
     #[must_use]
     pub fn running(&self) -> usize {
         self.running.len()
     }
 
-    /// How often a task has started or ended.
+    /// Returns the total number of task starts and ends.
     pub(crate) fn changes(&self) -> u64 {
         self.changes
     }
 
-    /// How many tasks of a class run.
+    /// Returns the number of running tasks of `class`.
     #[must_use]
     pub(crate) fn running_of(&self, class: &str) -> usize {
         self.running.values().filter(|running| running.about.class.name == class).count()
     }
 
-    /// The tasks that run, in the order of their ids.
+    /// Returns the IDs of the running tasks in ascending order.
     #[must_use]
     pub fn running_ids(&self) -> Vec<TaskId> {
         self.running.keys().cloned().collect()
     }
 
-    /// The tasks that run, in the order of their ids, and when each is ended that was told to stop.
+    /// Returns the running tasks ordered by ID, each with the time at which it will be killed if it was asked
+    /// to stop.
     pub fn stopping(&self) -> impl Iterator<Item = (&TaskId, Option<Instant>)> {
         self.running.iter().map(|(task, running)| (task, running.stop_at))
     }
 
-    /// A task starts. Its id is the id of a call that has never begun, so it is new.
+    /// Adds a task. Its ID is always new, because it is the ID of a call that has not run before.
     pub fn start(&mut self, now: Instant, task: TaskId, start: TaskStart) {
         let TaskStart { class, instance, on_disconnect, waits } = start;
         let running = Running {
@@ -115,7 +118,7 @@ impl TaskTable {
         self.changes += 1;
     }
 
-    /// A task that has waited begins.
+    /// Marks a task that was waiting for an earlier attempt as running.
     pub fn begin(&mut self, now: Instant, task: &TaskId) {
         if let Some(running) = self.running.get_mut(task) {
             running.waits = false;
@@ -123,10 +126,12 @@ impl TaskTable {
         }
     }
 
-    /// Whether a task has not ended.
+    /// Checks that a task exists and has not ended.
     ///
     /// # Errors
-    /// [`Reason::TaskEnded`], or [`Reason::NoSuchTask`] for one that is not known (any more).
+    ///
+    /// Returns [`Reason::TaskEnded`] if the task has ended, or [`Reason::NoSuchTask`] if it is unknown or
+    /// already forgotten.
     pub fn check_alive(&self, task: &TaskId) -> Result<(), Reason> {
         self.alive(task).map(|_| ())
     }
@@ -139,50 +144,52 @@ impl TaskTable {
         if self.ended.get(task).is_some() { Reason::TaskEnded } else { Reason::NoSuchTask }
     }
 
-    /// Whether a task's work goes on when the worker's process ends.
+    /// Sets whether a task's work continues after the worker's process ends.
     pub fn set_outlives(&mut self, task: &TaskId, outlives: bool) {
         self.change(task, |running| running.outlives = outlives);
     }
 
-    /// Whether a task runs that a worker leaves alone when it stops. One that was told to stop by itself is none.
+    /// Returns whether a task is running and will be left running when the worker stops. This is `false` for
+    /// a task that was itself asked to stop.
     #[must_use]
     pub fn outlives(&self, task: &TaskId) -> bool {
         self.running.get(task).is_some_and(Running::outlives)
     }
 
-    /// How many such tasks run.
+    /// Returns the number of running tasks that will be left running when the worker stops.
     #[must_use]
     pub fn outliving(&self) -> usize {
         self.outliving
     }
 
-    /// What a task that runs does without an owner.
+    /// Returns what a running task does when the worker has no owner.
     #[must_use]
     pub fn on_disconnect_of(&self, task: &TaskId) -> Option<OnDisconnect> {
         self.running.get(task).map(|running| running.on_disconnect)
     }
 
-    /// Whether a task runs, and so can be told something.
+    /// Checks that a task is running and can therefore receive commands.
     ///
     /// # Errors
-    /// Why it does not.
+    ///
+    /// Returns the reason if the task is still waiting to start, has ended, or is unknown.
     pub fn check_running(&self, task: &TaskId) -> Result<(), Reason> {
         if self.alive(task)?.waits { Err(Reason::TaskStarting) } else { Ok(()) }
     }
 
-    /// A task has logged something. What comes after its end is not kept.
+    /// Appends `text` to a task's log. Text that arrives after the task has ended is discarded.
     pub fn log(&mut self, task: &TaskId, text: &str) {
         if self.check_alive(task).is_ok() {
             self.logs.push(task, text);
         }
     }
 
-    /// A command of its own class has told a task to stop, which sees to its time by itself.
+    /// Marks a task as stopping because of a command of its own class. The task enforces its own deadline.
     pub fn note_stopping(&mut self, task: &TaskId) {
         self.change(task, |running| running.is_stopping = true);
     }
 
-    /// A task was told to stop: it must have ended by then, or it is ended.
+    /// Marks a task as stopping, to be killed at `at` unless it already has an earlier deadline.
     pub fn stop(&mut self, task: &TaskId, at: Instant) {
         self.change(task, |running| {
             running.is_stopping = true;
@@ -190,17 +197,19 @@ impl TaskTable {
         });
     }
 
-    /// A task has ended. `None` if it had ended before: an end never changes.
+    /// Records a task's end and returns the calls that must be answered. Returns `None` if the task has
+    /// already ended, because an outcome never changes.
     ///
-    /// One that was told to stop before was stopped, whatever it made of that: its output is kept for those who wait for it, and
-    /// all others see it killed. So a supervisor does not take it for done.
+    /// A task that was asked to stop counts as stopped, whatever it returned. Callers that wait for its
+    /// output still get it, but everyone else sees the task as killed. This keeps a supervisor from treating
+    /// it as completed.
     pub fn end(&mut self, now: Instant, task: &TaskId, end: TaskEnd) -> Option<Waiting> {
         let (task, running) = self.running.remove_entry(task)?;
         self.changes += 1;
         self.uncount(&task, running.due_at(), running.outlives());
         let was_stopped = running.is_stopping && !planted!("stopped-succeeds");
         if let (true, TaskEnd::Aborted(reason)) = (was_stopped, &end) {
-            // The state has no place for it.
+            // The summary will only say that the task was stopped, so keep the reason in its log.
             self.logs.push(&task, &reason.to_string());
         }
         self.logs.end(&task);
@@ -213,14 +222,15 @@ impl TaskTable {
         Some(Waiting { watchers: running.watchers, commands: running.commands })
     }
 
-    /// The details of a task are on their way to a caller that has asked for them.
+    /// Records that a finished task's details are being sent to a caller that requested them.
     pub fn note_heard(&mut self, task: &TaskId) {
         if let Some(ended) = self.ended.get_mut(task) {
             ended.is_heard = true;
         }
     }
 
-    /// Whether the supervisors have asked how each instance of a job has ended, or have had [`END_HEARD_MAX`] to do so.
+    /// Returns whether the end of every job instance has been fetched by its supervisor or is older than
+    /// [`END_HEARD_MAX`].
     #[must_use]
     pub fn are_ends_heard(&self, now: Instant) -> bool {
         self.ended.iter().all(|(_, ended)| !ended.is_asked_for(now))

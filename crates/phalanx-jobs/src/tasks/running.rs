@@ -1,4 +1,4 @@
-//! A task that runs: what is known of it, and what is due.
+//! The state and deadlines of a running task.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -7,39 +7,39 @@ use crate::lifecycle::TaskState;
 use crate::program_exit::ProgramExit;
 use crate::wire::{CallId, ClassId, CommandStream, Instance, OnDisconnect};
 
-/// What is known of a task from its start on.
+/// The information about a task that is kept both while it runs and after it ends.
 #[derive(Debug)]
 pub(super) struct About {
     pub(super) class: ClassId,
     pub(super) instance: Option<Instance>,
-    /// When it began, or was accepted to wait.
+    /// When the task started running, or was accepted if it is still waiting.
     pub(super) since: Instant,
-    /// What it runs.
+    /// The task's program and arguments.
     pub(super) program: Vec<String>,
-    /// How its program has ended.
+    /// The exit code or signal of the task's program.
     pub(super) exit: Option<ProgramExit>,
-    /// Why it ends, in the words of its handler.
+    /// The handler's explanation of why the task ended.
     pub(super) why: Option<String>,
 }
 
-/// A task that has not ended.
+/// The record of an unfinished task.
 #[derive(Debug)]
 pub(super) struct Running {
     pub(super) about: About,
     pub(super) on_disconnect: OnDisconnect,
-    /// It has not begun.
+    /// Whether the task is still waiting for an earlier attempt to end.
     pub(super) waits: bool,
-    /// Whether its work goes on when the worker's process ends.
+    /// Whether the task's work continues after the worker's process ends.
     pub(super) outlives: bool,
-    /// When it is told to stop, unless the worker has an owner before.
+    /// When the task will be asked to stop unless the worker regains an owner first.
     pub(super) abandoned_at: Option<Instant>,
-    /// Whether it was told to stop, by its worker or by a command of its class.
+    /// Whether the task was asked to stop, by its worker or by a command of its class.
     pub(super) is_stopping: bool,
-    /// What its last check has said.
+    /// The result of the task's latest health check.
     pub(super) is_healthy: Option<bool>,
-    /// When its worker ends it.
+    /// When the worker will kill the stopping task.
     pub(super) stop_at: Option<Instant>,
-    /// The `stop-grace` of its job, once the job's supervisor has sent it.
+    /// The `stop-grace` of the task's job, once the job's supervisor has sent it.
     pub(super) stop_grace: Option<Duration>,
     pub(super) streams: BTreeMap<CommandStream, u64>,
     pub(super) commands: Vec<CallId>,
@@ -51,7 +51,7 @@ impl Running {
         self.outlives && !self.is_stopping
     }
 
-    /// When something is to be done about it.
+    /// Returns the task's next deadline, if it has one.
     pub(super) fn due_at(&self) -> Option<Instant> {
         [self.stop_at, self.abandoned_at].into_iter().flatten().min()
     }

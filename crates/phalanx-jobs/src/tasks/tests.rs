@@ -1,4 +1,4 @@
-//! The table of tasks, told as stories.
+//! Tests of the task table.
 
 use std::time::Duration;
 
@@ -147,7 +147,7 @@ fn an_ended_task_is_kept_with_its_last_words() {
     assert_eq!(table.details(now, &TaskId(call(9))), None);
 }
 
-/// Whatever a task makes of the word to stop, who supervises it must not take it for done.
+/// Whatever a task returns after being asked to stop, its supervisor must not treat it as completed.
 #[test]
 fn who_was_told_to_stop_is_killed_and_its_output_is_kept() {
     let now = Instant::now();
@@ -180,7 +180,7 @@ fn who_was_told_to_stop_is_killed_and_its_output_is_kept() {
         let expected = if is_told { TaskState::Stopping } else { TaskState::Running };
         assert_eq!((table.infos().next().unwrap().state, table.outlives(&task)), (expected, !is_told));
         table.end(now, &task, end.clone());
-        // The word comes too late for one that has ended.
+        // A stop request has no effect on a finished task.
         table.stop(&task, now);
         table.note_stopping(&task);
         let details = table.details(now, &task).unwrap();
@@ -201,10 +201,10 @@ fn the_end_of_an_instance_is_waited_for_until_somebody_has_asked_for_it() {
         table.start(now, task.clone(), start);
     }
     table.end(now, &tasks[0], TaskEnd::Stopped);
-    assert!(table.are_ends_heard(now), "it has no supervisor");
+    assert!(table.are_ends_heard(now), "a task without a job has no supervisor to wait for");
     table.end(now, &tasks[1], TaskEnd::Stopped);
     assert!(!table.are_ends_heard(now));
-    assert!(table.are_ends_heard(now + END_HEARD_MAX), "its supervisor has had its time");
+    assert!(table.are_ends_heard(now + END_HEARD_MAX), "the wait for the supervisor should time out");
     table.note_heard(&tasks[1]);
     assert!(table.are_ends_heard(now));
 }
@@ -224,7 +224,7 @@ fn as_many_ends_are_kept_as_the_cap_says_and_their_lines_go_with_them() {
     assert_eq!(table.details(now, &TaskId(call(2))), None);
     let kept = table.details(now, &TaskId(call(3))).unwrap();
     assert_eq!((kept.state, kept.log), (TaskState::Killed, vec!["a line".to_owned()]));
-    // Large outputs push out others sooner.
+    // Large outputs evict other tasks sooner.
     let large = Bytes::from(vec![0; ENDED_OUTPUT_BYTES_MAX / 4]);
     for number in count..count + 5 {
         let task = TaskId(call(number));
@@ -235,7 +235,7 @@ fn as_many_ends_are_kept_as_the_cap_says_and_their_lines_go_with_them() {
     assert_eq!(table.details(now, &TaskId(call(3))), None);
 }
 
-/// What may happen to one of a few tasks.
+/// A random operation on one of a few tasks.
 #[derive(Debug, Clone, Copy)]
 enum Step {
     Start { stop_after: Option<u64> },
@@ -260,7 +260,7 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 proptest! {
-    /// What is kept in order says what a walk over all tasks would say.
+    /// The deadline index and the counters agree with a full scan of all tasks.
     #[test]
     fn what_is_due_is_what_a_walk_would_find(steps in vec((0..6_u64, 0..5_u64, step()), 1..60)) {
         let mut now = Instant::now();

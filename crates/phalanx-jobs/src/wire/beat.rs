@@ -1,4 +1,4 @@
-//! The signs of life of a session: the owner beats, and the worker reports how it is.
+//! The liveness messages of a session: the owner sends heartbeats, and the worker reports its state.
 
 use phalanx_base::{Fence, Labels, NodeStatus, RosterVersion, Usage};
 use serde::{Deserialize, Serialize};
@@ -10,9 +10,9 @@ use super::Standby;
 pub struct Beat {
     /// The fence of this session.
     pub fence: Fence,
-    /// How much of the roster the owner knows.
+    /// The owner's roster version.
     pub roster: RosterVersion,
-    /// The standbys, when they have changed.
+    /// The worker's standby control nodes, if they have changed.
     pub standbys: Option<Vec<Standby>>,
 }
 
@@ -23,17 +23,17 @@ pub struct Report {
     pub fence: Fence,
     /// The worker's state.
     pub status: NodeStatus,
-    /// How many tasks run.
+    /// The number of tasks running on the worker.
     pub tasks: u32,
-    /// The labels, when they have changed.
+    /// The worker's labels, if they have changed.
     pub labels: Option<Labels>,
 }
 
-/// How full the worker is.
+/// A worker's report of its resource usage.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Gauge {
     /// The fence of this session.
     pub fence: Fence,
-    /// How full it is.
+    /// The worker's current resource usage.
     pub usage: Usage,
 }

@@ -1,4 +1,5 @@
-//! Calls on their way: from the control node where one enters to the owner of its worker, from there to the worker, and back.
+//! The messages that carry a call from the control node where it enters the cluster to the worker's owner, on
+//! to the worker, and back.
 
 use bytes::Bytes;
 use phalanx_base::{Fence, Generation, NodeId};
@@ -8,106 +9,108 @@ use super::encoding::encode;
 use super::{CallId, ClassId, CommandStream, Frame, Instance, Kind, TaskId};
 use crate::outcome::Outcome;
 
-/// What a call asks for.
+/// The operation that a call requests.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Verb {
-    /// A short question.
+    /// A short request that returns one reply.
     Request {
-        /// To which class.
+        /// The job class that handles the request.
         class: ClassId,
-        /// The class's request.
+        /// The encoded request.
         body: Bytes,
     },
-    /// Start a task; its id is the call's.
+    /// Starts a task. The call's ID becomes the task's ID.
     Start {
-        /// Of which class.
+        /// The task's job class.
         class: ClassId,
-        /// The class's task.
+        /// The task's encoded input.
         body: Bytes,
-        /// What happens when the worker loses its owner.
+        /// What happens to the task when the worker loses its owner.
         on_disconnect: OnDisconnect,
-        /// Which attempt of which instance of a job it is, if it is one. One that is not later than each that the worker
-        /// remembers of this instance is refused.
+        /// The job, instance and attempt that the task belongs to, if any. The worker refuses an attempt that
+        /// is not later than every attempt of the instance that it remembers.
         instance: Option<Instance>,
     },
-    /// Tell a task something.
+    /// Sends a command to a running task.
     Command {
-        /// Which task.
+        /// The task that receives the command.
         task: TaskId,
-        /// Which stream of commands.
+        /// The command stream that the command belongs to.
         stream: CommandStream,
-        /// Its number in the stream, from 0, without a gap.
+        /// The command's position in its stream. Numbers are consecutive and start at 0.
         sequence: u64,
-        /// The class's command.
+        /// The encoded command.
         body: Bytes,
     },
-    /// Wait until a task has ended, and say how.
+    /// Waits until a task has ended and returns its outcome.
     Output {
-        /// Which task.
+        /// The task to wait for.
         task: TaskId,
     },
-    /// Tell a task to stop, and end it after a time.
+    /// Asks a task to stop, and kills it after a grace period.
     Stop {
-        /// Which task.
+        /// The task to stop.
         task: TaskId,
-        /// How long it may take, in milliseconds.
+        /// The time that the task gets to stop, in milliseconds.
         grace_ms: u64,
     },
-    /// End a task now.
+    /// Kills a task immediately.
     Kill {
-        /// Which task.
+        /// The task to kill.
         task: TaskId,
     },
 }
 
-/// What a task does when its worker has lost its owner.
+/// What happens to a task when its worker loses its owner.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub enum OnDisconnect {
-    /// It goes on.
+    /// The task keeps running.
     #[default]
     Keep,
-    /// It is told to stop after so many milliseconds without an owner.
+    /// The task is asked to stop once the worker has had no owner for the given time.
     StopAfter {
-        /// The time in milliseconds.
+        /// How long the task may run without an owner, in milliseconds.
         milliseconds: u64,
     },
 }
 
-/// Work for the worker.
+/// A call that an owner sends to its worker.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Call {
-    /// Which call.
+    /// The call's ID.
     pub id: CallId,
-    /// The fence of the session it travels on.
+    /// The fence of the session that carries the call.
     pub fence: Fence,
-    /// The boot of the worker, as stamped where the call entered.
+    /// The generation of the worker boot that the call is addressed to, set where the call entered the
+    /// cluster.
     pub generation: Generation,
-    /// How long it may still take, in milliseconds; each node starts its own clock with it.
+    /// The time left until the call's deadline, in milliseconds. Each node converts it to a deadline on its
+    /// own clock.
     pub remaining_ms: u64,
-    /// What is asked for.
+    /// The requested operation.
     pub verb: Verb,
 }
 
-/// The caller of a call went away.
+/// A message that cancels a call on a worker because its caller went away.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cancel {
-    /// Which call.
+    /// The call to cancel.
     pub id: CallId,
 }
 
-/// How a call ended.
+/// A worker's reply with the outcome of a call.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OutcomeOf {
-    /// Which call.
+    /// The call's ID.
     pub id: CallId,
-    /// How.
+    /// The call's outcome.
     pub outcome: Outcome,
 }
 
 impl OutcomeOf {
-    /// The frame of such a message, of parts that stay where they are.
+    /// Encodes an [`OutcomeOf`] frame from borrowed fields, without cloning them.
     pub(crate) fn frame_of(id: &CallId, outcome: &Outcome) -> Frame {
-        /// Serialised as [`OutcomeOf`] is.
+        /// A borrowed form of [`OutcomeOf`] with the same encoding.
         #[derive(Serialize)]
         struct Lent<'a> {
             id: &'a CallId,
@@ -117,35 +120,36 @@ impl OutcomeOf {
     }
 }
 
-/// A call for a worker whose proxy the receiver hosts.
+/// A call forwarded to the control node that hosts the target worker.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Forward {
-    /// For which worker.
+    /// The worker that should run the call.
     pub worker: NodeId,
-    /// Which call.
+    /// The call's ID.
     pub id: CallId,
-    /// The boot of the worker, as stamped where the call entered.
+    /// The generation of the worker boot that the call is addressed to, set where the call entered the
+    /// cluster.
     pub generation: Generation,
-    /// How long it may still take, in milliseconds.
+    /// The time left until the call's deadline, in milliseconds.
     pub remaining_ms: u64,
-    /// What is asked for.
+    /// The requested operation.
     pub verb: Verb,
 }
 
-/// The caller of a forwarded call went away.
+/// A message that cancels a forwarded call because its caller went away.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ForwardCancel {
-    /// For which worker.
+    /// The worker that the call was sent to.
     pub worker: NodeId,
-    /// Which call.
+    /// The call to cancel.
     pub id: CallId,
 }
 
-/// How a forwarded call ended.
+/// The reply with the outcome of a forwarded call.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ForwardOutcome {
-    /// Which call.
+    /// The call's ID.
     pub id: CallId,
-    /// How.
+    /// The call's outcome.
     pub outcome: Outcome,
 }

@@ -1,4 +1,4 @@
-//! How a control node claims a worker, and how the two part: what both say about who hosts the worker's proxy.
+//! The messages with which a control node claims a worker, and with which either side ends the ownership.
 
 use bytes::Bytes;
 use phalanx_base::{AddressList, Fence, Labels, NodeId, NodeStatus, RosterVersion};
@@ -6,31 +6,32 @@ use serde::{Deserialize, Serialize};
 
 use super::{ClassId, Instance, TaskId};
 
-/// A control node asks a worker to accept it.
+/// A control node's request to become a worker's owner.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Attach {
-    /// How much of the roster the sender knows.
+    /// The sender's roster version.
     pub roster: RosterVersion,
-    /// The greatest fence of this worker that the sender has seen.
+    /// The highest fence of this worker that the sender has seen.
     pub last_fence: Fence,
-    /// The control node that the sender sees down, if the worker named it as its present owner.
+    /// The worker's current owner, if the worker named one and the sender considers it down.
     pub sees_down: Option<NodeId>,
-    /// The proof that the present owner gave the worker away: a [`HandoverToken`](super::HandoverToken) in its encoding.
+    /// An encoded [`HandoverToken`](super::HandoverToken), which shows that the current owner has handed the
+    /// worker over.
     pub handover_token: Option<Bytes>,
-    /// Whom to dial if the sender is lost, best first.
+    /// The control nodes to dial if the sender fails, in order of preference.
     pub standbys: Vec<Standby>,
 }
 
-/// A control node that stands in for an owner.
+/// The name and addresses of a control node that a worker can dial: its owner or a standby.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Standby {
-    /// Which node.
+    /// The control node's name.
     pub node: NodeId,
-    /// Where it is reached.
+    /// The control node's addresses.
     pub addresses: AddressList,
 }
 
-/// The worker has accepted.
+/// A worker's acceptance of a control node's claim.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Attached {
     /// The fence of this session.
@@ -39,66 +40,66 @@ pub struct Attached {
     pub status: NodeStatus,
     /// The worker's labels.
     pub labels: Labels,
-    /// The job classes it has handlers for.
+    /// The job classes that the worker has handlers for.
     pub classes: Vec<ClassId>,
-    /// How many `TaskSnapshot`s follow.
+    /// The number of `TaskSnapshot` messages that follow.
     pub tasks: u32,
 }
 
-/// One event log of the worker.
+/// The state of one task's event log, which a worker sends to its new owner.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TaskSnapshot {
     /// The fence of this session.
     pub fence: Fence,
-    /// Which task.
+    /// The task that the log belongs to.
     pub task: TaskId,
-    /// Its class.
+    /// The task's job class.
     pub class: ClassId,
-    /// Everything up to this number has been acknowledged to the worker.
+    /// The sequence number up to which the task's events have been acknowledged.
     pub acked: u64,
-    /// The control-side state as of `acked`, if it was sent along.
+    /// The event handler's state as of `acked`, if the acknowledgement included it.
     pub checkpoint: Option<Bytes>,
-    /// Which attempt of which instance of a job it is, if it is one.
+    /// The job, instance and attempt that the task belongs to, if any.
     pub instance: Option<Instance>,
 }
 
-/// The worker has another live owner.
+/// A worker's refusal of a claim because it has another live owner.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Nack {
-    /// Who that is.
+    /// The worker's current owner.
     pub present: NodeId,
-    /// The present fence.
+    /// The current owner's fence.
     pub fence: Fence,
 }
 
-/// The worker should ask another control node.
+/// A message that directs a worker to another control node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Redirect {
-    /// The owner, and where it is reached.
+    /// The name and addresses of the worker's owner.
     pub owner: Standby,
-    /// How much of the roster the sender knows.
+    /// The sender's roster version.
     pub roster: RosterVersion,
 }
 
-/// The owner gives the worker up.
+/// An owner's message that it gives up a worker without a handover.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Release {
     /// The fence of this session.
     pub fence: Fence,
-    /// Who should host the proxy now.
+    /// The control node that should host the worker now.
     pub owner: Standby,
 }
 
-/// The worker has accepted another proxy.
+/// A worker's message to its former owner that it has accepted another one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StandDown {
-    /// The fence of this session, which is not the present one any more.
+    /// The fence of this session, which is no longer current.
     pub fence: Fence,
 }
 
-/// The worker has no owner, and cannot reach the one that it was sent to.
+/// A worker's report that it has no owner and cannot reach the one that it was redirected to.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stranded {
-    /// Who that is.
+    /// The owner that the worker cannot reach.
     pub owner: NodeId,
 }

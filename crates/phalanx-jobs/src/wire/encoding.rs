@@ -1,4 +1,4 @@
-//! The bytes of messages, in postcard.
+//! The postcard encoding of messages.
 
 use bytes::Bytes;
 use serde::Serialize;
@@ -6,10 +6,11 @@ use serde::de::DeserializeOwned;
 
 use super::{DecodeError, Frame, Kind};
 
-/// What is not longer than this is serialised on the stack, and copied to where it stays with one allocation.
+/// The size up to which a value is serialized on the stack and then copied to the heap with a single
+/// allocation.
 const SMALL_BYTES: usize = 512;
 
-/// The bytes of a value, in postcard.
+/// Serializes a value with postcard.
 pub(crate) fn to_bytes<T: Serialize>(value: &T) -> Result<Bytes, postcard::Error> {
     let mut small = [0; SMALL_BYTES];
     match postcard::to_slice(value, &mut small) {
@@ -20,7 +21,7 @@ pub(crate) fn to_bytes<T: Serialize>(value: &T) -> Result<Bytes, postcard::Error
 }
 
 pub(super) fn encode<T: Serialize>(kind: Kind, body: &T) -> Frame {
-    let body = to_bytes(body).expect("a message is made of numbers, strings and bytes, which always encode");
+    let body = to_bytes(body).expect("messages contain only numbers, strings and bytes, which always encode");
     Frame { kind: kind as u8, body }
 }
 

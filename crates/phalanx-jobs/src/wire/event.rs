@@ -1,4 +1,4 @@
-//! The event logs of tasks: their entries, and the word that these are handled.
+//! The messages of tasks' event logs: entries and their acknowledgements.
 
 use bytes::Bytes;
 use phalanx_base::Fence;
@@ -13,30 +13,30 @@ use crate::outcome::{Reason, TaskEnd, shortened};
 pub struct EventEntry {
     /// The fence of this session.
     pub fence: Fence,
-    /// Which task.
+    /// The task that the entry belongs to.
     pub task: TaskId,
-    /// Its number, from 1; of a gap the first.
+    /// The entry's sequence number, starting at 1. For a gap, the first missing number.
     pub sequence: u64,
-    /// What it is.
+    /// The entry's content: an event, a gap or the task's end.
     pub body: EventBody,
 }
 
-/// What an entry of an event log is.
+/// The content of an entry in a task's event log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum EventBody {
-    /// An event of the class.
+    /// An encoded event that the task emitted.
     Emitted(Bytes),
-    /// Events that did not fit the outbox, through this number.
+    /// A range of events that were lost because they did not fit in the outbox.
     Gap {
-        /// The last missing number.
+        /// The sequence number of the last lost event.
         through: u64,
     },
-    /// The task has ended; nothing follows.
+    /// The task's outcome. This is the last entry of the log.
     Ended(TaskEnd),
 }
 
 impl EventBody {
-    /// How many bytes of a user it carries.
+    /// Returns the size of the application's payload in this entry, in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         match self {
@@ -45,14 +45,15 @@ impl EventBody {
         }
     }
 
-    /// Cuts what is for people to what is usual: a worker may say as much as a frame holds.
+    /// Truncates a panic message to the usual limit, because a misbehaving worker could send one as large as
+    /// a frame.
     pub(crate) fn shorten(&mut self) {
         if let Self::Ended(TaskEnd::Aborted(Reason::Panicked(text))) = self {
             *text = shortened(text);
         }
     }
 
-    /// How the task has ended, where the entry says that.
+    /// Returns the task's outcome if this entry marks the task's end.
     #[must_use]
     pub fn end(&self) -> Option<&TaskEnd> {
         match self {
@@ -62,26 +63,27 @@ impl EventBody {
     }
 }
 
-/// Events of a task have been handled.
+/// An owner's acknowledgement that it has handled a task's events.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ack {
     /// The fence of this session.
     pub fence: Fence,
-    /// Which task.
+    /// The task whose events were handled.
     pub task: TaskId,
-    /// Everything up to this number.
+    /// The sequence number up to which all events were handled.
     pub through: u64,
-    /// The control-side state after it, for the worker to keep.
+    /// The event handler's state after these events, for the worker to store.
     pub checkpoint: Option<Bytes>,
 }
 
-/// How a task has ended, for people. It comes right before the end of the task's event log, each time that this is sent; since version 3.
+/// A task's exit status for operators. It is sent right before the last entry of the task's event log, each
+/// time that entry is sent. Added in wire version 3.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ending {
     /// The fence of this session.
     pub fence: Fence,
-    /// Which task.
+    /// The task that ended.
     pub task: TaskId,
-    /// How.
+    /// The task's exit status.
     pub ending: TaskEnding,
 }

@@ -1,7 +1,9 @@
-//! What travels between a program that is no node and the control node where its calls enter the cluster.
+//! The messages between a client that is not a node and the control node through which its calls enter the
+//! cluster.
 //!
-//! The program has no ids of its own: workers remember each caller, and programs come and go by the thousand. So the
-//! control node makes the ids, asks again where that is safe, and says in the end what became of the call.
+//! A client has no call IDs of its own, because workers remember every caller and thousands of clients may
+//! come and go. Instead, the control node assigns the IDs, retries when that is safe, and reports each call's
+//! final outcome.
 
 use phalanx_base::{Generation, NodeId};
 use serde::{Deserialize, Serialize};
@@ -9,41 +11,42 @@ use serde::{Deserialize, Serialize};
 use super::{CallId, Verb};
 use crate::outcome::Outcome;
 
-/// A call to any worker of the cluster.
+/// A client's call, through a gateway, to any worker in the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GatewayCall {
-    /// The caller's number for it, used once on its stream.
+    /// The client's number for the call, which is unique on its stream.
     pub number: u64,
-    /// Which worker.
+    /// The worker that should run the call.
     pub worker: NodeId,
-    /// The boot of the worker that it is bound to, as a command to a task is.
+    /// The generation of the worker boot that the call is restricted to, if any. A command to a task has one,
+    /// for example.
     pub bound: Option<Generation>,
-    /// How long it may take in all, in milliseconds.
+    /// The total time allowed for the call, in milliseconds.
     pub remaining_ms: u64,
-    /// How long to go on while the control side is in motion, in milliseconds.
+    /// How long to keep retrying while the worker's ownership is changing, in milliseconds.
     pub patience_ms: u64,
-    /// Whether running it twice is right.
+    /// Whether the call can safely run twice.
     pub idempotent: bool,
-    /// What is asked for.
+    /// The requested operation.
     pub verb: Verb,
 }
 
-/// The caller went away.
+/// A client's message that cancels a gateway call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GatewayCancel {
-    /// Which call.
+    /// The client's number for the call to cancel.
     pub number: u64,
 }
 
-/// How a call ended.
+/// A gateway's reply with the outcome of a client's call.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GatewayOutcome {
-    /// Which call.
+    /// The client's number for the call.
     pub number: u64,
-    /// The id that it had in the cluster: of a call that starts a task, the task's.
+    /// The call's ID in the cluster. For a call that starts a task, this is also the task's ID.
     pub id: CallId,
-    /// The boot of the worker that it went to, if it went anywhere.
+    /// The generation of the worker boot that the call was sent to, if it was sent.
     pub generation: Option<Generation>,
-    /// How it ended.
+    /// The call's outcome.
     pub outcome: Outcome,
 }

@@ -1,8 +1,9 @@
-//! How a worker changes hands: what control nodes say to each other, and the token by which the worker knows that its
-//! owner has let go.
+//! The handover messages between control nodes, and the token that shows a worker that its owner has handed
+//! it over.
 //!
-//! The receiver asks ([`Wanted`]), the present owner offers ([`Offer`]) or the receiver declines ([`Declined`]). The token
-//! travels through the receiver to the worker, which alone reads it.
+//! The receiver requests the worker ([`Wanted`]), the current owner offers it ([`Offer`]), and the receiver
+//! may decline ([`Declined`]). The receiver passes the token on to the worker, which is the only one to read
+//! it.
 
 use bytes::Bytes;
 use phalanx_base::{Fence, Generation, NodeId};
@@ -10,82 +11,86 @@ use serde::{Deserialize, Serialize};
 
 use super::TaskId;
 
-/// I am the acting owner of a worker that you host: offer it to me.
+/// An acting owner's request that the control node that hosts a worker offer it for handover.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Wanted {
-    /// Which worker.
+    /// The requested worker.
     pub worker: NodeId,
-    /// The boot to which the sender has a link.
+    /// The generation of the worker boot to which the sender has a link.
     pub generation: Generation,
 }
 
-/// Take this worker. From here on the sender handles no event of it, until it is told to stand down or the offer has had
-/// its time.
+/// An owner's offer to hand over a worker. After sending it, the owner handles none of the worker's events
+/// until it must stand down or the offer expires.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Offer {
-    /// Which worker.
+    /// The offered worker.
     pub worker: NodeId,
-    /// Which boot of it: a state of another boot is worth nothing.
+    /// The generation of the worker's boot. The states are invalid for any other boot.
     pub generation: Generation,
     /// The fence that the sender holds.
     pub fence: Fence,
-    /// Grows with each offer that the sender makes under this fence; sent again it is the same.
+    /// The offer's number. It increases with each new offer under this fence, and stays the same when an
+    /// offer is resent.
     pub number: u64,
-    /// How long it may be used, in milliseconds: well before the sender goes on by itself.
+    /// How long the offer is valid, in milliseconds. It expires well before the sender resumes on its own.
     pub valid_ms: u64,
-    /// A [`HandoverToken`] in its encoding, for the worker.
+    /// An encoded [`HandoverToken`] to present to the worker.
     pub token: Bytes,
-    /// The control-side states that are too large for a checkpoint at the worker.
+    /// The event handler states that are too large to be stored as checkpoints on the worker.
     pub states: Vec<TaskState>,
 }
 
-/// The control-side state of one task.
+/// An event handler's state for one task, as sent in a handover offer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TaskState {
-    /// Which task.
+    /// The task that the state belongs to.
     pub task: TaskId,
-    /// The state, after everything that was acknowledged.
+    /// The encoded state after all acknowledged events.
     pub state: Bytes,
 }
 
-/// The offer is not taken: go on as before.
+/// A receiver's refusal of a handover offer. The owner keeps the worker and resumes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Declined {
-    /// Which worker.
+    /// The worker that was offered.
     pub worker: NodeId,
-    /// The fence of the offer.
+    /// The fence of the declined offer.
     pub fence: Fence,
-    /// Its number.
+    /// The number of the declined offer.
     pub number: u64,
 }
 
-/// The greatest sum of states in one offer, in bytes: with them an offer is still within its cap.
+/// The maximum total size of the handler states in one offer, in bytes. This keeps the offer within its frame
+/// size limit.
 pub const OFFER_STATES_BYTES_MAX: usize = 768 << 10;
 
-/// By whom a worker may be taken over, and from where: refused unless all of it is so.
+/// The authorization for one control node to take over a worker. The worker refuses the handover unless every
+/// field matches its own state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HandoverToken {
-    /// Which worker is given away.
+    /// The worker being handed over.
     pub worker: NodeId,
-    /// Which boot of it.
+    /// The generation of the worker's boot.
     pub generation: Generation,
-    /// The fence of the giver, which must be the present one.
+    /// The fence of the owner that hands the worker over. It must be the current fence.
     pub fence: Fence,
-    /// Who may take it.
+    /// The control node that may claim the worker.
     pub receiver: NodeId,
-    /// What the giver has acknowledged, which must be what has arrived.
+    /// A digest of the events that the owner has acknowledged. It must match the acknowledgements that the
+    /// worker has received.
     pub cursors: CursorsDigest,
 }
 
 impl HandoverToken {
-    /// Its bytes.
+    /// Returns the token's wire encoding.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let bytes = postcard::to_stdvec(self);
-        bytes.expect("a token is made of numbers, strings and bytes, which always encode").into()
+        bytes.expect("a token contains only numbers, strings and bytes, which always encode").into()
     }
 
-    /// The token in these bytes; `None` where there is none.
+    /// Decodes a token. Returns `None` if `bytes` is not exactly one valid token.
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         match postcard::take_from_bytes(bytes) {
@@ -95,14 +100,17 @@ impl HandoverToken {
     }
 }
 
-/// How far every event log of a worker is acknowledged, in 32 bytes: BLAKE3 over how many were acknowledged to their end
-/// under the present fence, and each (task, number) in order of the tasks. Logs of which nothing is acknowledged do not
-/// count, since only one end may know them yet.
+/// A 32-byte digest of the acknowledged positions of all event logs of a worker.
+///
+/// It is the BLAKE3 hash of the number of logs fully acknowledged under the current fence, followed by each
+/// task and its position, in task order. Logs with no acknowledged entry are skipped, because only one end
+/// may know them yet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CursorsDigest(pub [u8; 32]);
 
 impl CursorsDigest {
-    /// The digest of these, which come in the order of their tasks.
+    /// Computes the digest from the number of `closed` logs and each open log's acknowledged position. The
+    /// logs must be in task order.
     #[must_use]
     pub fn of<'a>(closed: u64, acknowledged: impl IntoIterator<Item = (&'a TaskId, u64)>) -> Self {
         let mut hasher = blake3::Hasher::new();
@@ -110,7 +118,7 @@ impl CursorsDigest {
         for (task, through) in acknowledged.into_iter().filter(|(_, through)| *through > 0) {
             let TaskId(call) = task;
             let node = call.caller.node.as_str();
-            // The length first, so that no two lists have the same bytes.
+            // Prefix the length so that different lists never hash the same bytes.
             hasher.update(&(node.len() as u64).to_le_bytes());
             hasher.update(node.as_bytes());
             for number in [call.caller.generation.as_u64(), call.sequence, through] {

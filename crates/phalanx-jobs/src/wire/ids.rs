@@ -1,5 +1,5 @@
-//! The names of calls, tasks and streams of commands, all made by the node where a call enters, none of them random; and those of job
-//! classes.
+//! The identifiers of calls, tasks, command streams and job classes. The first three are assigned
+//! sequentially by the node where a call enters the cluster.
 
 use std::borrow::Cow;
 use std::cmp::Ordering;
@@ -12,17 +12,19 @@ use serde::{Deserialize, Serialize};
 
 use crate::outcome::shortened;
 
-/// One call: the boot of the node where it entered, and a number that grows there.
+/// A call's identifier: the boot of the node where it entered the cluster, and a sequence number from that
+/// boot.
 ///
-/// A repeat of a call carries the same id; so the worker can tell a repeat from a new call, and a number below the
-/// window that it keeps from one that it has never seen.
+/// A retry carries the same ID. The worker can therefore distinguish a retry from a new call, and a call
+/// older than its window from one that it has never seen.
 ///
-/// Ordered by the number first, which tells most calls apart at once, and those of one caller by their age.
+/// IDs are ordered by sequence number first. This usually decides a comparison at once, and orders one
+/// caller's calls by age.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CallId {
-    /// Where the call entered.
+    /// The boot of the node where the call entered the cluster.
     pub caller: Boot,
-    /// Grows with each call of that boot.
+    /// A number that increases with each call of that boot.
     pub sequence: u64,
 }
 
@@ -38,7 +40,7 @@ impl PartialOrd for CallId {
     }
 }
 
-/// By the number, which tells most calls apart.
+/// Hashes only the sequence number, which distinguishes most calls.
 impl Hash for CallId {
     fn hash<H: Hasher>(&self, state: &mut H) {
         state.write_u64(self.sequence);
@@ -51,18 +53,18 @@ impl fmt::Display for CallId {
     }
 }
 
-/// A text that names no call or task.
+/// The error returned when a string is not a valid call or task ID.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{text:?} names no task: it looks like control-1@1a2b#7, as the lists show it")]
+#[error("invalid task ID {text:?}: expected an ID such as control-1@1a2b#7, as shown in task listings")]
 pub struct CallIdError {
-    /// The text, shortened.
+    /// The invalid input, truncated.
     text: String,
 }
 
 impl FromStr for CallId {
     type Err = CallIdError;
 
-    /// What its `Display` writes.
+    /// Parses the format that `Display` writes.
     fn from_str(text: &str) -> Result<Self, CallIdError> {
         let parsed = || {
             let (boot, sequence) = text.rsplit_once('#')?;
@@ -77,7 +79,7 @@ impl FromStr for CallId {
     }
 }
 
-/// One task: the call that started it.
+/// A task's identifier, which is the ID of the call that started it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct TaskId(pub CallId);
 
@@ -95,17 +97,17 @@ impl FromStr for TaskId {
     }
 }
 
-/// One stream of commands to a task: commands of one stream are numbered without a gap.
+/// The identifier of a stream of commands to a task. The commands in one stream are numbered consecutively.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct CommandStream(pub CallId);
 
-/// Which job class, by name and version: as messages, tasks and events name it. What is required of a worker names it by the type `Class`
-/// of the crate `phalanx-placement`.
+/// The name and version that identify a job class in messages, tasks and events. Placement requirements use
+/// the `Class` type of `phalanx-placement` instead.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ClassId {
-    /// Its name: that of a class of this program is not copied with each call.
+    /// The class's name. It is borrowed for classes defined in this program, so calls do not copy it.
     pub name: Cow<'static, str>,
-    /// Its version.
+    /// The class's version.
     pub version: u32,
 }
 

@@ -1,40 +1,45 @@
-//! One attempt of one instance of a job: the name under which a supervisor starts a task, and by which a worker fences it.
+//! The identity of one attempt of a job instance. A supervisor starts tasks under it, and a worker uses it
+//! for fencing.
 //!
-//! A task's id names one start and nothing more. A supervisor starts the same thing again and again, perhaps
-//! from another control node that does not know what the last one did; the attempt is what puts these starts in an order.
+//! A task ID identifies only a single start. A supervisor starts the same instance repeatedly, possibly from
+//! another control node that does not know what the previous one did. The attempt number puts these starts in
+//! order.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// The longest name of a job, in bytes: it travels with each start and each listing.
+/// The maximum length of a job's name in bytes. The name is sent with every task start and listing.
 pub const JOB_NAME_BYTES_MAX: usize = 128;
 
-/// The longest name of an instance, in bytes: a number, or the name of a node.
+/// The maximum length of an instance's name in bytes. The name is a number or a node's name.
 pub const INSTANCE_NAME_BYTES_MAX: usize = 64;
 
-/// One attempt of one instance of a job. Its supervisor numbers the attempts of an instance, each greater than
-/// all before, wherever they ran.
+/// One attempt of one instance of a job. The job's supervisor gives an instance's attempts increasing
+/// numbers, regardless of where they run.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[serde(try_from = "Parts")]
+#[serde(try_from = "UncheckedInstance")]
 pub struct Instance {
     job: String,
     name: String,
     attempt: u64,
 }
 
-/// Why a job or an instance cannot be called so.
+/// Why a job or instance name is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum InstanceError {
-    /// The job's name is empty, too long, or has a control character in it.
-    #[error("the name of a job has 1 to {JOB_NAME_BYTES_MAX} bytes and no control character")]
+    /// The job's name is empty, is too long, or contains a control character.
+    #[error("a job name must be 1 to {JOB_NAME_BYTES_MAX} bytes long and contain no control characters")]
     Job,
-    /// The instance's name is empty, too long, or has a control character in it.
-    #[error("the name of an instance has 1 to {INSTANCE_NAME_BYTES_MAX} bytes and no control character")]
+    /// The instance's name is empty, is too long, or contains a control character.
+    #[error(
+        "an instance name must be 1 to {INSTANCE_NAME_BYTES_MAX} bytes long and contain no control \
+         characters"
+    )]
     Name,
 }
 
-/// What travels, before it is checked.
+/// The deserialized fields of an [`Instance`] before validation.
 #[derive(Deserialize)]
 struct Parts {
     job: String,
@@ -51,10 +56,11 @@ impl TryFrom<Parts> for Instance {
 }
 
 impl Instance {
-    /// The attempt of this number, of the instance of this name, of a job.
+    /// Creates the identity of attempt number `attempt` of the instance `name` of `job`.
     ///
     /// # Errors
-    /// [`InstanceError`] says which name is empty, too long, or holds a control character.
+    ///
+    /// Returns an [`InstanceError`] if either name is empty, is too long, or contains a control character.
     pub fn new(job: impl Into<String>, name: impl Into<String>, attempt: u64) -> Result<Self, InstanceError> {
         let (job, name) = (job.into(), name.into());
         if !is_name(&job, JOB_NAME_BYTES_MAX) {
@@ -66,19 +72,19 @@ impl Instance {
         Ok(Self { job, name, attempt })
     }
 
-    /// The job.
+    /// Returns the job's name.
     #[must_use]
     pub fn job(&self) -> &str {
         &self.job
     }
 
-    /// Which of its instances, by number or by node.
+    /// Returns the instance's name, which is a number or a node's name.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// The number of the attempt.
+    /// Returns the attempt number.
     #[must_use]
     pub fn attempt(&self) -> u64 {
         self.attempt

@@ -1,50 +1,53 @@
-//! How any control node learns of all workers: it asks each other one for those that it hosts, a page at a time.
+//! The messages with which a control node lists all workers: it requests pages of hosted workers from every
+//! other control node.
 
 use phalanx_base::{Fence, Generation, Labels, NodeId, NodeStatus, Usage};
 use serde::{Deserialize, Serialize};
 
 use super::ClassId;
 
-/// Which workers do you host? Those after this name, in the order of names.
+/// A request for one page of the workers that a control node hosts, ordered by name.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct List {
-    /// Names the question, since answers may come in another order.
+    /// The request's ID. Replies may arrive out of order, so they repeat it.
     pub question: u64,
-    /// The last name of the page before.
+    /// The last worker of the previous page, or `None` for the first page.
     pub after: Option<NodeId>,
 }
 
-/// A page of workers.
+/// The reply to [`List`]: one page of hosted workers.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Listed {
-    /// The question.
+    /// The ID of the request that this page answers.
     pub question: u64,
-    /// The workers, in the order of their names.
+    /// The workers on this page, ordered by name.
     pub workers: Vec<HostedWorker>,
-    /// Whether more follow after the last one.
+    /// Whether more workers follow this page.
     pub more: bool,
 }
 
-/// What an owner knows of a worker whose proxy it hosts.
+/// An owner's information about a worker that it hosts.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HostedWorker {
-    /// Which worker.
+    /// The worker's name.
     pub worker: NodeId,
-    /// Its boot.
+    /// The generation of the worker's boot.
     pub generation: Generation,
-    /// Under which fence it is hosted; of two that say so the one with the greater fence is right.
+    /// The fence under which the worker is hosted. If two nodes list the same worker, the one with the higher
+    /// fence is current.
     pub fence: Fence,
-    /// How it is.
+    /// The worker's status.
     pub status: NodeStatus,
-    /// How many tasks it runs, as it said last.
+    /// The number of running tasks in the worker's latest report.
     pub tasks: u32,
-    /// Its labels.
+    /// The worker's labels.
     pub labels: Labels,
-    /// The job classes that it runs.
+    /// The job classes that the worker has handlers for.
     pub classes: Vec<ClassId>,
-    /// How full it is, as it said last.
+    /// The worker's latest reported resource usage.
     pub usage: Usage,
 }
 
-/// How many bytes of workers one page holds: with one more worker of the greatest size it is still within its cap.
+/// The size in bytes at which a page of workers is full. One more entry of maximum size still fits within the
+/// frame size limit.
 pub const PAGE_BYTES_MAX: usize = 512 << 10;

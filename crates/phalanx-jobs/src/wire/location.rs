@@ -1,35 +1,36 @@
-//! Where a worker is hosted, as control nodes ask and tell each other.
+//! The messages with which control nodes find out where a worker is hosted.
 
 use phalanx_base::{Fence, Generation, NodeId};
 use serde::{Deserialize, Serialize};
 
-/// Do you host this worker's proxy?
+/// A query whether the receiving control node hosts the given worker.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Locate(pub NodeId);
 
-/// What a control node knows of a worker.
+/// The reply to [`Locate`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Located {
-    /// Which worker.
+    /// The worker that the query was about.
     pub worker: NodeId,
-    /// What the sender knows.
+    /// Whether the sender hosts the worker.
     pub hosting: Hosting,
 }
 
-/// How a control node stands to a worker.
+/// Whether a control node hosts a worker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Hosting {
-    /// It has never met the worker, or has forgotten it.
+    /// The node has never seen the worker, or has forgotten it.
     Unknown,
-    /// It hosted the worker's proxy, and the link was lost.
+    /// The node hosted the worker's proxy, but the link was lost.
     NotConnected,
-    /// The worker's proxy is about to come or has just gone.
+    /// The worker's proxy is about to move to the node, or has just left it.
     Between,
-    /// It hosts the worker's proxy.
+    /// The node hosts the worker's proxy.
     Hosted {
-        /// Under which fence; of two hosts the one with the greater fence is right.
+        /// The fence under which the worker is hosted. If two nodes claim to host it, the one with the higher
+        /// fence is current.
         fence: Fence,
-        /// The worker's boot.
+        /// The generation of the worker's boot.
         generation: Generation,
     },
 }

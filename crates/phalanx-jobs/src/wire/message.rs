@@ -1,4 +1,4 @@
-//! Every message of a session, and between control nodes, as one type.
+//! A single type for all messages within a session and between control nodes.
 
 use phalanx_base::Fence;
 
@@ -11,7 +11,7 @@ use super::{
 
 macro_rules! messages {
     ($($name:ident($body:ty)),* $(,)?) => {
-        /// Every message with a body in postcard.
+        /// A postcard-encoded message within a session or between control nodes.
         #[derive(Debug, Clone, PartialEq, Eq)]
         pub enum Message { $(
             #[doc = concat!("See [`Kind::", stringify!($name), "`].")]
@@ -19,22 +19,24 @@ macro_rules! messages {
         )* }
 
         impl Message {
-            /// Its kind.
+            /// Returns the message's kind.
             #[must_use]
             pub fn kind(&self) -> Kind {
                 match self { $(Self::$name(_) => Kind::$name,)* }
             }
 
-            /// Its frame.
+            /// Encodes the message as a frame.
             #[must_use]
             pub fn to_frame(&self) -> Frame {
                 match self { $(Self::$name(body) => encode(Kind::$name, body),)* }
             }
 
-            /// The message in a frame.
+            /// Decodes a message from a frame.
             ///
             /// # Errors
-            /// [`DecodeError`] when no message has that kind, or the body does not decode.
+            ///
+            /// Returns a [`DecodeError`] if the frame's kind is not a message kind, or its body cannot be
+            /// decoded.
             pub fn from_frame(frame: &Frame) -> Result<Self, DecodeError> {
                 $(if frame.kind == Kind::$name as u8 {
                     return decode(Kind::$name, &frame.body).map(Self::$name);
@@ -60,7 +62,7 @@ messages! {
 }
 
 impl Message {
-    /// The fence it carries, if its kind carries one.
+    /// Returns the message's fence, if its kind carries one.
     #[must_use]
     pub fn fence(&self) -> Option<Fence> {
         match self {

@@ -1,7 +1,8 @@
-//! What travels on a link, and who may say it: the messages, and the one table of verbs.
+//! The wire protocol: its messages, and the table of rules about who may send each kind.
 //!
-//! The table is the whole permission system of the wire: a kind that is not in it does not exist, and a kind from the
-//! wrong end, on the wrong lane, or over its cap is refused before a byte of its body is decoded.
+//! The table is the protocol's only access control. A frame is refused before its body is decoded if its kind
+//! is not in the table, or if it comes from the wrong end, arrives on the wrong lane or exceeds its size
+//! limit.
 
 mod beat;
 mod call;
@@ -45,42 +46,44 @@ pub use table::{Direction, FRAME_RULES, FrameRule, Kind, rule};
 pub use topics::{TOPICS_PIECE_BYTES_MAX, TOPICS_ROOM_BYTES, TopicsPiece, TopicsSays};
 pub(crate) use traced::TRACES_SINCE;
 pub use traced::TracedFrame;
-/// The former name.
-#[deprecated(since = "0.1.4", note = "it is called `ClassId`")]
+/// The former name of [`ClassId`].
+#[deprecated(since = "0.1.4", note = "renamed to `ClassId`")]
 pub type ClassName = ClassId;
-/// The former name.
-#[deprecated(since = "0.1.3", note = "it is called `EventEntry`")]
+/// The former name of [`EventEntry`].
+#[deprecated(since = "0.1.3", note = "renamed to `EventEntry`")]
 pub type Event = EventEntry;
 
 use bytes::Bytes;
 
-/// One frame: a kind and its encoded body.
+/// An encoded message: its kind and its body.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Frame {
-    /// The byte that names the kind.
+    /// The frame's [`Kind`] as a byte.
     pub kind: u8,
-    /// The body, in postcard or raw bytes as its kind says.
+    /// The frame's body: postcard or raw bytes, depending on the kind.
     pub body: Bytes,
 }
 
-/// Why a frame is not a message.
+/// Why a frame cannot be decoded as a message.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
-    /// No message has this kind.
-    #[error("no message has kind {0}: the peer speaks a newer version or nonsense")]
+    /// The frame's kind is unknown, or is not one that the decoder expects.
+    #[error("unknown message kind {0}: the peer uses a newer protocol version or sent invalid data")]
     UnknownKind(u8),
-    /// The body does not decode.
-    #[error("the body of a {0:?} does not decode")]
+    /// The frame's body is not a valid encoding for its kind.
+    #[error("cannot decode the body of the {0:?} message")]
     Body(Kind),
 }
 
-/// The greatest body of a request, reply, task input, command, event or output, in bytes. What is larger is a
-/// transfer: a megabyte takes some 10 ms on a gigabit link, about as long as a neighbour on the same stream can wait.
+/// The maximum size of a request, reply, task input, command, event or output, in bytes. Larger data must be
+/// sent as a transfer. One megabyte takes about 10 ms on a gigabit link, which is about as long as other
+/// messages on the same stream can wait.
 pub const PAYLOAD_BYTES_MAX: usize = 1 << 20;
 
-/// The greatest chunk of a transfer, in bytes: large enough that the frame header vanishes, small enough that a
-/// window of them is cheap.
+/// The maximum size of a transfer chunk in bytes. It is large enough to make the frame header negligible, and
+/// small enough to keep a window of chunks cheap.
 pub const CHUNK_BYTES_MAX: usize = 256 << 10;
 
-/// The greatest checkpoint of control-side state, in bytes: the worker keeps one for each task.
+/// The maximum size in bytes of a checkpoint of an event handler's state. A worker stores one checkpoint per
+/// task.
 pub const CHECKPOINT_BYTES_MAX: usize = 64 << 10;

@@ -1,45 +1,46 @@
-//! News: small things that one control node tells every node of the cluster, as well as it can.
+//! News: small messages that a control node broadcasts to every node on a best-effort basis.
 
 use bytes::Bytes;
 use phalanx_base::{Boot, NodeId};
 use serde::{Deserialize, Serialize};
 
-/// The longest payload of news in bytes. News go to every node; what is larger belongs into a transfer.
+/// The maximum size of a news payload in bytes. News goes to every node, so send larger data as a transfer.
 pub const NEWS_BYTES_MAX: usize = 64 << 10;
 
-/// The longest name of news in bytes.
+/// The maximum length of a news item's name in bytes.
 pub const NEWS_NAME_BYTES_MAX: usize = 128;
 
-/// A piece of news on its way.
+/// A news item as sent on the wire, with its origin and sequence number.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Published {
-    /// The control node that has published it.
+    /// The control node that published the item.
     pub origin: Boot,
-    /// Its number at that boot of it, from 1 on.
+    /// The item's sequence number within the origin's boot, starting at 1.
     pub number: u64,
-    /// What is new.
+    /// The item's content.
     pub news: News,
 }
 
-/// What is new.
+/// The content of a broadcast news item.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum News {
-    /// Something of the user's own.
+    /// A news item defined by the application.
     User {
-        /// What it is about, up to [`NEWS_NAME_BYTES_MAX`].
+        /// The item's name, up to [`NEWS_NAME_BYTES_MAX`] bytes.
         name: String,
-        /// Up to [`NEWS_BYTES_MAX`].
+        /// The item's payload, up to [`NEWS_BYTES_MAX`] bytes.
         payload: Bytes,
     },
-    /// A worker will not come back; for control nodes only.
+    /// A notice to control nodes that a worker will not return.
     Forget {
-        /// Which worker.
+        /// The worker to forget.
         worker: NodeId,
     },
 }
 
 impl Published {
-    /// Whether all lengths are within their bounds, which decoding does not check one by one.
+    /// Returns whether the name and the payload are within their length limits, which decoding does not
+    /// check.
     #[must_use]
     pub fn is_within_bounds(&self) -> bool {
         match &self.news {

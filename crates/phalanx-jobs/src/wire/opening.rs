@@ -1,4 +1,4 @@
-//! What a stream is for, and the frames of a transfer.
+//! The opening frame that states a stream's purpose, and the frames of a transfer.
 
 use bytes::Bytes;
 use phalanx_base::{Fence, Generation, NodeId};
@@ -10,132 +10,138 @@ use super::{
 };
 use crate::outcome::Reason;
 
-/// The first frame of each stream.
+/// The first frame of every stream, which states the stream's purpose.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Opening {
     /// A lane of a session between a control node (the opener) and a worker.
     Session,
-    /// Calls from a control node to another one.
+    /// A stream for calls from one control node to another.
     Peer,
-    /// Membership's messages between control nodes.
+    /// A stream for membership messages between control nodes.
     Gossip,
-    /// A transfer into a task of this worker.
+    /// A transfer into a task on the receiving worker.
     Transfer {
-        /// The fence of the session.
+        /// The fence of the sender's session with the worker.
         fence: Fence,
-        /// The boot of the worker.
+        /// The generation of the worker boot that runs the task.
         generation: Generation,
-        /// Where the bytes go.
+        /// The task that receives the data.
         task: TaskId,
-        /// Which transfer.
+        /// The transfer's ID.
         transfer: TransferId,
     },
-    /// A transfer into a task of a worker whose proxy the receiver hosts.
+    /// A transfer into a task on a worker that the receiving control node hosts.
     PeerTransfer {
-        /// Which worker.
+        /// The worker that runs the task.
         worker: NodeId,
-        /// The boot of the worker, as stamped where the transfer entered.
+        /// The generation of the worker boot that runs the task, set where the transfer entered the cluster.
         generation: Generation,
-        /// Where the bytes go.
+        /// The task that receives the data.
         task: TaskId,
-        /// Which transfer.
+        /// The transfer's ID.
         transfer: TransferId,
     },
-    /// News from a control node, for each node that is there.
+    /// A stream of news from a control node to a connected node.
     News,
-    /// Calls of a program that is no node: they enter the cluster here. Taken from operators only.
+    /// A stream for the calls of a client that is not a node. Accepted only from operators.
     Gateway,
-    /// What control nodes know, from one to another.
+    /// A stream for metadata replication between control nodes.
     Metadata,
-    /// A transfer from a task of this worker: what the opener says after this frame is what it has received.
+    /// A transfer from a task on the receiving worker. After this frame, the opener only reports what it has
+    /// received.
     Fetch {
-        /// The fence of the session.
+        /// The fence of the opener's session with the worker.
         fence: Fence,
-        /// The boot of the worker.
+        /// The generation of the worker boot that runs the task.
         generation: Generation,
-        /// Where the bytes come from.
+        /// The task that sends the data.
         task: TaskId,
-        /// Which transfer.
+        /// The transfer's ID.
         transfer: TransferId,
-        /// What is wanted, in the words of the task's class; at most [`FETCH_NOTE_BYTES_MAX`].
+        /// A description of the requested data, as defined by the task's class. At most
+        /// [`FETCH_NOTE_BYTES_MAX`] bytes.
         note: Bytes,
     },
-    /// A transfer from a task of a worker whose proxy the receiver hosts.
+    /// A transfer from a task on a worker that the receiving control node hosts.
     PeerFetch {
-        /// Which worker.
+        /// The worker that runs the task.
         worker: NodeId,
-        /// The boot of the worker, as stamped where the transfer was asked for.
+        /// The generation of the worker boot that runs the task, set where the transfer was requested.
         generation: Generation,
-        /// Where the bytes come from.
+        /// The task that sends the data.
         task: TaskId,
-        /// Which transfer.
+        /// The transfer's ID.
         transfer: TransferId,
-        /// What is wanted, in the words of the task's class; at most [`FETCH_NOTE_BYTES_MAX`].
+        /// A description of the requested data, as defined by the task's class. At most
+        /// [`FETCH_NOTE_BYTES_MAX`] bytes.
         note: Bytes,
     },
-    /// What a worker publishes and subscribes to. Since version 4, and the only stream that a worker opens.
+    /// A stream for a worker's publications and subscriptions. This is the only stream that a worker opens.
+    /// Added in wire version 4.
     Topics,
 }
 
-/// The longest note of a transfer that is asked for, in bytes: with the longest names around it, it fits the opening's cap.
+/// The maximum size of a fetch's note in bytes. Together with the longest names, it fits within the size
+/// limit of an opening frame.
 pub const FETCH_NOTE_BYTES_MAX: usize = 512;
 
-/// The number of a transfer into or from one task, unique for the control node where it begins.
+/// The ID of a transfer to or from one task. It is unique on the control node where the transfer starts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct TransferId(pub u64);
 
-/// A piece of a transfer.
+/// One chunk of a transfer's data.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Chunk(pub Bytes);
 
-/// The end of a transfer.
+/// The sender's final message of a transfer, with the length and hash of the data.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TransferEnd {
-    /// How many bytes were sent.
+    /// The number of bytes sent.
     pub bytes: u64,
-    /// Their BLAKE3 hash.
+    /// The BLAKE3 hash of the bytes sent.
     pub blake3: [u8; 32],
 }
 
-/// What arrived: the receiver counted and hashed it itself.
+/// The length and hash of a transfer's data, as computed by the receiver.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Receipt {
-    /// How many bytes have arrived.
+    /// The number of bytes received.
     pub bytes: u64,
-    /// Their BLAKE3 hash.
+    /// The BLAKE3 hash of the bytes received.
     pub blake3: [u8; 32],
 }
 
-/// What becomes of a transfer.
+/// A status message for a transfer: its acceptance, completion or failure.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TransferReply {
-    /// The task has taken all of it.
+    /// The receiver has read all the data.
     Received(Receipt),
-    /// The worker does not take it.
+    /// The worker refuses the transfer for this reason.
     Refused(Reason),
-    /// The task let go of it before its end.
+    /// The task dropped the transfer before it was complete.
     Abandoned,
-    /// Length or hash differ from what was announced.
+    /// The length or hash of the received data differs from what the sender announced.
     Corrupt,
-    /// The task that sends could not read on (shortened).
+    /// The sending task failed to read its data, with this (truncated) error message.
     Failed(String),
-    /// The worker takes it: nothing was sent before, and now it may be.
+    /// The worker accepts the transfer. No data is sent before this reply.
     Begun,
 }
 
 macro_rules! framed {
     ($($type:ident),*) => {$(
         impl $type {
-            /// The frame of this message.
+            /// Encodes this message as a frame.
             #[must_use]
             pub fn to_frame(&self) -> Frame {
                 encode(Kind::$type, self)
             }
 
-            /// The message in a frame.
+            /// Decodes this message from a frame.
             ///
             /// # Errors
-            /// [`DecodeError`] when the frame is of another kind or does not decode.
+            ///
+            /// Returns a [`DecodeError`] if the frame is of another kind or its body cannot be decoded.
             pub fn from_frame(frame: &Frame) -> Result<Self, DecodeError> {
                 if frame.kind != Kind::$type as u8 {
                     return Err(DecodeError::UnknownKind(frame.kind));
@@ -158,7 +164,7 @@ framed!(
 );
 
 impl Chunk {
-    /// The frame of this chunk.
+    /// Wraps this chunk in a frame.
     #[must_use]
     pub fn into_frame(self) -> Frame {
         Frame { kind: Kind::Chunk as u8, body: self.0 }

@@ -12,10 +12,10 @@ pub(crate) const RELAYS_SINCE: u16 = 8;
 /// The first byte of a header. Headers are frames of [`Kind::Opening`], and no [`Opening`](super::Opening) starts with this byte.
 const TAG: u8 = 0x7f;
 
-/// Precedes the [`Opening`](super::Opening) of a relayed stream.
+/// The header that precedes the [`Opening`](super::Opening) of a relayed stream.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum RelayHeader {
-    /// From the opener to the relay: connect this stream to that control node.
+    /// The opener's request that the relay connect this stream to the given control node.
     To(NodeId),
     /// Identifies the far end. The relay sends it to the target, and the target answers with its own.
     From {
@@ -30,7 +30,7 @@ impl RelayHeader {
         encode(Kind::Opening, &(TAG, self))
     }
 
-    /// Returns `None` for any other frame.
+    /// Decodes a relay header. Returns `None` if the frame is not one.
     pub(crate) fn from_frame(frame: &Frame) -> Option<Self> {
         let body = frame.body.strip_prefix(&[TAG]).filter(|_| frame.kind == Kind::Opening as u8)?;
         decode(Kind::Opening, body).ok()

@@ -1,4 +1,5 @@
-//! The table of verbs: for each kind of frame its lane, its sender, whether it needs the present fence, and its cap.
+//! The table of frame rules. For each kind of frame, it gives the lane, the permitted sender, whether the
+//! current fence is required, and the size limit.
 
 use phalanx_base::{Lane, TraceParent};
 
@@ -6,46 +7,46 @@ use super::{
     CHECKPOINT_BYTES_MAX, CHUNK_BYTES_MAX, NEWS_BYTES_MAX, PAYLOAD_BYTES_MAX, TOPICS_PIECE_BYTES_MAX,
 };
 
-/// Who may send a kind.
+/// The end of a stream or session that may send a kind of frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Direction {
-    /// The control end of a session, to the worker end.
+    /// From a session's control node to its worker.
     ToWorker,
-    /// The worker end of a session, to the control end.
+    /// From a session's worker to its control node.
     ToControl,
-    /// A control node to another control node.
+    /// From one control node to another.
     BetweenControls,
-    /// The end that opens a stream.
+    /// From the end that opened the stream.
     Opener,
-    /// Either end of a stream, as its opening says.
+    /// From either end of the stream, depending on its opening frame.
     EitherEnd,
-    /// The other end of a stream.
+    /// From the end that accepted the stream.
     Answerer,
 }
 
-/// What is known of a kind before its body is read.
+/// The rules for one kind of frame, which are checked before its body is decoded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FrameRule {
-    /// The kind.
+    /// The kind of frame that the rule applies to.
     pub kind: Kind,
-    /// The lane it travels on.
+    /// The lane on which the frame must be sent.
     pub lane: Lane,
-    /// Who may send it.
+    /// The end that may send the frame.
     pub direction: Direction,
-    /// Whether it is refused unless it carries the present fence of its session.
+    /// Whether the frame is refused unless it carries its session's current fence.
     pub fenced: bool,
-    /// The greatest body in bytes.
+    /// The maximum size of the frame's body in bytes.
     pub bytes_max: usize,
 }
 
 macro_rules! kinds {
     ($($(#[$doc:meta])* $name:ident = $code:literal, $lane:ident, $direction:ident, $fenced:literal, $cap:expr;)*) => {
-        /// The kinds of frames. Numbers are never used again for another meaning.
+        /// The kinds of frames. A number is never reused for another meaning.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
         #[repr(u8)]
         pub enum Kind { $($(#[$doc])* $name = $code,)* }
 
-        /// The table: one rule for each kind, deny by default.
+        /// The rules for all frames, one per kind. A kind without a rule is refused.
         pub const FRAME_RULES: &[FrameRule] = &[$(FrameRule {
             kind: Kind::$name,
             lane: Lane::$lane,
@@ -56,103 +57,104 @@ macro_rules! kinds {
     };
 }
 
-/// Room for ids, fences and lengths around a payload.
+/// The allowance for the IDs, fences and lengths that surround a payload.
 const ENVELOPE_BYTES: usize = 1 << 10;
-/// A message within a trace, which stands before it.
+/// The size limit for a traced message, including its trace context prefix.
 const TRACED_BYTES_MAX: usize = PAYLOAD_BYTES_MAX + ENVELOPE_BYTES + TraceParent::BYTES;
-/// Small fixed messages with a few node ids in them.
+/// The size limit for small fixed messages that contain a few node IDs.
 const SMALL_BYTES: usize = 1 << 10;
-/// Messages with address lists or labels in them.
+/// The size limit for messages that contain address lists or labels.
 const MEDIUM_BYTES: usize = 16 << 10;
 
 kinds! {
-    /// The first frame of each stream: what the stream is for.
+    /// The first frame of every stream, which states the stream's purpose.
     Opening = 1, Control, Opener, false, SMALL_BYTES;
-    /// A control node asks a worker to accept it as the host of its proxy.
+    /// A control node's request to host a worker's proxy.
     Attach = 10, Control, ToWorker, false, MEDIUM_BYTES;
-    /// The worker has accepted, under a new fence.
+    /// A worker's acceptance of a claim, with the new fence.
     Attached = 11, Control, ToControl, false, MEDIUM_BYTES;
-    /// One task of the worker, right after `Attached`.
+    /// The state of one task's event log, sent right after `Attached`.
     TaskSnapshot = 12, Control, ToControl, true, CHECKPOINT_BYTES_MAX + ENVELOPE_BYTES;
-    /// The worker has another live owner.
+    /// A worker's refusal of a claim because it has another live owner.
     Nack = 13, Control, ToControl, false, SMALL_BYTES;
-    /// The worker should ask another control node.
+    /// A message that directs a worker to another control node.
     Redirect = 14, Control, ToWorker, false, MEDIUM_BYTES;
-    /// The owner gives the worker up.
+    /// An owner's message that it gives up a worker without a handover.
     Release = 15, Control, ToWorker, true, MEDIUM_BYTES;
-    /// The worker has accepted another proxy.
+    /// A worker's message to its former owner that it has accepted another one.
     StandDown = 16, Control, ToControl, true, SMALL_BYTES;
     /// The owner's heartbeat.
     Beat = 17, Control, ToWorker, true, MEDIUM_BYTES;
     /// The worker's heartbeat and report.
     Report = 18, Control, ToControl, true, MEDIUM_BYTES;
-    /// Events up to a number have been handled.
+    /// An acknowledgement that a task's events were handled up to a sequence number.
     Ack = 19, Control, ToWorker, true, CHECKPOINT_BYTES_MAX + ENVELOPE_BYTES;
-    /// How full the worker is, when that has changed.
+    /// A worker's resource usage, sent when it has changed.
     Gauge = 20, Control, ToControl, true, SMALL_BYTES;
-    /// The worker cannot reach the owner that it was sent to.
+    /// A worker's report that it cannot reach the owner that it was redirected to.
     Stranded = 21, Control, ToControl, false, SMALL_BYTES;
-    /// Work for the worker. The worker itself answers one under another fence.
+    /// A call for a worker. The session does not check its fence, so that the worker can reply to a call with
+    /// a stale one.
     Call = 30, Request, ToWorker, false, PAYLOAD_BYTES_MAX + ENVELOPE_BYTES;
-    /// The caller of a call went away.
+    /// The cancellation of a call whose caller went away.
     Cancel = 31, Request, ToWorker, false, SMALL_BYTES;
-    /// How a call ended.
+    /// The outcome of a call.
     Outcome = 32, Request, ToControl, false, PAYLOAD_BYTES_MAX + ENVELOPE_BYTES;
-    /// A [`Kind::Call`] within a trace. Since version 5.
+    /// A [`Kind::Call`] with a trace context. Added in wire version 5.
     TracedCall = 33, Request, ToWorker, false, TRACED_BYTES_MAX;
     /// One entry of a task's event log.
     Event = 40, Event, ToControl, true, PAYLOAD_BYTES_MAX + ENVELOPE_BYTES;
-    /// How a task has ended, for people: right before the end of its log. Since version 3.
+    /// A task's exit status, sent right before the last entry of its event log. Added in wire version 3.
     Ending = 41, Event, ToControl, true, MEDIUM_BYTES;
-    /// A [`Kind::Event`] within a trace. Since version 5.
+    /// A [`Kind::Event`] with a trace context. Added in wire version 5.
     TracedEvent = 42, Event, ToControl, true, TRACED_BYTES_MAX;
-    /// A piece of a transfer: raw bytes.
+    /// One chunk of a transfer, as raw bytes.
     Chunk = 50, Bulk, EitherEnd, false, CHUNK_BYTES_MAX;
     /// The end of a transfer: its length and hash.
     TransferEnd = 51, Bulk, EitherEnd, false, SMALL_BYTES;
-    /// What became of a transfer.
+    /// The acceptance, completion or failure of a transfer.
     TransferReply = 52, Bulk, EitherEnd, false, SMALL_BYTES;
-    /// A call for a worker whose proxy the receiver hosts.
+    /// A call forwarded to the control node that hosts the target worker.
     Forward = 60, Request, BetweenControls, false, PAYLOAD_BYTES_MAX + ENVELOPE_BYTES;
-    /// The caller of a forwarded call went away.
+    /// The cancellation of a forwarded call whose caller went away.
     ForwardCancel = 61, Request, BetweenControls, false, SMALL_BYTES;
-    /// How a forwarded call ended.
+    /// The outcome of a forwarded call.
     ForwardOutcome = 62, Request, BetweenControls, false, PAYLOAD_BYTES_MAX + ENVELOPE_BYTES;
-    /// Do you host this worker's proxy?
+    /// A query whether the receiver hosts a worker.
     Locate = 63, Request, BetweenControls, false, SMALL_BYTES;
-    /// Whether I do.
+    /// The reply to [`Kind::Locate`].
     Located = 64, Request, BetweenControls, false, SMALL_BYTES;
-    /// Offer me this worker.
+    /// A request that the receiver offer a worker for handover.
     Wanted = 65, Request, BetweenControls, false, SMALL_BYTES;
-    /// Take this worker.
+    /// An owner's offer to hand over a worker.
     Offer = 66, Request, BetweenControls, false, PAYLOAD_BYTES_MAX;
-    /// I do not take it.
+    /// The refusal of a handover offer.
     Declined = 67, Request, BetweenControls, false, SMALL_BYTES;
-    /// Which workers do you host?
+    /// A request for one page of the workers that the receiver hosts.
     List = 68, Request, BetweenControls, false, SMALL_BYTES;
-    /// These.
+    /// The reply to [`Kind::List`]: one page of workers.
     Listed = 69, Request, BetweenControls, false, PAYLOAD_BYTES_MAX;
-    /// Membership's own messages that do not fit a datagram, opaque here.
+    /// A membership message that does not fit in a datagram. It is opaque to this crate.
     Gossip = 70, Control, BetweenControls, false, 1 << 20;
-    /// A [`Kind::Forward`] within a trace. Since version 5.
+    /// A [`Kind::Forward`] with a trace context. Added in wire version 5.
     TracedForward = 71, Request, BetweenControls, false, TRACED_BYTES_MAX;
-    /// News for every node, from a control node to each of its neighbours.
+    /// A news item for every node, which a control node sends to each of its peers.
     Published = 80, Event, Opener, false, NEWS_BYTES_MAX + ENVELOPE_BYTES;
-    /// What control nodes know, opaque here.
+    /// A metadata replication message between control nodes. It is opaque to this crate.
     Metadata = 81, Event, BetweenControls, false, 256 << 10;
-    /// What a worker and its control node say about topics. Since version 4.
+    /// MQTT traffic between a worker and its control node. Added in wire version 4.
     TopicsPiece = 82, Event, EitherEnd, false, TOPICS_PIECE_BYTES_MAX + ENVELOPE_BYTES;
-    /// A call of a program that is no node, to any worker.
+    /// A call to any worker from a client that is not a node.
     GatewayCall = 90, Request, Opener, false, PAYLOAD_BYTES_MAX + ENVELOPE_BYTES;
-    /// The caller of such a call went away.
+    /// The cancellation of a gateway call.
     GatewayCancel = 91, Request, Opener, false, SMALL_BYTES;
-    /// How such a call ended.
+    /// The outcome of a gateway call.
     GatewayOutcome = 92, Request, Answerer, false, PAYLOAD_BYTES_MAX + ENVELOPE_BYTES;
-    /// A [`Kind::GatewayCall`] within a trace. Since version 5.
+    /// A [`Kind::GatewayCall`] with a trace context. Added in wire version 5.
     TracedGatewayCall = 93, Request, Opener, false, TRACED_BYTES_MAX;
 }
 
-/// The rule of a kind's byte, or `None` for a byte that names no kind.
+/// Returns the rule for the frame kind with the code `kind`, or `None` if the code is unknown.
 #[must_use]
 pub fn rule(kind: u8) -> Option<&'static FrameRule> {
     FRAME_RULES.iter().find(|rule| rule.kind as u8 == kind)

@@ -1,30 +1,33 @@
-//! What a worker and its control node say to each other about topics.
+//! The messages that tunnel MQTT traffic between a worker and its control node.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-/// How many bytes of MQTT one piece has at most.
+/// The maximum number of MQTT bytes in one [`TopicsPiece`].
 pub const TOPICS_PIECE_BYTES_MAX: usize = 64 << 10;
 
-/// For how many bytes of MQTT a client has room when a connection of it begins.
+/// The initial flow control credit, in bytes, for MQTT data sent to a client on a new connection.
 pub const TOPICS_ROOM_BYTES: u32 = 1 << 20;
 
-/// A piece of the conversation between one of a worker's MQTT clients and its control node. All clients of a worker share a stream.
+/// A message between one of a worker's MQTT clients and its control node. All clients of a worker share one
+/// stream.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TopicsPiece {
-    /// The number of the client at its worker.
+    /// The number that identifies the client on its worker.
     pub client: u32,
-    /// What is said.
+    /// The message's content.
     pub says: TopicsSays,
 }
 
-/// What a [`TopicsPiece`] says.
+/// The content of a [`TopicsPiece`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TopicsSays {
-    /// The next bytes of MQTT, at most [`TOPICS_PIECE_BYTES_MAX`]. Those of the client may be the first of a connection.
+    /// The next MQTT bytes, at most [`TOPICS_PIECE_BYTES_MAX`]. Bytes from the client may start a new
+    /// connection.
     Bytes(Bytes),
-    /// The connection has ended at this end. The control node says so last of all, and then the client may begin another one.
+    /// The sender has closed the connection. This is the control node's last message for it, after which the
+    /// client may start another.
     End,
-    /// The client has room for so many bytes more.
+    /// The client can accept this many more bytes.
     Room(u32),
 }

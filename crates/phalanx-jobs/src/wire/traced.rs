@@ -1,16 +1,17 @@
-//! Frames within a trace: 25 bytes that name the trace and a span in it, and then the body that the plain kind has.
+//! Traced frames: a 25-byte trace context, followed by the body of the corresponding plain frame.
 //!
-//! So a node on the way that knows no traces gets the plain frame: there the trace breaks, and nothing else.
+//! A node that does not support tracing can therefore be sent the plain frame. The trace ends there, but the
+//! call still works.
 
 use phalanx_base::TraceParent;
 
 use super::encoding::encode;
 use super::{Call, DecodeError, EventEntry, Forward, Frame, GatewayCall, Kind};
 
-/// The version of the wire that such frames came with.
+/// The first wire version that supports traced frames.
 pub(crate) const TRACES_SINCE: u16 = 5;
 
-/// Each kind that stands within a trace, and the plain one in it.
+/// Each traced frame kind, paired with the plain kind that it wraps.
 const KINDS: [(Kind, Kind); 4] = [
     (Kind::TracedCall, Kind::Call),
     (Kind::TracedEvent, Kind::Event),
@@ -18,21 +19,22 @@ const KINDS: [(Kind, Kind); 4] = [
     (Kind::TracedGatewayCall, Kind::GatewayCall),
 ];
 
-/// A frame that stands within a trace.
+/// A traced frame, split into its trace context and the plain frame.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct TracedFrame {
-    /// The trace, and the span that has sent the frame.
+    /// The trace, and the span that sent the frame.
     pub trace: TraceParent,
-    /// The plain frame.
+    /// The frame without its trace context.
     pub frame: Frame,
 }
 
 impl TracedFrame {
-    /// Takes a frame apart.
+    /// Splits a traced frame into its trace context and the plain frame.
     ///
     /// # Errors
-    /// [`DecodeError`] when the frame is of another kind, or names no trace.
+    ///
+    /// Returns a [`DecodeError`] if the frame is not of a traced kind or has no valid trace context.
     pub fn open(frame: &Frame) -> Result<Self, DecodeError> {
         let Some((kind, plain)) = KINDS.iter().find(|(traced, _)| *traced as u8 == frame.kind) else {
             return Err(DecodeError::UnknownKind(frame.kind));
@@ -47,7 +49,7 @@ impl TracedFrame {
 macro_rules! traced {
     ($($type:ident as $kind:ident),*) => {$(
         impl $type {
-            #[doc = concat!("Its frame within a trace: a [`Kind::", stringify!($kind), "`], for peers that speak version 5 of the wire.")]
+            #[doc = concat!("Encodes this message with a trace context, as a [`Kind::", stringify!($kind), "`] frame. The peer must support wire version 5.")]
             #[must_use]
             pub fn to_traced_frame(&self, trace: &TraceParent) -> Frame {
                 encode(Kind::$kind, &(trace.to_bytes(), self))

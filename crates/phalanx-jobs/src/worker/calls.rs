@@ -1,4 +1,4 @@
-//! The worker's calls: what begins, what is refused, and how each one ends.
+//! How a worker validates, starts and finishes calls.
 
 use std::time::{Duration, Instant};
 
@@ -14,12 +14,13 @@ use crate::tasks::Watch;
 use crate::transmit::Transmit;
 use crate::wire::{Call, CallId, ClassId, OutcomeOf, TaskId, Verb};
 
-/// How many calls may wait on one worker in all before a further question for a task's end is refused: twice what one
-/// owner can have under way, since those of a lost owner wait until their deadline.
+/// The number of running calls at which a worker refuses further calls that wait for a task's end. This is
+/// twice what one owner can have in flight, because the calls of a lost owner remain until their deadlines.
 const CALLS_RUNNING_MAX: usize = 16_384;
 
 impl WorkerCore {
-    /// The table of begun calls is asked first: a repeat gets the outcome of the first, whatever its fence.
+    /// Handles an incoming call. Duplicates are detected first, so a retry gets the original outcome
+    /// regardless of its fence.
     pub(super) fn handle_call(&mut self, now: Instant, link: LinkNumber, mut call: Call) {
         self.begun.share_name(&mut call.id);
         let refused = match self.begun.lookup(&call.id) {
@@ -36,7 +37,7 @@ impl WorkerCore {
         self.send(link, OutcomeOf { id: call.id, outcome: refused });
     }
 
-    /// Everything that can be wrong with a call before it begins.
+    /// Checks whether a new call may start.
     fn check(&self, link: LinkNumber, call: &Call) -> Result<(), Reason> {
         if call.generation != self.generation() && !planted!("no-generation-check") {
             return Err(Reason::OtherGeneration);
@@ -55,12 +56,13 @@ impl WorkerCore {
             }
             Verb::Start { class, instance, .. } => {
                 self.check_class(class)?;
-                // Said before what may pass: a later try cannot change it.
+                // Check this permanent error before the transient ones, because a retry cannot fix it.
                 instance.as_ref().map_or(Ok(()), |instance| self.instances.check(instance))?;
                 if !self.status.takes_tasks() {
                     return Err(Reason::NotReady(self.status));
                 }
-                // Who starts a task by itself hears the handler's own words.
+                // The class limit applies only to job tasks. A caller that starts a task directly gets the
+                // handler's own error.
                 let cap = self.class_caps.get(&class.name).filter(|_| instance.is_some());
                 let is_class_full = cap.is_some_and(|max| self.tasks.running_of(&class.name) >= *max);
                 if is_class_full || self.tasks.running() >= self.config.tasks_max {
@@ -91,10 +93,11 @@ impl WorkerCore {
         Ok(())
     }
 
-    /// Whether a transfer may begin.
+    /// Checks whether a transfer to or from `task` may start. This changes no state.
     ///
     /// # Errors
-    /// Why it must not. Nothing changes in either case.
+    ///
+    /// Returns the reason if the generation or fence is not current, or the task is not running.
     pub fn check_transfer(
         &self,
         link: LinkNumber,
@@ -176,19 +179,20 @@ impl WorkerCore {
         self.send(link, OutcomeOf { id, outcome });
     }
 
-    /// Ends a call from outside: its deadline has passed, or its caller went away.
+    /// Aborts a running call because its deadline passed or its caller went away.
     pub(super) fn cancel(&mut self, id: &CallId, reason: Reason) {
         let Some(running) = self.running.get(id) else { return };
         match &running.kind {
             RunningKind::Request => self.events.push_back(WorkerEvent::CancelRequest(id.clone())),
-            // The task has the command already; only its answer is not waited for.
+            // The command was already delivered. Just stop waiting for its reply.
             RunningKind::Command(_) => {}
             RunningKind::Output(task) => self.tasks.unwatch(task, id),
         }
         self.finish(id, Outcome::Aborted(reason));
     }
 
-    /// A call ends: its outcome is kept, and sent where the call came from, if that link is still there.
+    /// Finishes a call: records its outcome, and sends it over the link that the call came from if that link
+    /// still exists.
     pub(super) fn finish(&mut self, id: &CallId, outcome: Outcome) {
         let Some(running) = self.running.remove(id) else { return };
         self.traces.forget(id);

@@ -1,4 +1,4 @@
-//! What the worker's tasks tell: into their logs, and from there to the present owner.
+//! How a worker appends task events to their logs and sends them to the current owner.
 
 use bytes::Bytes;
 use phalanx_base::TraceParent;
@@ -7,23 +7,23 @@ use super::WorkerCore;
 use crate::session::Session;
 use crate::wire::{Ending, EventBody, EventEntry, TRACES_SINCE, TaskId};
 
-/// The version of the wire that the words about the end of a task came with.
+/// The first wire version that supports the [`Ending`] message with a task's exit status.
 const ENDINGS_SINCE: u16 = 3;
 
 impl WorkerCore {
-    /// A task has said something. What does not fit the outbox becomes a gap.
+    /// Appends an event that a task emitted. Events that do not fit in the outbox become a gap.
     pub fn handle_emit(&mut self, task: &TaskId, body: Bytes) {
         self.push_event(task, EventBody::Emitted(body));
         self.pump_events();
     }
 
-    /// A task has said something within another span than the one that it was started in.
+    /// Appends an event that a task emitted in a different span than the one that it was started in.
     pub fn handle_traced_emit(&mut self, task: &TaskId, body: Bytes, trace: TraceParent) {
         self.outbox.push_traced(task, EventBody::Emitted(body), trace);
         self.pump_events();
     }
 
-    /// Adds an entry to the log of a task, within the trace that the task belongs to.
+    /// Appends an entry to a task's event log, under the task's trace if it has one.
     pub(super) fn push_event(&mut self, task: &TaskId, body: EventBody) {
         match self.traces.of(&task.0) {
             None => self.outbox.push(task, body),
@@ -31,13 +31,13 @@ impl WorkerCore {
         };
     }
 
-    /// Sends what the window allows of the event logs, over the present session.
+    /// Sends pending events to the current owner, as far as the in-flight window allows.
     pub(super) fn pump_events(&mut self) {
         let Some(present) = self.arbiter.present().filter(|_| self.flowing) else { return };
         let (link, fence) = (present.link, present.fence);
         let wire = self.sessions.get(&link).map_or(1, Session::wire);
         while let Some((task, entry)) = self.outbox.poll_send() {
-            // Before the end itself, so that the owner can say at once how it came.
+            // Send the exit status first, so that the owner has it when the task's end arrives.
             if wire >= ENDINGS_SINCE
                 && entry.body.end().is_some()
                 && let Some(ending) = self.tasks.ending(&task)

@@ -1,4 +1,4 @@
-//! The tasks that outlive the worker's process: those of an earlier boot that go on in this one.
+//! Kept tasks: tasks from an earlier boot that outlived the worker's process and continue in this boot.
 
 use std::time::Instant;
 
@@ -10,13 +10,17 @@ use crate::tasks::TaskStart;
 use crate::wire::{OnDisconnect, TaskId};
 
 impl WorkerCore {
-    /// A task of an earlier boot goes on. Its id counts as begun: to start it again is a repeat. It has a new event log, since
-    /// the last one was in memory. Before the first session only.
+    /// Adopts a task from an earlier boot. Must be called before the first session.
     ///
-    /// Says whether it was taken: not twice, and not beyond the room that there is for logs. It counts for
-    /// [`tasks_max`](crate::Config::tasks_max), but is not held to it, since it runs already. So it is with its attempt.
+    /// The task's ID counts as started, so another start with that ID is a duplicate. The task gets a new
+    /// event log, because the previous one was only in memory.
+    ///
+    /// Returns `false` if the task was already adopted or the outbox has no capacity for another log. The
+    /// task counts toward [`tasks_max`](crate::Config::tasks_max) but is not refused by that limit, because
+    /// it is already running. Its attempt is likewise recorded without being checked.
     pub fn handle_kept(&mut self, now: Instant, task: TaskId, start: TaskStart) -> bool {
-        // Of an earlier boot of its caller than another kept task it is, and so nothing that may begin, but not here twice.
+        // `Forgotten` is expected if another kept task came from a later boot of the same caller. That would
+        // bar a new start, but the task is not a duplicate.
         let is_new = matches!(self.begun.lookup(&task.0), Begun::No | Begun::Forgotten);
         if !is_new || !self.outbox.has_room() {
             return false;
@@ -28,24 +32,24 @@ impl WorkerCore {
         let (class, instance) = (start.class.clone(), start.instance.clone());
         self.tasks.start(now, task.clone(), start);
         self.outbox.open(task, class, instance);
-        // There is no owner yet, and the time without one counts.
+        // The worker has no owner yet, so the task's disconnect timer starts now.
         self.tasks.on_disconnect(now);
         true
     }
 
-    /// A task says whether its work goes on when the worker's process ends.
+    /// Records whether a task's work continues after the worker's process ends.
     pub fn handle_outlives(&mut self, task: &TaskId, outlives: bool) {
         self.tasks.set_outlives(task, outlives);
         self.note_stopped();
     }
 
-    /// How many tasks run that a worker leaves alone when it stops as a whole.
+    /// Returns the number of running tasks that the worker leaves running when it stops.
     #[must_use]
     pub fn outliving_tasks(&self) -> usize {
         self.tasks.outliving()
     }
 
-    /// What a task that runs does without an owner.
+    /// Returns what a running task does when the worker has no owner.
     #[must_use]
     pub fn on_disconnect(&self, task: &TaskId) -> Option<OnDisconnect> {
         self.tasks.on_disconnect_of(task)

@@ -1,4 +1,5 @@
-//! The worker's lease: the time by which the worker will have noticed the loss of its owner, unless it hears from the owner again.
+//! The worker's lease: the time by which the worker will have noticed the loss of its owner, unless another
+//! message arrives from the owner.
 //!
 //! The core enforces [`OnDisconnect::StopAfter`](crate::wire::OnDisconnect::StopAfter) only while its process runs. A handler can pass
 //! the lease to another process, which stops the task's work when the worker is frozen or dead.
@@ -14,7 +15,7 @@ const RENEWALS_PER_SILENCE: u32 = 15;
 
 #[derive(Debug, Default)]
 pub(super) struct Lease {
-    /// The present owner's fence, and its last sign of life.
+    /// The current owner's fence, and the time of its last sign of life.
     heard: Option<(Fence, Instant)>,
     /// Signs of life before this time do not renew the lease.
     renews_from: Option<Instant>,
@@ -26,7 +27,8 @@ impl Lease {
         match self.heard.replace((fence, heard_at)) {
             Some((same, before)) if same == fence => {
                 if heard_at > before + silence_max {
-                    // The worker was stalled, and is reading old frames. The session has to prove that it is still alive.
+                    // The worker was stalled and is reading old frames. Wait for the session to show that it
+                    // is still alive.
                     self.renews_from = Some(heard_at + silence_max);
                 }
             }
@@ -43,7 +45,7 @@ impl Lease {
 }
 
 impl WorkerCore {
-    /// The new expiry time of the lease, if the owner has renewed it since the last call.
+    /// Returns the lease's new expiry time if the owner has renewed it since the last call.
     pub(crate) fn poll_lease(&mut self) -> Option<Instant> {
         let present = self.arbiter.present()?;
         let heard_at = self.sessions.get(&present.link)?.heard_at();
@@ -66,6 +68,10 @@ mod tests {
         };
         assert_eq!([renew(1, 0), renew(1, 0), renew(1, 5)], [Some(17), None, Some(22)]);
         assert_eq!([renew(1, 60), renew(1, 70), renew(1, 75)], [None, None, Some(92)], "after a stall");
-        assert_eq!([renew(1, 200), renew(2, 201)], [None, Some(218)], "a new owner counts at once");
+        assert_eq!(
+            [renew(1, 200), renew(2, 201)],
+            [None, Some(218)],
+            "a new owner renews the lease immediately"
+        );
     }
 }

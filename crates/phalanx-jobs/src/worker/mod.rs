@@ -1,11 +1,13 @@
-//! The worker's half of the contract, without I/O: [`WorkerCore`].
+//! The worker's state machine, [`WorkerCore`], which does no I/O.
 //!
-//! It composes the parts that decide: the [`Arbiter`] (who owns me), the [`BegunTable`] (what has begun), the
-//! [`TaskTable`] (what runs), the [`InstanceTable`] (which attempt of what may run), the [`Outbox`] (what I have told), and one [`Session`] a link. Tables outlive sessions, since
-//! work belongs to the worker and not to a link.
+//! The core combines the [`Arbiter`] (ownership), the [`BegunTable`] (started calls), the [`TaskTable`]
+//! (tasks), the [`InstanceTable`] (attempts of job instances), the [`Outbox`] (unacknowledged events), and
+//! one [`Session`] per link. The tables outlive sessions, because work belongs to the worker rather than to a
+//! link.
 //!
-//! Order of calls: any `handle_…`, then [`WorkerCore::poll_transmit`] and [`WorkerCore::poll_event`] until both are
-//! empty; [`WorkerCore::handle_timeout`] when [`WorkerCore::poll_timeout`] has passed. The caller owns the clock.
+//! After any `handle_…` method, call [`WorkerCore::poll_transmit`] and [`WorkerCore::poll_event`] until both
+//! return `None`. Call [`WorkerCore::handle_timeout`] once the time from [`WorkerCore::poll_timeout`] has
+//! passed. The caller owns the clock.
 
 mod calls;
 mod events;
@@ -45,139 +47,144 @@ use crate::tasks::TaskTable;
 use crate::transmit::Transmit;
 use crate::wire::{Attach, CallId, ClassId, EventBody, Frame, Instance, Message, Standby, TaskId, rule};
 
-/// What a worker is, from its start on.
+/// A worker's name, role, labels and job classes.
 #[derive(Debug, Clone)]
 pub struct WorkerIdentity {
-    /// Its name and boot.
+    /// The worker's name and generation.
     pub boot: Boot,
-    /// Whether it is a control node besides: its links then stay when a session over them ends.
+    /// Whether the worker is also a control node. If so, its links stay open when their sessions end.
     pub role: Role,
-    /// What it is labelled with.
+    /// The worker's labels.
     pub labels: Labels,
-    /// The job classes it has handlers for.
+    /// The job classes that the worker has handlers for.
     pub classes: Vec<ClassId>,
 }
 
-/// What the driver is to do.
+/// An action or notification from a [`WorkerCore`] to its driver.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum WorkerEvent {
     /// Run the handler of a request.
     RunRequest {
-        /// Which call.
+        /// The request's call ID.
         call: CallId,
-        /// The boot that it was meant for, and the fence that came with it.
+        /// The worker generation and the fence that the call carried.
         under: (Generation, Fence),
-        /// When it must have ended.
+        /// When the request times out.
         deadline: Instant,
-        /// To which class.
+        /// The name of the request's job class.
         class: Cow<'static, str>,
-        /// The class's request.
+        /// The encoded request.
         body: Bytes,
     },
-    /// Run a task.
+    /// Run the handler of a task.
     RunTask {
-        /// Which task.
+        /// The task's ID.
         task: TaskId,
-        /// The boot that it was meant for, and the fence that came with it; `None` for one that was told as accepted before.
+        /// The worker generation and the fence that the call carried. `None` if they were already reported in
+        /// [`WorkerEvent::TaskAccepted`].
         under: Option<(Generation, Fence)>,
-        /// Of which class.
+        /// The name of the task's job class.
         class: Cow<'static, str>,
-        /// The class's task.
+        /// The task's encoded input.
         body: Bytes,
-        /// Which attempt of which instance of a job it is, if it is one.
+        /// The job, instance and attempt that the task belongs to, if any.
         instance: Option<Instance>,
     },
-    /// A task is accepted, and runs once an earlier attempt of its instance has ended. There is nothing to do.
+    /// A task was accepted and will run once an earlier attempt of its instance has ended. No action is
+    /// needed.
     TaskAccepted {
-        /// Which task.
+        /// The accepted task.
         task: TaskId,
-        /// The boot that it was meant for, and the fence that came with it.
+        /// The worker generation and the fence that the call carried.
         under: (Generation, Fence),
     },
-    /// Hand a command to a task.
+    /// Deliver a command to a task.
     Command {
-        /// Which task.
+        /// The task that receives the command.
         task: TaskId,
-        /// Which call.
+        /// The command's call ID.
         call: CallId,
-        /// The boot that it was meant for, and the fence that came with it.
+        /// The worker generation and the fence that the call carried.
         under: (Generation, Fence),
-        /// The class's command.
+        /// The encoded command.
         body: Bytes,
     },
-    /// End the handler of a request, wherever it is.
+    /// Abort the handler of a request immediately.
     CancelRequest(CallId),
-    /// Tell a task that it must have stopped by then.
+    /// Ask a task to stop by the given deadline.
     StopTask(TaskId, Instant),
-    /// End a task, wherever it is.
+    /// Abort the handler of a task immediately.
     AbortTask(TaskId),
-    /// Tell each task how the worker is now.
+    /// Notify every task of the worker's new status.
     Status(NodeStatus),
-    /// A control node hosts the proxy; whom to dial if it is lost, the owner first.
+    /// A control node has become the worker's owner.
     Owned {
-        /// The owner.
+        /// The new owner's name and generation.
         owner: Boot,
-        /// Its fence.
+        /// The fence issued to the new owner.
         fence: Fence,
-        /// Whether the owner before has handed the worker over.
+        /// Whether the previous owner handed the worker over.
         given: bool,
-        /// Whom to dial if it is lost, itself first.
+        /// The control nodes to dial if the link is lost, starting with the owner itself.
         standbys: Vec<Standby>,
     },
-    /// The owner has told anew whom to dial if it is lost.
+    /// The owner has updated the control nodes to dial if its link is lost.
     Standbys(Vec<Standby>),
-    /// No control node hosts the proxy.
+    /// The worker has lost its owner.
     Orphaned,
-    /// A control node has named the owner.
+    /// A control node has redirected the worker to this owner.
     Redirected(Standby),
-    /// The owner has handled the events of a task up to this number.
+    /// The owner has handled a task's events up to this sequence number.
     Acknowledged(TaskId, u64),
-    /// Close a link: its session is over, or its peer broke the rules.
+    /// Close a link for the given reason: its session is over, or its peer violated the protocol.
     CloseLink(LinkNumber, &'static str),
 }
 
-/// The worker's state machine. See the module's page.
+/// The state machine of a worker. It decides ownership, calls, tasks and events, and does no I/O. See the
+/// module documentation for the order of calls.
 #[derive(Debug)]
 pub struct WorkerCore {
     identity: WorkerIdentity,
     config: Config,
-    /// The handlers that run fewer tasks at one time than the worker.
+    /// The task limits of the classes whose handlers set their own.
     class_caps: BTreeMap<Cow<'static, str>, usize>,
     status: NodeStatus,
     arbiter: Arbiter,
     sessions: BTreeMap<LinkNumber, Session>,
-    /// The claims that were refused, one a session: the one that knows most wins at once when the present owner goes.
+    /// The latest refused claim of each session. When the current owner is lost, the one with the newest
+    /// roster wins immediately.
     refused_claims: BTreeMap<LinkNumber, Attach>,
-    /// The links to control nodes that have named another one as the owner.
+    /// The links to control nodes that have redirected the worker to another owner.
     sent_on: BTreeSet<LinkNumber>,
-    /// How many transfers are under way over each link.
+    /// The number of transfers in progress on each link.
     transfers: BTreeMap<LinkNumber, usize>,
     begun: BegunTable,
     running: CallMap<Running>,
-    /// The first deadline of those that run.
+    /// The earliest deadline of the running calls.
     earliest: Earliest,
     tasks: TaskTable,
     instances: InstanceTable,
-    /// The tasks that wait for the end of an earlier attempt.
+    /// The tasks that are waiting for an earlier attempt to end.
     held: BTreeMap<TaskId, Held>,
     outbox: Outbox,
     traces: Traces,
-    /// Whether the present owner has given a sign of life under its fence: it knows every log then, and events may flow.
+    /// Whether the current owner has sent a heartbeat under its fence. It then knows all event logs, so
+    /// events may be sent.
     flowing: bool,
-    /// Whether the present owner knows the labels.
+    /// Whether the current labels have been sent to the current owner.
     labels_told: bool,
-    /// How full the worker is, and what the present owner knows of that.
+    /// The worker's current resource usage. `reported_usage` is the last value sent to the current owner.
     usage: Usage,
     usage_told: Option<Usage>,
     reports: Reports,
     lease: Lease,
-    /// How many of the running calls are requests.
+    /// The number of running calls that are requests.
     running_requests: usize,
     transmits: VecDeque<Transmit>,
     events: VecDeque<WorkerEvent>,
 }
 
-/// A call that has begun, by what ends it.
+/// A call in progress: its deadline, and the kind of result that it waits for.
 #[derive(Debug)]
 struct Running {
     deadline: Instant,
@@ -192,7 +199,7 @@ enum RunningKind {
 }
 
 impl WorkerCore {
-    /// A worker without an owner.
+    /// Creates a worker that has no owner yet.
     #[must_use]
     pub fn new(identity: WorkerIdentity, config: Config) -> Self {
         let outbox = Outbox::new(config.outbox_bytes_max);
@@ -226,84 +233,86 @@ impl WorkerCore {
         }
     }
 
-    /// From now on the tasks of jobs are refused as busy where so many of their class run.
+    /// Limits the concurrent tasks of `class`. While `tasks_max` of them run, new tasks of that class that
+    /// belong to jobs are refused as busy.
     pub fn cap_class(&mut self, class: ClassId, tasks_max: usize) {
         self.class_caps.insert(class.name, tasks_max);
     }
 
-    /// Tasks of this class may come.
+    /// Creates zeroed task metrics for `class`.
     pub(crate) fn expect_tasks(&mut self, class: &str) {
         self.tasks.expect(class);
     }
 
-    /// Adds what it has counted, and how it is.
+    /// Adds the worker's task, event and usage statistics to `counts`.
     pub(crate) fn tell_counts(&self, counts: &mut WorkerCounts) {
         self.tasks.tell_counts(counts);
         self.outbox.tell_counts(counts);
         counts.usage = self.usage;
     }
 
-    /// How the worker is: `Connecting` while it has no owner.
+    /// Returns the worker's status, which is `Connecting` while it has no owner.
     #[must_use]
     pub fn status(&self) -> NodeStatus {
         if self.arbiter.present().is_some() { self.status } else { NodeStatus::Connecting }
     }
 
-    /// Which control node hosts the proxy now.
+    /// Returns the control node that currently hosts the worker's proxy, if any.
     #[must_use]
     pub fn owner(&self) -> Option<&NodeId> {
         self.arbiter.present().map(|present| &present.control.node)
     }
 
-    /// How many tasks run.
+    /// Returns the number of running tasks.
     #[must_use]
     pub fn running_tasks(&self) -> usize {
         self.tasks.running()
     }
 
-    /// Its name and boot.
+    /// Returns the worker's name and generation.
     #[must_use]
     pub fn boot(&self) -> &Boot {
         &self.identity.boot
     }
 
-    /// Which boot this is.
+    /// Returns the generation of the worker's current boot.
     #[must_use]
     pub fn generation(&self) -> Generation {
         self.identity.boot.generation
     }
 
-    /// A task has logged something: its last lines are kept, and go where they are asked for.
+    /// Appends `text` to a task's log. The last lines are kept and returned with the task's details.
     pub fn handle_log(&mut self, task: &TaskId, text: &str) {
         self.tasks.log(task, text);
     }
 
-    /// The program of a task has ended: how is kept with the task's own end.
+    /// Records the exit of a task's program, to be included in the task's exit status.
     pub fn handle_program_end(&mut self, task: &TaskId, exit: ProgramExit) {
         self.tasks.program_ended(task, exit);
     }
 
-    /// A task runs this program, as its handler says.
+    /// Records the program and arguments that a task's handler reported.
     pub fn handle_program(&mut self, task: &TaskId, program: Vec<String>) {
         self.tasks.runs(task, program);
     }
 
-    /// A task is about to end, and its handler says why.
+    /// Records a handler's explanation of why its task is about to end.
     pub fn handle_why(&mut self, task: &TaskId, why: String) {
         self.tasks.explain(task, why);
     }
 
-    /// A task does its work or does not, as its last check says.
+    /// Records the result of a task's latest health check.
     pub fn handle_health(&mut self, task: &TaskId, is_healthy: bool) {
         self.tasks.note_health(task, is_healthy);
     }
 
-    /// A handler has answered a request or a command, or was ended.
+    /// Completes a request or command whose handler has replied or was aborted.
     pub fn handle_answer(&mut self, call: &CallId, outcome: Outcome) {
         self.finish(call, outcome);
     }
 
-    /// A task has ended: the callers that wait for it are told, its log is closed, and a later attempt that waits for it begins.
+    /// Handles the end of a task: answers the calls that wait for it, closes its event log, and starts any
+    /// later attempt that was waiting.
     pub fn handle_task_end(&mut self, now: Instant, task: &TaskId, end: TaskEnd) {
         let Some(waiting) = self.tasks.end(now, task, end.clone()) else { return };
         self.held.remove(task);
@@ -323,24 +332,24 @@ impl WorkerCore {
         self.note_stopped();
     }
 
-    /// What to send next.
+    /// Returns the next frame to send, if any.
     pub fn poll_transmit(&mut self) -> Option<Transmit> {
         self.transmits.pop_front()
     }
 
-    /// What to do next.
+    /// Returns the next event for the driver, if any.
     pub fn poll_event(&mut self) -> Option<WorkerEvent> {
         self.events.pop_front()
     }
 
-    /// When to call [`WorkerCore::handle_timeout`].
+    /// Returns when to call [`WorkerCore::handle_timeout`].
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Instant> {
         let sessions = self.sessions.values().filter_map(Session::poll_timeout).min();
         [sessions, self.earliest.poll_timeout(), self.tasks.poll_timeout()].into_iter().flatten().min()
     }
 
-    /// Does what the time asks for.
+    /// Handles all expired call deadlines, task deadlines and session timers.
     pub fn handle_timeout(&mut self, now: Instant) {
         for call in self.earliest.passed(now, &self.running, |running| running.deadline) {
             self.cancel(&call, Reason::DeadlineExceeded);
@@ -349,7 +358,7 @@ impl WorkerCore {
             self.stop_task(now, &task, now + DISCONNECT_GRACE);
         }
         for task in self.tasks.overdue(now) {
-            self.tasks.log(&task, "it had not stopped when its time had passed, and was ended");
+            self.tasks.log(&task, "the task did not stop within its grace period and was killed");
             self.abort_task(now, &task, TaskEnd::Stopped);
         }
         self.time_out_sessions(now);
@@ -361,12 +370,13 @@ impl WorkerCore {
 
     #[inline]
     fn transmit(&mut self, link: LinkNumber, frame: Frame) {
-        let lane = rule(frame.kind).expect("each message has its rule in the table").lane;
+        let lane = rule(frame.kind).expect("every message kind has a frame rule").lane;
         self.transmits.push_back(Transmit { link, lane, frame });
     }
 }
 
-/// The time a call may take, however long its caller would wait: bounds what a lying caller can pin.
+/// The maximum duration of a call, whatever timeout its caller requests. This limits how long a misbehaving
+/// caller can hold resources.
 const CALL_TIME_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
 #[cfg(test)]

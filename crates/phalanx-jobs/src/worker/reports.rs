@@ -1,4 +1,4 @@
-//! What a worker tells its owner of itself, and when.
+//! The status and usage reports that a worker sends to its owner, and when they are due.
 
 use std::time::Instant;
 
@@ -8,27 +8,29 @@ use super::WorkerCore;
 use crate::session::{LinkNumber, Session};
 use crate::wire::{Gauge, Report};
 
-/// From how many percent on a change of a worker's usage is told: less would choose no other worker.
+/// The smallest change in a worker's usage, in percent, that is reported. A smaller change would not affect
+/// scheduling.
 const USAGE_NEWS_PERCENT: u8 = 5;
 
-/// How many beats are answered after a change. One is not enough: what calls tell of tasks comes on another lane, and the owner
-/// may hear it after the report.
+/// The number of heartbeats that get a report after a change. One is not enough: call outcomes that affect
+/// the task count use another lane, and may reach the owner after the report.
 const AFTER_CHANGE: u8 = 2;
 
-/// After so many beats the worker reports in any case, so that no mistake of its owner lasts: five minutes.
+/// The number of heartbeats after which the worker reports even without a change, so that errors in the
+/// owner's view do not persist. This is about five minutes by default.
 const ROUND: u8 = 60;
 
-/// Which beats are answered where the link answers too.
+/// Decides which heartbeats get a report on a link whose acknowledgements already show liveness.
 #[derive(Debug, Default)]
 pub(super) struct Reports {
-    /// How often tasks had begun or ended when a beat came last.
+    /// The total number of task starts and ends at the time of the last heartbeat.
     changes: u64,
-    /// How many beats have come since the change, in this round.
+    /// The number of heartbeats since the last change or periodic report.
     beats: u8,
 }
 
 impl Reports {
-    /// A beat has come. Says whether to report.
+    /// Counts a heartbeat and returns whether it should get a report.
     fn is_due(&mut self, changes: u64) -> bool {
         if changes != self.changes {
             *self = Self { changes, beats: 0 };
@@ -39,15 +41,16 @@ impl Reports {
 }
 
 impl WorkerCore {
-    /// So many acknowledgements of the control node's process have come over a link. While they come, beats need no answer
-    /// that says nothing new.
+    /// Records the total number of acknowledgements received from the control node's process over `link`. On
+    /// such a link, the worker answers heartbeats only when it has something new to report.
     pub fn handle_acknowledged(&mut self, now: Instant, link: LinkNumber, count: u64) {
         if let Some(session) = self.sessions.get_mut(&link) {
             session.handle_acknowledged(now, count);
         }
     }
 
-    /// A beat has come, which the link may have answered: then the owner is told what is new, and no more.
+    /// Responds to a heartbeat on a link that acknowledges it automatically, by sending only what has
+    /// changed.
     pub(super) fn tell_news(&mut self, link: LinkNumber) {
         let session = self.sessions.get(&link).filter(|session| session.is_acknowledged());
         let Some(fence) = session.and_then(Session::fence) else { return };
@@ -66,7 +69,7 @@ impl WorkerCore {
         self.gauge(link, fence);
     }
 
-    /// Tells the owner how full the worker is, where that is news.
+    /// Sends the worker's resource usage to the owner if it has changed significantly.
     pub(super) fn gauge(&mut self, link: LinkNumber, fence: Fence) {
         let known = self.usage_told.unwrap_or_default();
         if !self.usage.is_near(&known, USAGE_NEWS_PERCENT) {

@@ -1,4 +1,4 @@
-//! The worker's sessions: links come and go, owners are accepted, given up and lost.
+//! The worker's sessions: handling of links, and of gaining, releasing and losing an owner.
 
 use std::time::Instant;
 
@@ -13,12 +13,13 @@ use crate::wire::{
 };
 
 impl WorkerCore {
-    /// How full the worker is now. Its owner learns of it with the next report, where it has changed by five percent or more.
+    /// Sets the worker's resource usage. It is sent to the owner with the next report if it has changed by at
+    /// least five percent.
     pub fn handle_usage(&mut self, usage: Usage) {
         self.usage = usage;
     }
 
-    /// A control node has opened a session over a link.
+    /// Adds the session that the control node `control` has opened over `link`.
     pub fn handle_session(&mut self, now: Instant, link: LinkNumber, control: Boot) {
         let worker = &self.identity.boot.node;
         let session_link = SessionLink::new(link, self.identity.role);
@@ -26,14 +27,14 @@ impl WorkerCore {
         self.sessions.entry(link).or_insert(session);
     }
 
-    /// The control node at the other end of a link speaks this version of the wire. Until that is told, it is the first.
+    /// Sets the wire version agreed with the control node on `link`. The default is 1.
     pub fn handle_wire(&mut self, link: LinkNumber, wire: u16) {
         if let Some(session) = self.sessions.get_mut(&link) {
             session.set_wire(wire);
         }
     }
 
-    /// A link is lost, with its session.
+    /// Removes the session of a lost link.
     pub fn handle_link_lost(&mut self, now: Instant, link: LinkNumber) {
         self.sessions.remove(&link);
         self.refused_claims.remove(&link);
@@ -42,10 +43,12 @@ impl WorkerCore {
         self.orphan(now, link);
     }
 
-    /// A frame has come.
+    /// Handles a frame from a control node.
     ///
     /// # Errors
-    /// A [`Violation`]: the frame had no effect; close the link.
+    ///
+    /// Returns a [`Violation`] if the frame is invalid. The frame has then had no effect, and the caller must
+    /// close the link.
     pub fn handle_frame(
         &mut self,
         now: Instant,
@@ -75,7 +78,8 @@ impl WorkerCore {
                 self.pump_events();
                 self.events.extend(beat.standbys.map(WorkerEvent::Standbys));
                 self.tell_news(link);
-                // It is answered by a report, which goes with what QUIC has to say about it.
+                // Send the report now, so that it shares a packet with QUIC's acknowledgement of the
+                // heartbeat.
                 self.time_out_sessions(now);
             }
             Message::Ack(ack) => {
@@ -125,7 +129,7 @@ impl WorkerCore {
         }
     }
 
-    /// The worker has its owner: the links to those that have only shown it the way are of no more use.
+    /// Closes the links to control nodes that only redirected the worker, now that it has an owner.
     fn leave_guides(&mut self, now: Instant) {
         for link in std::mem::take(&mut self.sent_on) {
             if self.sessions.get(&link).is_some_and(Session::is_unclaimed) {
@@ -134,8 +138,9 @@ impl WorkerCore {
         }
     }
 
-    /// Whether the present owner has given this worker to the next claimant, and everything that it has acknowledged has
-    /// arrived: else the next owner would begin where the last one had not ended.
+    /// Returns whether a claim carries a valid handover token: the current owner named this claimant, and all
+    /// its acknowledgements have arrived. Otherwise the new owner would not resume where the current one
+    /// stopped.
     fn is_given_to(&self, control: &Boot, attach: &Attach) -> bool {
         let (Some(bytes), Some(present)) = (&attach.handover_token, self.arbiter.present()) else {
             return false;
@@ -153,8 +158,10 @@ impl WorkerCore {
         HandoverToken::decode(bytes) == Some(present_token)
     }
 
-    /// Tells a new owner everything that it must know. What is not acknowledged is sent again, once the owner has given
-    /// its first sign of life: lanes overtake each other, and an event must not come before the owner knows its log.
+    /// Sends the worker's state and event log snapshots to a new owner.
+    ///
+    /// Unacknowledged events are resent only after the owner's first heartbeat. Lanes are not ordered
+    /// relative to each other, and an event must not arrive before the snapshot of its log.
     fn welcome(&mut self, link: LinkNumber, fence: Fence) {
         (self.flowing, self.labels_told, self.usage_told) = (false, true, None);
         self.reports = Reports::default();
@@ -178,8 +185,8 @@ impl WorkerCore {
         self.gauge(link, fence);
     }
 
-    /// The owner that this worker was sent to cannot be reached: the control nodes that can are told, so that one of them stands
-    /// in for it.
+    /// Reports to the linked control nodes that the worker cannot reach `owner`, so that one of them hosts it
+    /// in the meantime.
     pub fn handle_out_of_reach(&mut self, owner: &NodeId) {
         if self.arbiter.present().is_some() {
             return;
@@ -187,7 +194,7 @@ impl WorkerCore {
         let others = self.sessions.values().filter(|session| session.peer().node != *owner);
         let links: Vec<LinkNumber> = others.map(Session::link).collect();
         for link in links {
-            // A control node that is told may claim the worker.
+            // This node may now claim the worker, so its link must stay open.
             self.sent_on.remove(&link);
             self.send(link, Stranded { owner: owner.clone() });
         }
@@ -201,7 +208,7 @@ impl WorkerCore {
         self.orphan(now, link);
     }
 
-    /// The present owner is gone, if it was on this link.
+    /// Handles the loss of the current owner if it was on `link`.
     fn orphan(&mut self, now: Instant, link: LinkNumber) {
         if !self.arbiter.handle_lost(link) {
             return;
@@ -209,7 +216,8 @@ impl WorkerCore {
         self.tasks.on_disconnect(now);
         self.events.push_back(WorkerEvent::Orphaned);
         self.events.push_back(WorkerEvent::Status(self.status()));
-        // A claimant that was refused only because of the owner that is gone need not ask again; who knows most comes first.
+        // Claims refused only because of the lost owner need not be repeated. Accept the one with the newest
+        // roster.
         self.refused_claims.retain(|claimant, _| self.sessions.contains_key(claimant));
         let best = self.refused_claims.iter().filter(|(claimant, _)| **claimant != link);
         if let Some(claimant) = best.max_by_key(|(_, attach)| attach.roster).map(|(claimant, _)| *claimant)
@@ -219,12 +227,13 @@ impl WorkerCore {
         }
     }
 
-    /// A transfer has begun over a link, which stays until it has ended.
+    /// Records the start of a transfer on `link`. A retired session keeps its link open until its transfers
+    /// have ended.
     pub fn handle_transfer_begun(&mut self, link: LinkNumber) {
         *self.transfers.entry(link).or_default() += 1;
     }
 
-    /// A transfer over a link has ended.
+    /// Records the end of a transfer on `link`.
     pub fn handle_transfer_ended(&mut self, link: LinkNumber) {
         if let Some(count) = self.transfers.get_mut(&link) {
             *count -= 1;
@@ -244,9 +253,11 @@ impl WorkerCore {
                 match (timeout, session.fence()) {
                     (SessionTimeout::Beat, Some(fence)) => self.report(link, fence),
                     (SessionTimeout::Beat, None) => {}
-                    (SessionTimeout::Lost, _) => self.close(now, link, "the control node has been silent"),
+                    (SessionTimeout::Lost, _) => self.close(now, link, "the control node timed out"),
                     (SessionTimeout::Ended, _) if self.transfers.contains_key(&link) => session.linger(now),
-                    (SessionTimeout::Ended, _) => self.close(now, link, "the session has moved on"),
+                    (SessionTimeout::Ended, _) => {
+                        self.close(now, link, "the control node no longer owns the worker")
+                    }
                 }
             }
         }

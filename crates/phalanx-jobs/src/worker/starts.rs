@@ -1,9 +1,10 @@
-//! The worker's tasks: how one begins, waits for an earlier attempt of its instance, is told to stop, and is killed.
+//! How a worker starts a task, makes it wait for an earlier attempt of its instance, stops it, and kills it.
 //!
-//! A later attempt is accepted at once and begins when the earlier one has ended, so that two of one instance do not run
-//! beside each other here. The earlier one is told to stop and has [`SUPERSEDED_GRACE`]; then its future is dropped. What it leaves
-//! behind is its own affair: code that blocks its thread, in `cx.blocking` or without it, goes on until it returns. To wait for
-//! that would mean that a task which hangs can never be started again.
+//! A later attempt is accepted at once but starts only after the earlier one has ended, so two attempts of
+//! one instance never run concurrently on a worker. The earlier attempt is asked to stop, and its future is
+//! dropped after [`SUPERSEDED_GRACE`]. Code that blocks its thread, in `cx.blocking` or not, keeps running
+//! until it returns. The worker does not wait for such code, because a hung task could then never be
+//! restarted.
 
 use std::borrow::Cow;
 use std::time::{Duration, Instant};
@@ -16,11 +17,11 @@ use crate::outcome::{Outcome, Reason, TaskEnd};
 use crate::tasks::TaskStart;
 use crate::wire::{ClassId, Instance, OnDisconnect, TaskId};
 
-/// How long an attempt may still take that a later one replaces: time to put things down, and no reason to wait long, since
-/// its supervisor has decided that it is to be elsewhere or anew.
+/// The time that an attempt gets to stop when a later attempt replaces it. This allows for cleanup but is
+/// short, because the supervisor has already decided to move or restart the instance.
 pub const SUPERSEDED_GRACE: Duration = Duration::from_secs(5);
 
-/// What a start asks for.
+/// The parameters of a call that starts a task.
 pub(super) struct Start {
     pub(super) class: ClassId,
     pub(super) body: Bytes,
@@ -28,7 +29,8 @@ pub(super) struct Start {
     pub(super) instance: Option<Instance>,
 }
 
-/// A task that waits for the end of an earlier attempt. There is one for each instance, and it counts as a task.
+/// A task that is waiting for an earlier attempt to end. Each instance has at most one, and it counts toward
+/// the task limit.
 #[derive(Debug)]
 pub(super) struct Held {
     class: Cow<'static, str>,
@@ -37,7 +39,7 @@ pub(super) struct Held {
 }
 
 impl WorkerCore {
-    /// A task is accepted, and begins now or after the attempt before it.
+    /// Accepts a task, and starts it now or once the previous attempt has ended.
     pub(super) fn begin_task(
         &mut self,
         now: Instant,
@@ -69,19 +71,19 @@ impl WorkerCore {
         }
     }
 
-    /// A task that has waited begins.
+    /// Starts a task that was waiting for an earlier attempt.
     pub(super) fn begin_held(&mut self, now: Instant, task: TaskId) {
         let Some(Held { class, body, instance }) = self.held.remove(&task) else { return };
         self.tasks.begin(now, &task);
         self.events.push_back(WorkerEvent::RunTask { task, under: None, class, body, instance });
     }
 
-    /// A command of its own class has told a task to stop.
+    /// Records that a command of the task's own class has asked it to stop.
     pub fn handle_stopping(&mut self, task: &TaskId) {
         self.tasks.note_stopping(task);
     }
 
-    /// Tells a task that it must have stopped by then. One that has not begun need not begin.
+    /// Asks a task to stop by the deadline `at`. A task that is still waiting to start ends immediately.
     pub(super) fn stop_task(&mut self, now: Instant, task: &TaskId, at: Instant) {
         if self.held.contains_key(task) {
             return self.handle_task_end(now, task, TaskEnd::Stopped);
@@ -90,7 +92,7 @@ impl WorkerCore {
         self.events.push_back(WorkerEvent::StopTask(task.clone(), at));
     }
 
-    /// Ends a task from outside, so.
+    /// Aborts a task immediately and records `end` as its outcome.
     pub(super) fn abort_task(&mut self, now: Instant, task: &TaskId, end: TaskEnd) {
         if !self.held.contains_key(task) {
             self.events.push_back(WorkerEvent::AbortTask(task.clone()));
@@ -98,7 +100,8 @@ impl WorkerCore {
         self.handle_task_end(now, task, end);
     }
 
-    /// Does something to a task that may have ended: then it is done already.
+    /// Applies `end`, which stops or kills a task, and returns the call's outcome. Succeeds without effect if
+    /// the task has already ended.
     pub(super) fn end_task(&mut self, task: &TaskId, end: impl FnOnce(&mut Self)) -> Outcome {
         match self.tasks.check_alive(task) {
             Ok(()) => end(self),

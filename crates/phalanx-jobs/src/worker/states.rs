@@ -1,4 +1,5 @@
-//! How the worker is, as its user and its operators want it: ready, standby, stopping, stopped; and what it is labelled with.
+//! The worker's status (ready, standby, stopping or stopped) and labels, as set by the application and by
+//! operators, and queries about its tasks.
 
 use std::cmp::Reverse;
 use std::time::{Duration, Instant};
@@ -12,7 +13,8 @@ use crate::task_questions::TaskNote;
 use crate::wire::{ClassId, TaskId};
 
 impl WorkerCore {
-    /// The worker takes new tasks again, whatever it was before, and is not emptied any more. Tasks that were told to stop still do.
+    /// Makes the worker accept new tasks again, whatever its previous status, and ends any drain. Tasks that
+    /// were already asked to stop still stop.
     pub fn handle_ready(&mut self) {
         let mut labels = self.identity.labels.clone();
         if labels.remove(Labels::DRAINING).is_some() {
@@ -21,13 +23,13 @@ impl WorkerCore {
         self.set_status(NodeStatus::Ready);
     }
 
-    /// The worker takes no new task; those that run go on.
+    /// Makes the worker refuse new tasks. Running tasks continue.
     pub fn handle_standby(&mut self) {
         self.set_status(NodeStatus::Standby);
     }
 
-    /// The worker takes no new task, and each that runs is told to stop, but for those that outlive the worker's process.
-    /// What has not ended at `deadline` is ended then.
+    /// Makes the worker refuse new tasks, and asks all running tasks to stop except those that outlive its
+    /// process. Tasks that have not stopped by `deadline` are killed.
     pub fn handle_stop(&mut self, now: Instant, deadline: Instant) {
         self.stop_all(now, |_| deadline);
     }
@@ -44,7 +46,8 @@ impl WorkerCore {
         longest
     }
 
-    /// `deadline` maps a task's stop grace to the time at which the task is ended.
+    /// Asks all tasks to stop except those that outlive the worker's process. `deadline` maps a task's stop
+    /// grace to the time at which it is killed.
     fn stop_all(&mut self, now: Instant, mut deadline: impl FnMut(Option<Duration>) -> Instant) {
         self.set_status(NodeStatus::Stopping);
         for task in self.tasks.running_ids() {
@@ -68,7 +71,7 @@ impl WorkerCore {
         self.tasks.stop_grace(task)
     }
 
-    /// The worker is labelled anew; its owner learns of it at once.
+    /// Replaces the worker's labels, and reports any change to the owner immediately.
     pub fn handle_labels(&mut self, labels: Labels) {
         if self.identity.labels != labels {
             self.identity.labels = labels;
@@ -77,54 +80,54 @@ impl WorkerCore {
         }
     }
 
-    /// What the worker is labelled with.
+    /// Returns the worker's labels.
     #[must_use]
     pub fn labels(&self) -> &Labels {
         &self.identity.labels
     }
 
-    /// The job classes that it runs.
+    /// Returns the job classes that the worker has handlers for.
     #[must_use]
     pub fn classes(&self) -> &[ClassId] {
         &self.identity.classes
     }
 
-    /// The tasks that have not ended, in the order of their ids.
+    /// Returns summaries of the unfinished tasks, ordered by ID.
     pub fn tasks(&self) -> impl Iterator<Item = TaskInfo> + '_ {
         self.tasks.infos()
     }
 
-    /// The ended tasks that are kept, in the order of their ids.
+    /// Returns summaries of the retained finished tasks, ordered by ID.
     pub fn ended_tasks(&self, now: Instant) -> impl Iterator<Item = EndedTask> + '_ {
         self.tasks.ended(now)
     }
 
-    /// All that is known of a task, while it runs and is kept.
+    /// Returns the details of a running or retained finished task.
     #[must_use]
     pub fn task_details(&self, now: Instant, task: &TaskId) -> Option<TaskDetails> {
         self.tasks.details(now, task)
     }
 
-    /// How the program of a task has ended, while the task runs and is kept.
+    /// Returns the program exit recorded for a running or retained finished task.
     #[must_use]
     pub fn task_exit(&self, task: &TaskId) -> Option<ProgramExit> {
         self.tasks.exit(task)
     }
 
-    /// What the last check of a task has said, while the task runs.
+    /// Returns the result of a running task's latest health check.
     #[must_use]
     pub fn task_health(&self, task: &TaskId) -> Option<bool> {
         self.tasks.health(task)
     }
 
-    /// What is noted of a task for operators, while the task runs and is kept.
+    /// Returns the program and exit status of a running or retained finished task.
     #[must_use]
     pub fn task_note(&self, task: &TaskId) -> Option<TaskNote> {
         self.tasks.note(task)
     }
 
-    /// The same of the tasks that have ended and are kept, or of those that have not ended, in the order of their ids: of all, or of those
-    /// that follow `after`.
+    /// Returns the notes of the retained finished tasks if `ended` is true, or of the unfinished tasks
+    /// otherwise, ordered by ID. If `after` is given, starts after that task.
     pub fn task_notes(&self, ended: bool, after: Option<&TaskId>) -> impl Iterator<Item = TaskNote> {
         let ids: Vec<TaskId> = match ended {
             true => self.tasks.ended_ids().cloned().collect(),
@@ -134,18 +137,20 @@ impl WorkerCore {
         rest.filter_map(|task| self.tasks.note(&task))
     }
 
-    /// The details of a task are on their way to a caller that has asked for them.
+    /// Records that a finished task's details are being sent to a caller that requested them.
     pub fn handle_heard(&mut self, task: &TaskId) {
         self.tasks.note_heard(task);
     }
 
-    /// Whether a worker that has stopped may go: the supervisors of jobs have heard how its tasks have ended, or no control node hosts it.
+    /// Returns whether a stopped worker may exit: either job supervisors have learned how its tasks ended, or
+    /// it has no owner to report to.
     #[must_use]
     pub fn are_ends_heard(&self, now: Instant) -> bool {
         self.arbiter.present().is_none() || self.tasks.are_ends_heard(now)
     }
 
-    /// How far the worker is with stopping: what still runs, those first that are ended last.
+    /// Returns the worker's progress in stopping its tasks. The tasks with the most time left are listed
+    /// first.
     #[must_use]
     pub fn stop_progress(&self, now: Instant) -> StopProgress {
         let mut running: Vec<(Option<Duration>, TaskId)> = self
@@ -156,7 +161,7 @@ impl WorkerCore {
         let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
         let told = count(running.iter().filter(|(ends_in, _)| ends_in.is_some()).count());
         let tasks = count(running.len());
-        // Who was not told to stop may run for ever.
+        // A task that was not asked to stop may run forever, so it sorts first.
         running.sort_by_key(|(ends_in, _)| Reverse(ends_in.unwrap_or(Duration::MAX)));
         let named = running.into_iter().take(STOPPING_NAMED_MAX).filter_map(|(ends_in, task)| {
             let class = self.tasks.class(&task)?.clone();
@@ -166,7 +171,8 @@ impl WorkerCore {
         StopProgress { status: self.status(), tasks, told, named: named.collect() }
     }
 
-    /// A worker that is stopping has stopped once no task is left but those that outlive its process.
+    /// Changes the status from `Stopping` to `Stopped` once the only remaining tasks are those that outlive
+    /// the worker's process.
     pub(super) fn note_stopped(&mut self) {
         if self.status == NodeStatus::Stopping && self.tasks.running() == self.tasks.outliving() {
             self.set_status(NodeStatus::Stopped);
@@ -178,7 +184,7 @@ impl WorkerCore {
             return;
         }
         self.status = status;
-        // Without an owner it is connecting, whatever it will be then.
+        // Use `status()`, which is `Connecting` while the worker has no owner.
         self.events.push_back(WorkerEvent::Status(self.status()));
         self.report_now();
     }

@@ -1,4 +1,4 @@
-//! What the worker's core bears from its control nodes, and what it keeps.
+//! Tests of how the worker's core handles control nodes' messages and kept tasks.
 
 #![allow(clippy::disallowed_methods, reason = "any instant will do")]
 
@@ -117,10 +117,11 @@ fn whoever_has_shown_the_way_is_left_once_the_owner_is_found() {
             })
             .collect()
     };
-    assert!(closed(&mut worker).is_empty(), "it may have to be told that the owner is out of reach");
+    assert!(closed(&mut worker).is_empty(), "the link is needed to report an unreachable owner");
     worker.handle_frame(now, LinkNumber(2), Lane::Control, &attach()).unwrap();
-    assert_eq!(closed(&mut worker), [LinkNumber(1)], "the third one has not said anything yet");
-    // The owner names the next one, and stays until that one has the worker; then it may still answer.
+    assert_eq!(closed(&mut worker), [LinkNumber(1)], "link 3 has sent no redirect and stays open");
+    // The owner redirects the worker to the next owner. Its link stays open, because it may still carry
+    // replies.
     worker.handle_frame(now, LinkNumber(2), Lane::Control, &redirect).unwrap();
     worker.handle_link_lost(now, LinkNumber(2));
     worker.handle_frame(now, LinkNumber(3), Lane::Control, &attach()).unwrap();
@@ -136,13 +137,13 @@ fn events_wait_for_the_first_beat_under_the_fence() {
     assert!(matches!(sent(&mut worker)[..], [Message::Outcome(_)]));
     worker.handle_frame(now, LinkNumber(1), Lane::Control, &beat(1)).unwrap();
     assert!(matches!(sent(&mut worker)[..], [Message::Event(_)]));
-    // A new session starts anew.
+    // A new session waits for a heartbeat again.
     worker.handle_link_lost(now, LinkNumber(1));
     worker.handle_session(now, LinkNumber(2), boot("a"));
     worker.handle_frame(now, LinkNumber(2), Lane::Control, &attach()).unwrap();
     assert!(matches!(sent(&mut worker)[..], [Message::Attached(_), Message::TaskSnapshot(_)]));
     worker.handle_frame(now, LinkNumber(2), Lane::Control, &beat(1)).unwrap();
-    assert!(sent(&mut worker).is_empty(), "a beat under an old fence");
+    assert!(sent(&mut worker).is_empty(), "a heartbeat with a stale fence must not release events");
     worker.handle_frame(now, LinkNumber(2), Lane::Control, &beat(2)).unwrap();
     assert!(matches!(sent(&mut worker)[..], [Message::Event(_)]));
 }
@@ -239,7 +240,7 @@ fn usage_is_told_when_it_is_news_and_anew_to_each_owner() {
     worker.handle_link_lost(at, LinkNumber(1));
     worker.handle_session(at, LinkNumber(2), boot("a"));
     worker.handle_frame(at, LinkNumber(2), Lane::Control, &attach()).unwrap();
-    assert_eq!(gauges(&mut worker), [45], "an owner that knows nothing is told at once");
+    assert_eq!(gauges(&mut worker), [45], "a new owner gets the usage immediately");
 }
 
 fn id(sequence: u64) -> TaskId {
@@ -256,7 +257,10 @@ fn a_kept_task_goes_on_as_any_other_and_a_repeat_of_its_start_starts_nothing() {
     let mut worker = worker(Config { tasks_max: 1, ..Config::default() });
     for sequence in [5, 6] {
         assert!(worker.handle_kept(now, id(sequence), goes_on(crate::wire::OnDisconnect::Keep)));
-        assert!(!worker.handle_kept(now, id(sequence), goes_on(crate::wire::OnDisconnect::Keep)), "twice");
+        assert!(
+            !worker.handle_kept(now, id(sequence), goes_on(crate::wire::OnDisconnect::Keep)),
+            "a task cannot be adopted twice"
+        );
     }
     worker.handle_session(now, LinkNumber(1), boot("a"));
     worker.handle_frame(now, LinkNumber(1), Lane::Control, &attach()).unwrap();
@@ -273,14 +277,14 @@ fn a_kept_task_goes_on_as_any_other_and_a_repeat_of_its_start_starts_nothing() {
             other => panic!("{other:?}"),
         }
     };
-    // As it was stamped where the call entered: for the boot that has ended.
+    // The retry is still addressed to the worker's previous boot.
     let Message::Call(mut repeat) = Message::from_frame(&call(5, 1, start())).unwrap() else { panic!() };
     repeat.generation = Generation::from_u64(0);
     let repeat = Message::from(repeat).to_frame();
     assert_eq!(outcome(&mut worker, &repeat), Some(Outcome::Done(crate::codec::unit())));
     assert!(!began(&mut worker));
     let full = Some(Outcome::NotExecuted(Reason::Busy(crate::outcome::Cap::Tasks)));
-    assert_eq!(outcome(&mut worker, &call(7, 1, start())), full, "those that were kept count");
+    assert_eq!(outcome(&mut worker, &call(7, 1, start())), full, "kept tasks count toward the task limit");
     assert_eq!(outcome(&mut worker, &call(8, 1, Verb::Output { task: id(5) })), None);
     let stream = crate::wire::CommandStream(CallId { caller: boot("a"), sequence: 9 });
     let command = Verb::Command { task: id(5), stream, sequence: 0, body: Bytes::new() };
@@ -295,7 +299,11 @@ fn a_kept_task_goes_on_as_any_other_and_a_repeat_of_its_start_starts_nothing() {
         "{told:?}"
     );
     let lost = Some(Outcome::NotExecuted(Reason::NoSuchTask));
-    assert_eq!(outcome(&mut worker, &call(11, 1, Verb::Output { task: id(4) })), lost, "never kept");
+    assert_eq!(
+        outcome(&mut worker, &call(11, 1, Verb::Output { task: id(4) })),
+        lost,
+        "this task was not kept"
+    );
 }
 
 #[test]
@@ -307,7 +315,7 @@ fn a_worker_that_stops_leaves_alone_what_outlives_it() {
     }
     worker.handle_outlives(&id(2), true);
     worker.handle_outlives(&id(3), true);
-    // To stop one task is meant for that one, whatever it is.
+    // An explicit stop applies even to a task that outlives the worker.
     let stop = Verb::Stop { task: id(3), grace_ms: 1_000 };
     worker.handle_frame(now, LinkNumber(1), Lane::Request, &call(9, 1, stop)).unwrap();
     let _ = std::iter::from_fn(|| worker.poll_event()).count();
@@ -358,8 +366,8 @@ fn the_time_without_an_owner_counts_for_a_kept_task_from_the_start_of_its_worker
 }
 
 proptest::proptest! {
-    /// Whatever was kept, and of whichever boots of a caller: an id that was kept begins nothing, however often and for
-    /// whichever boot it is asked for; every other one begins once at most.
+    /// For any set of kept tasks from any boots of a caller, a kept ID never starts again, however often and
+    /// for whichever worker boot it is requested. Every other ID starts at most once.
     #[test]
     fn what_was_kept_never_starts_again(
         kept in proptest::collection::btree_set((1_u64..4, 0_u64..12), 0..10),

@@ -1,4 +1,4 @@
-//! Which of the worker's calls and tasks belong to a trace: most belong to none, and cost nothing here.
+//! Tracks which of a worker's calls and tasks belong to a trace. Most do not, and they cost nothing here.
 
 use std::time::Instant;
 
@@ -9,16 +9,16 @@ use crate::call_map::CallMap;
 use crate::session::{LinkNumber, Violation};
 use crate::wire::{CallId, Frame, TracedFrame};
 
-/// The traces of what runs; a task has the id of the call that started it.
+/// The trace contexts of running calls and tasks. A task is keyed by the ID of the call that started it.
 #[derive(Debug, Default)]
 pub(super) struct Traces {
-    /// Of the frame that is being handled.
+    /// The trace context of the frame that is being handled.
     arriving: Option<TraceParent>,
     running: CallMap<TraceParent>,
 }
 
 impl Traces {
-    /// What the frame that is being handled has begun belongs to its trace.
+    /// Assigns the current frame's trace context, if it has one, to the call that the frame started.
     pub(super) fn note(&mut self, call: &CallId) {
         if let Some(trace) = self.arriving {
             self.running.insert(call.clone(), trace);
@@ -29,7 +29,7 @@ impl Traces {
         if self.running.is_empty() { None } else { self.running.get(call).copied() }
     }
 
-    /// It has ended.
+    /// Removes the trace context of a finished call or task.
     pub(super) fn forget(&mut self, call: &CallId) {
         if !self.running.is_empty() {
             self.running.remove(call);
@@ -38,7 +38,8 @@ impl Traces {
 }
 
 impl WorkerCore {
-    /// As [`handle_frame`](Self::handle_frame), of a frame that stands within a trace.
+    /// Handles a traced frame like [`handle_frame`](Self::handle_frame), and assigns its trace to the call
+    /// that it starts.
     pub(super) fn handle_traced_frame(
         &mut self,
         now: Instant,
@@ -53,13 +54,15 @@ impl WorkerCore {
         handled
     }
 
-    /// The trace that a request, a command or a task belongs to, while it runs: a task has the id of the call that started it.
+    /// Returns the trace context of a running request, command or task. For a task, pass the ID of the call
+    /// that started it.
     #[must_use]
     pub fn trace_of(&self, call: &CallId) -> Option<TraceParent> {
         self.traces.of(call)
     }
 
-    /// What runs under this id has a span of its own, on which hangs what it does from now on.
+    /// Replaces the trace context of a traced call or task with its own span, which becomes the parent of its
+    /// further work.
     pub fn set_trace(&mut self, call: &CallId, trace: TraceParent) {
         if let Some(known) = self.traces.running.get_mut(call) {
             *known = trace;

@@ -1,4 +1,4 @@
-//! What a worker's driver counts, beside what its core does.
+//! The counters that a worker's driver keeps in addition to those of its core.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -8,15 +8,15 @@ use crate::counts::{ByClass, Durations, TransferCounts, WorkerCounts};
 use crate::registry::{BUILTIN_PREFIX, JobHandlers};
 use crate::worker::WorkerCore;
 
-/// A request that a handler has.
+/// A request that a handler is processing.
 pub(super) struct Request {
     pub(super) life: Arc<RequestLife>,
-    /// Where its time is counted; `None` for a class that each worker has.
+    /// The index of the class's duration histogram. `None` for built-in classes, which are not measured.
     pub(super) place: Option<usize>,
     pub(super) since: Instant,
 }
 
-/// The counts.
+/// The driver's statistics: handler durations by class, and transfer counts in each direction.
 pub(super) struct Tally {
     handlers: ByClass<Durations>,
     transfers_in: TransferCounts,
@@ -24,7 +24,8 @@ pub(super) struct Tally {
 }
 
 impl Tally {
-    /// None yet. Those of the classes that have a handler are there from the start.
+    /// Creates zeroed counters. Every non-built-in class with a handler gets its entries at once, so they are
+    /// reported before its first call.
     pub(super) fn new(jobs: &JobHandlers, core: &mut WorkerCore) -> Self {
         let mut handlers = ByClass::default();
         for class in jobs.names().iter().filter(|class| !class.name.starts_with(BUILTIN_PREFIX)) {
@@ -34,24 +35,24 @@ impl Tally {
         Self { handlers, transfers_in: TransferCounts::default(), transfers_out: TransferCounts::default() }
     }
 
-    /// Where the requests of a class are counted.
+    /// Returns the index of the duration histogram for `class`.
     pub(super) fn place(&mut self, class: &'static str) -> usize {
         self.handlers.place_static(class)
     }
 
-    /// A handler has answered, or was ended.
+    /// Records the duration of a request that was answered or cancelled.
     pub(super) fn note_answer(&mut self, now: Instant, request: &Request) {
         if let Some(durations) = request.place.and_then(|place| self.handlers.at(place)) {
             durations.note(now.saturating_duration_since(request.since));
         }
     }
 
-    /// A transfer has ended: with so many bytes, if all have arrived.
+    /// Records a finished transfer. `bytes` is its size if it completed, and `None` otherwise.
     pub(super) fn note_transfer(&mut self, is_incoming: bool, bytes: Option<u64>) {
         if is_incoming { &mut self.transfers_in } else { &mut self.transfers_out }.note(bytes);
     }
 
-    /// All that the worker has counted.
+    /// Returns the combined counts of the driver and the core.
     pub(super) fn tell(&self, core: &WorkerCore) -> WorkerCounts {
         let (transfers_in, transfers_out) = (self.transfers_in, self.transfers_out);
         let mut counts = WorkerCounts { transfers_in, transfers_out, ..WorkerCounts::default() };

@@ -1,4 +1,5 @@
-//! The driver of a worker's core: frames and the user's answers in, frames and the user's work out.
+//! The I/O driver of a worker's core. It feeds the core with frames and handler results, sends the core's
+//! frames, and starts handlers.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -31,7 +32,7 @@ use crate::spans::Tracer;
 use crate::wire::CallId;
 use crate::worker::{WorkerCore, WorkerEvent};
 
-/// One task runs it, and nothing else touches the core.
+/// The worker's I/O driver. It runs on one async task and has exclusive access to the core.
 pub(super) struct Driver {
     pub(super) core: WorkerCore,
     pub(super) boot: Boot,
@@ -40,12 +41,13 @@ pub(super) struct Driver {
     observer: Arc<dyn Observer>,
     streams: Streams,
     inbox: mpsc::Receiver<Input>,
-    /// As a stream: one that is pinned waits without a new listener each time.
+    /// Messages from handlers. The receiver is pinned and polled as a stream, which avoids registering a new
+    /// listener for each wait.
     from_user: Pin<Box<Receiver<FromUser>>>,
     answers: Sender<FromUser>,
     requests: CallMap<Request>,
     tally: Tally,
-    /// When the last frame or answer came: requests are timed by it.
+    /// When the latest frame or handler message arrived. Used as the clock for request durations.
     read_at: Instant,
     pub(super) tasks: RunningTasks,
     parting: Parting,
@@ -54,12 +56,12 @@ pub(super) struct Driver {
     view: watch::Sender<WorkerView>,
 }
 
-/// What woke the driver.
+/// The reason that the driver woke up.
 enum Woken {
     Stream(StreamEvent),
     User(FromUser),
     Input(Option<Input>),
-    /// The time has come for something, or the search goes on.
+    /// A timer fired, or the search for an owner made progress.
     Time,
 }
 
@@ -103,7 +105,7 @@ impl Driver {
 
     pub(super) async fn run(mut self) {
         self.take_kept().await;
-        // It has started, and says so.
+        // Publish the initial status and any output that startup produced.
         self.drain();
         while self.turn().await {}
         self.tasks.leave_all();
@@ -112,7 +114,8 @@ impl Driver {
         }
     }
 
-    /// Waits for something, then takes a burst from each source, so that none starves another. Says whether to go on.
+    /// Waits for a wakeup, then handles a bounded burst from each source so that none starves another.
+    /// Returns `false` when the driver should stop.
     async fn turn(&mut self) -> bool {
         let finder_timeout = self.search.as_ref().and_then(|search| search.finder.poll_timeout());
         self.alarm.set(self.core.poll_timeout());
@@ -241,14 +244,14 @@ impl Driver {
             Input::Operation(Asked { operation, call, reply }) => {
                 let answer = operate(&mut self.core, operation);
                 self.parting.handle_reply(call, &answer);
-                // A caller that looks at the worker next sees what was done.
+                // Publish before replying, so that the caller sees the operation's effect in the view.
                 self.show();
-                // It is done also for a caller that went away.
+                // The operation takes effect even if the caller has gone away.
                 let _ = reply.send(answer);
             }
             Input::TaskQuestion(asked) => self.answer_question(asked),
             Input::Usage(usage) => self.core.handle_usage(usage),
-            // The reader may be gone.
+            // The caller may have stopped waiting for the reply.
             Input::Counts(reply) => {
                 let mut counts = self.tally.tell(&self.core);
                 self.tasks.shelving.iter().for_each(|shelving| shelving.report(&mut counts));
@@ -285,7 +288,7 @@ impl Driver {
         }
     }
 
-    /// Does what the cores have decided, until nothing is left.
+    /// Carries out the pending output of the worker core and the finder until none is left.
     fn drain(&mut self) {
         if let Some(lease) = self.core.poll_lease() {
             self.tasks.renew(lease);

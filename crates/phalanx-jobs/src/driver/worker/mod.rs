@@ -1,4 +1,5 @@
-//! A worker of this node: what it is started with, what it can be told, and how it is. Its driver does the rest.
+//! The public interface of this node's worker: its settings, its handle and a view of its state. The driver
+//! does the work.
 
 mod counting;
 mod driver;
@@ -29,33 +30,34 @@ use crate::spans::Tracer;
 use crate::wire::{TaskId, TransferId};
 use crate::worker::{WorkerCore, WorkerIdentity};
 
-/// What a worker runs with.
+/// The settings for starting a [`WorkerService`].
 pub struct WorkerSettings {
-    /// Who it is.
+    /// The worker's identity, which it presents to control nodes.
     pub identity: WorkerIdentity,
-    /// Timing and caps.
+    /// The worker's timeouts, intervals and limits.
     pub config: Config,
-    /// Its job classes.
+    /// The handlers of the job classes that the worker runs.
     pub jobs: JobHandlers,
-    /// How it starts work.
+    /// The spawner for the worker's async tasks and blocking work.
     pub spawn: Arc<dyn Spawn>,
-    /// Hears what it decides.
+    /// The observer that is notified of the worker's decisions.
     pub observer: Arc<dyn Observer>,
-    /// How it looks for its owner, and a seed that spreads its tries; `None` for a control node, which is linked to all
-    /// others anyway.
+    /// How the worker finds its owner: the finder's configuration, a seed for retry jitter, and the dialer.
+    /// `None` on a control node, which is already linked to all other control nodes.
     pub finder: Option<(FinderConfig, u64, Arc<dyn Dial>)>,
 }
 
-/// How a worker is, for those who watch it.
+/// A snapshot of a worker's state, published by [`WorkerService::view`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WorkerView {
-    /// Its state.
+    /// The worker's lifecycle state.
     pub status: NodeStatus,
-    /// Who hosts its proxy.
+    /// The control node that hosts the worker's proxy, if any.
     pub owner: Option<NodeId>,
-    /// How many tasks run.
+    /// The number of running tasks.
     pub tasks: usize,
-    /// How many of these a worker leaves alone when it stops, since they outlive its process.
+    /// The number of running tasks that outlive the worker's process. The worker leaves these running when it
+    /// stops.
     pub outliving: usize,
 }
 
@@ -70,7 +72,7 @@ impl WorkerView {
     }
 }
 
-/// What the driver of a worker is told and asked.
+/// A message to the worker's driver.
 pub(super) enum Input {
     Link(Arc<dyn Carrier>),
     LinkLost(LinkNumber),
@@ -81,23 +83,24 @@ pub(super) enum Input {
     TaskQuestion(task_questions::Asked),
     Usage(Usage),
     Counts(oneshot::Sender<WorkerCounts>),
-    /// Tell this one when the ends of tasks are heard.
+    /// Requests a notification once job supervisors have learned how the worker's tasks ended.
     Parting(oneshot::Sender<()>),
 }
 
-/// A transfer that a control node begins.
+/// A transfer that a control node has opened to or from a task.
 pub(super) struct WorkerTransfer {
     pub(super) link: LinkNumber,
     pub(super) fence: Fence,
     pub(super) generation: Generation,
     pub(super) task: TaskId,
     pub(super) transfer: TransferId,
-    /// What is wanted from the task; `None` of a transfer into it.
+    /// The note of a fetch, which describes the data requested from the task. `None` for a transfer into the
+    /// task.
     pub(super) wanted: Option<Bytes>,
     pub(super) stream: Stream,
 }
 
-/// A handle to a running worker: cheap to clone. The worker stops when the last one is dropped.
+/// A handle to a running worker. It is cheap to clone, and the worker stops when the last clone is dropped.
 #[derive(Clone)]
 pub struct WorkerService {
     inbox: mpsc::Sender<Input>,
@@ -111,14 +114,16 @@ impl WorkerService {
         Self::start_speaking(settings, u16::MAX)
     }
 
-    /// Starts a worker that knows nothing which has come after this version of the wire: for tests of mixed clusters.
+    /// Starts a worker that supports no features newer than wire version `wire`. Intended for tests of
+    /// mixed-version clusters.
     #[doc(hidden)]
     #[must_use]
     pub fn start_speaking(settings: WorkerSettings, wire: u16) -> Self {
         Self::start_traced(settings, wire, None)
     }
 
-    /// Starts a worker that records spans, if it has a tracer, and knows nothing which has come after this version of the wire.
+    /// Starts a worker that records spans with `tracer`, if given, and supports no features newer than wire
+    /// version `wire`.
     #[must_use]
     pub fn start_traced(settings: WorkerSettings, wire: u16, tracer: Option<Arc<dyn Tracer>>) -> Self {
         let (sender, inbox) = mpsc::channel(INBOX_MAX);
@@ -131,43 +136,44 @@ impl WorkerService {
         Self { inbox: sender, view }
     }
 
-    /// Does what an operator asks for, as `Operations` over the network does; `None` when the worker has stopped.
-    /// Dropping the future may leave it done or not.
+    /// Performs an operation on this worker, as a remote call to the `Operations` class would. Returns `None`
+    /// if the worker has stopped. If the future is dropped, the operation may or may not take effect.
     pub async fn operate(&self, operation: Operation) -> Option<OperationReply> {
         let (reply, answer) = oneshot::channel();
         self.tell(Input::Operation(Asked { operation, call: None, reply })).await;
         answer.await.ok()
     }
 
-    /// What the worker has counted since its start, and how it is now; nothing once it has stopped. Cancellation safe.
+    /// Returns the worker's counters since its start and its current gauges. Returns empty counts once the
+    /// worker has stopped. Cancellation safe.
     pub async fn counts(&self) -> WorkerCounts {
         let (reply, answer) = oneshot::channel();
         self.tell(Input::Counts(reply)).await;
         answer.await.unwrap_or_default()
     }
 
-    /// How the worker is, as it changes.
+    /// Returns a receiver that tracks changes to the worker's state.
     #[must_use]
     pub fn view(&self) -> watch::Receiver<WorkerView> {
         self.view.clone()
     }
 
-    /// A link to a control node is up.
+    /// Notifies the worker of a new link to a control node.
     pub async fn link_up(&self, carrier: Arc<dyn Carrier>) {
         self.tell(Input::Link(carrier)).await;
     }
 
-    /// A link is lost.
+    /// Notifies the worker that a link was lost.
     pub async fn link_lost(&self, link: LinkNumber) {
         self.tell(Input::LinkLost(link)).await;
     }
 
-    /// Discovery has found these addresses.
+    /// Passes the control node addresses that discovery found to the worker.
     pub async fn discovered(&self, addresses: Vec<Address>) {
         self.tell(Input::Discovered(addresses)).await;
     }
 
-    /// How full the worker is, for its owner to know.
+    /// Sets the worker's resource usage, which it reports to its owner.
     pub async fn set_usage(&self, usage: Usage) {
         self.tell(Input::Usage(usage)).await;
     }
@@ -181,7 +187,7 @@ impl WorkerService {
     }
 
     pub(super) async fn tell(&self, input: Input) {
-        // A worker that has stopped wants to know nothing.
+        // A send error means that the worker has stopped and no longer needs input.
         let _ = self.inbox.send(input).await;
     }
 }

@@ -1,4 +1,5 @@
-//! Gives a task what its worker holds for it, and lets that go when the task has ended.
+//! Pinned inputs: hands a task the object that its worker has pinned for it, and releases the object when the
+//! task ends.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -14,7 +15,7 @@ use crate::registry::JobHandlers;
 use crate::shelf::{Shelf, split};
 use crate::wire::TaskId;
 
-/// The shelf of a worker.
+/// The driver's access to the worker's store of pinned inputs.
 #[derive(Clone)]
 pub(super) struct Shelving {
     shelf: Arc<dyn Shelf>,
@@ -22,16 +23,17 @@ pub(super) struct Shelving {
     answers: Sender<FromUser>,
 }
 
-/// What is on the shelf for one task.
+/// The pinned input of one task.
 pub(super) struct Held {
     shelving: Shelving,
     task: TaskId,
-    /// `None` for a task of an earlier boot: it was taken then.
+    /// The number that identifies the pin. `None` for a task kept from an earlier boot, which has already
+    /// claimed its input.
     number: Option<u128>,
 }
 
 impl Shelving {
-    /// That of the first handler which has one.
+    /// Uses the store of the first handler that provides one. Returns `None` if no handler does.
     pub(super) fn new(
         jobs: &JobHandlers,
         spawn: &Arc<dyn Spawn>,
@@ -45,7 +47,8 @@ impl Shelving {
         self.shelf.report(counts);
     }
 
-    /// Looks whether a task is started beside something. Its body is what stands before that.
+    /// Returns the task's pinned input, if it may have one, and strips the pin's number from the end of
+    /// `body`.
     pub(super) fn find(&self, task: &TaskId, is_kept: bool, body: &mut Bytes) -> Option<Held> {
         let number = match split(body) {
             _ if is_kept => None,
@@ -58,19 +61,21 @@ impl Shelving {
         Some(Held { shelving: self.clone(), task: task.clone(), number })
     }
 
-    /// The worker has started, and these tasks go on.
+    /// Releases the pinned inputs of all tasks except `tasks`. Called at startup with the kept tasks.
     pub(super) async fn keep_only(&self, tasks: BTreeSet<TaskId>) {
         let shelf = self.shelf.clone();
-        // What is left of a shelf that panics takes room, and harms no task.
+        // If the store panics, leftover pins waste disk space but harm no task.
         let _ = blocking(self.spawn.as_ref(), move || shelf.keep_only(&tasks)).await;
     }
 }
 
 impl Held {
-    /// Takes it for the task.
+    /// Claims the pinned input for the task and returns its path, if there is one.
     ///
     /// # Errors
-    /// It waited for too long, and is gone: so the task ends.
+    ///
+    /// Returns the task's end if the input cannot be claimed, usually because the pin expired while the task
+    /// waited.
     pub(super) async fn take(&self) -> Result<Option<PathBuf>, TaskEnd> {
         let Self { shelving, task, number } = self;
         let (shelf, of, number) = (shelving.shelf.clone(), task.clone(), *number);
@@ -83,12 +88,12 @@ impl Held {
             Ok(Err(error)) => error.to_string(),
             Err(error) => error.to_string(),
         };
-        let why = format!("the object that it was started beside is not there any more: {why}");
+        let why = format!("the task's pinned input is no longer available: {why}");
         let _ = shelving.answers.send(FromUser::Why(task.clone(), why)).await;
         Err(TaskEnd::Aborted(Reason::DeadlineExceeded))
     }
 
-    /// The task has ended.
+    /// Releases the pinned input in the background after the task has ended.
     pub(super) fn let_go(&self) {
         let (shelf, task) = (self.shelving.shelf.clone(), self.task.clone());
         self.shelving.spawn.spawn_brief(Box::new(move || shelf.let_go(&task)));

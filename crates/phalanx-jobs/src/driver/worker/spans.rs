@@ -1,4 +1,4 @@
-//! The spans of what a worker does for its callers, where their calls belong to traces.
+//! Tracing spans for the work that a worker does for traced calls.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -11,7 +11,7 @@ use crate::spans::{Scope, SpanInfo, SpanKind, Tracer};
 use crate::wire::{CallId, TaskId};
 use crate::worker::WorkerCore;
 
-/// Begins them.
+/// A factory for a worker's spans.
 #[derive(Clone)]
 pub(super) struct Spans {
     pub(super) worker: NodeId,
@@ -23,7 +23,8 @@ impl Spans {
         Self { worker: worker.node.clone(), tracer }
     }
 
-    /// Begins the span of what a call asks for. Most calls belong to no trace.
+    /// Begins the span for the work that `call` requests. Returns `None` if the call is not traced, which is
+    /// the usual case.
     pub(super) fn begin(
         &self,
         core: &mut WorkerCore,
@@ -38,13 +39,14 @@ impl Spans {
         Some(scope)
     }
 
-    /// A task begins whose end is to be told in this trace.
+    /// Starts tracking a new task so that its end can be recorded in `trace`.
     pub(super) fn follow(&self, trace: TraceParent, class: String) -> FollowedTask {
         FollowedTask { spans: self.clone(), trace, class, since: now() }
     }
 }
 
-/// A task that was started within a trace. No span lasts as long as it does: its end has one of its own, which says how long it took.
+/// A task that was started within a trace. No span covers the task's whole lifetime. Instead, its end gets a
+/// separate span that records the duration.
 pub(super) struct FollowedTask {
     spans: Spans,
     trace: TraceParent,
@@ -53,7 +55,7 @@ pub(super) struct FollowedTask {
 }
 
 impl FollowedTask {
-    /// It has ended so.
+    /// Records the span for the task's end.
     pub(super) fn tell(self, task: &TaskId, end: &TaskEnd) {
         let info = SpanInfo {
             parent: Some(self.trace),

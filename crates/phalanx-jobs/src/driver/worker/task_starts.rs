@@ -1,4 +1,5 @@
-//! The part of the worker's driver that hands new and readopted tasks to their handlers, together with their stop grace.
+//! The part of the worker's driver that hands new and kept tasks to their handlers, together with their stop
+//! grace.
 
 use super::driver::Driver;
 use super::tasks::NewTask;
@@ -9,7 +10,8 @@ use crate::task_questions::TaskQuestion;
 use crate::tasks::TaskStart;
 
 impl Driver {
-    /// Goes on with the tasks of earlier boots that have outlived them, before a caller can ask for them.
+    /// Resumes the tasks that survived earlier boots. Runs before any call is served, so callers always find
+    /// them.
     pub(super) async fn take_kept(&mut self) {
         let kept = kept(&self.jobs, self.spawn.as_ref()).await;
         self.tasks.keep_only(kept.iter().map(|kept| kept.id.clone()).collect()).await;
@@ -22,10 +24,10 @@ impl Driver {
                 waits: false,
             };
             if self.core.handle_kept(now(), task.clone(), start) {
-                tracing::info!(worker = %self.boot.node, %task, %class, "a task of an earlier boot goes on");
+                tracing::info!(worker = %self.boot.node, %task, %class, "resuming a task kept from an earlier boot");
                 self.run_task(&class, NewTask { task, instance: kept.instance, body: kept.body, kept: true });
             } else {
-                tracing::error!(worker = %self.boot.node, %task, %class, "a kept task was named twice, or is one too many");
+                tracing::error!(worker = %self.boot.node, %task, %class, "cannot resume a kept task: it was reported twice or exceeds the task limit");
             }
         }
     }

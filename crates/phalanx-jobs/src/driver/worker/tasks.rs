@@ -1,4 +1,4 @@
-//! The tasks that run at a worker, from its driver's side: what waits for each of them, and how each is ended.
+//! The driver's side of a worker's running tasks: their input queues, and the ways to start and end them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -23,16 +23,16 @@ use crate::spans::Scope;
 use crate::transfer::{OutgoingTransfer, TRANSFERS_WAITING_MAX, Transfer};
 use crate::wire::{Instance, OnDisconnect, TaskId};
 
-/// A task that begins, or goes on.
+/// A task to start, or a kept task to resume.
 pub(super) struct NewTask {
     pub(super) task: TaskId,
     pub(super) instance: Option<Instance>,
     pub(super) body: Bytes,
-    /// Whether an earlier boot has begun it.
+    /// Whether the task was started by an earlier boot of the worker.
     pub(super) kept: bool,
 }
 
-/// A running task.
+/// The driver's channels and controls for one running task.
 struct TaskSlot {
     signals: Signals,
     transfers: Sender<Transfer>,
@@ -42,7 +42,7 @@ struct TaskSlot {
     abort: AbortHandle,
 }
 
-/// All of them, and what each is begun with.
+/// All running tasks of a worker, and the shared resources needed to start new ones.
 pub(super) struct RunningTasks {
     slots: BTreeMap<TaskId, TaskSlot>,
     pub(super) spans: Spans,
@@ -64,14 +64,14 @@ impl RunningTasks {
         Self { slots: BTreeMap::new(), spans, answers, spawn, shelving, lease: None }
     }
 
-    /// The worker has started, and these tasks go on: what others had beside them is of no use.
+    /// Releases the pinned inputs of all tasks except `tasks`. Called at startup with the kept tasks.
     pub(super) async fn keep_only(&self, tasks: BTreeSet<TaskId>) {
         if let Some(shelving) = &self.shelving {
             shelving.keep_only(tasks).await;
         }
     }
 
-    /// Hands a task to its handler, as the user's work.
+    /// Runs a task's handler on the threads reserved for user code.
     pub(super) fn begin(
         &mut self,
         job: Arc<dyn AnyJob>,
@@ -115,7 +115,7 @@ impl RunningTasks {
             .insert(task.clone(), TaskSlot { signals, transfers, outgoing, told_to_stop, deadlines, abort });
         self.spawn.spawn_user(Box::pin(async move {
             let end = handler.await.unwrap_or(TaskEnd::Stopped);
-            // Where the worker ends, the task's program may go on with what it has.
+            // If the worker is shutting down, the task's program may keep running and still need its input.
             let is_over = !ended.is_aborted() || is_told.load(Ordering::Relaxed);
             if let Some(held) = held.filter(|_| is_over) {
                 held.let_go();
@@ -127,16 +127,16 @@ impl RunningTasks {
         }));
     }
 
-    /// Tells a task something; gives it back where the task's queue is full.
+    /// Queues a signal for a task. Returns the signal as an error if the task's queue is full.
     pub(super) fn signal(&self, task: &TaskId, signal: ToTask) -> Result<(), ToTask> {
         self.slots.get(task).map_or(Ok(()), |slot| slot.signals.push(signal))
     }
 
-    /// Tells a task to stop until then.
+    /// Asks a task to stop by the deadline `at`.
     pub(super) fn stop(&self, task: &TaskId, at: Instant) {
         if let Some(slot) = self.slots.get(task) {
             slot.told_to_stop.store(true, Ordering::Relaxed);
-            // It has a place of its own.
+            // This cannot fail: the queue has a reserved slot for the stop signal.
             let _ = slot.signals.push(ToTask::Stop(at));
         }
     }
@@ -153,35 +153,39 @@ impl RunningTasks {
         self.slots.values().for_each(|slot| slot.deadlines.renew(lease));
     }
 
-    /// Ends a task now.
+    /// Kills a task immediately by dropping its future.
     pub(super) fn abort(&mut self, task: &TaskId) {
         if let Some(slot) = self.slots.remove(task) {
-            // Only the end of the worker leaves alone what outlives it.
+            // Mark the task as stopped so that its program ends too. Only worker shutdown leaves such
+            // programs running.
             slot.told_to_stop.store(true, Ordering::Relaxed);
             slot.abort.abort();
         }
     }
 
-    /// A task has ended by itself.
+    /// Removes a task whose handler has finished.
     pub(super) fn remove(&mut self, task: &TaskId) {
         self.slots.remove(task);
     }
 
-    /// The worker ends: the futures of all tasks are dropped. What has said that it outlives the worker goes on.
+    /// Drops the futures of all tasks at worker shutdown. Programs that were declared to outlive the worker
+    /// keep running.
     pub(super) fn leave_all(&mut self) {
         for (_, slot) in std::mem::take(&mut self.slots) {
             slot.abort.abort();
         }
     }
 
-    /// Tells all tasks how the worker is. One whose queue is full misses a change, and sees the next one.
+    /// Sends the worker's new status to all tasks. A task whose queue is full misses this change but sees the
+    /// next one.
     pub(super) fn tell_status(&self, status: NodeStatus) {
         for slot in self.slots.values() {
             let _ = slot.signals.push(ToTask::Status(status));
         }
     }
 
-    /// Carries a transfer into a task, or from it, if it was `checked` and the task has room for it; else the other end hears why not.
+    /// Starts a transfer to or from a task. If `checked` is an error or the task's transfer queue is full,
+    /// sends the reason for the refusal to the peer instead.
     pub(super) fn begin_transfer(&self, checked: Result<(), Reason>, begun: WorkerTransfer) {
         let WorkerTransfer { link, task, transfer, wanted, stream, .. } = begun;
         let slot = checked.and_then(|()| self.slots.get(&task).ok_or(Reason::NoSuchTask));
@@ -206,7 +210,7 @@ impl RunningTasks {
         let answers = self.answers.clone();
         self.spawn.spawn_bulk(Box::pin(async move {
             let bytes = carrying.await;
-            // A driver that has stopped has no link to keep.
+            // If the driver has stopped, it no longer needs to keep the link open for this transfer.
             let _ = answers.send(FromUser::TransferEnd { link, is_incoming, bytes }).await;
         }));
     }
@@ -218,7 +222,7 @@ async fn run(job: Arc<dyn AnyJob>, parts: TaskParts, body: Bytes, input: Option<
         Some(input) => input.take().await,
         None => Ok(None),
     };
-    // It begins now, and no span outlives its call.
+    // End the start span now: it covers only the start call, not the task's lifetime.
     if let Some(scope) = &parts.life.scope {
         scope.end(None);
     }

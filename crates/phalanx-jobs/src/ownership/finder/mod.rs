@@ -1,11 +1,13 @@
-//! The worker's search for its owner: whom to dial next, and how long to wait between rounds.
+//! A worker's search for its owner: which control node to dial next, and how long to back off between rounds.
 //!
-//! All workers of a lost control node search at the same moment. So each round waits for a random part of
-//! a window that doubles (*full jitter*, as in M. Brooker, "Exponential Backoff And Jitter", 2015): at most ten seconds
-//! in the first minute, when an owner is likely to be there, and up to thirty later.
+//! All workers of a failed control node search at the same time. Each round therefore waits for a random
+//! fraction of a window that doubles (*full jitter*, as in M. Brooker, "Exponential Backoff And Jitter",
+//! 2015). The window is at most 10 seconds during the first minute, when an owner is likely to be available,
+//! and at most 30 seconds afterwards.
 //!
-//! A control node to which thousands come lets them wait for their turn. So a control node that has answered is waited for, and no
-//! other one is dialled meanwhile; and a worker that was sent away comes back after a pause, which grows in the same way.
+//! A control node queues workers when thousands connect at once. So once a control node has responded, the
+//! worker waits for it and dials no other. A worker that is turned away retries after a backoff that grows in
+//! the same way.
 
 mod reach;
 mod target;
@@ -20,16 +22,16 @@ use self::target::Dialling;
 pub use self::target::{Dialled, Target};
 use crate::wire::Standby;
 
-/// The timing of the search.
+/// The timing of a worker's search for its owner.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FinderConfig {
-    /// The window of the second round; the first starts at once.
+    /// The backoff window before the second round of dials. The first round starts immediately.
     pub backoff_min: Duration,
-    /// The greatest window in the first minute.
+    /// The maximum backoff window during the first minute of a search.
     pub backoff_max: Duration,
-    /// The greatest window after it.
+    /// The maximum backoff window after the first minute of a search.
     pub backoff_max_later: Duration,
-    /// How long a control node that was reached may take to accept the worker or to name its owner.
+    /// How long a connected control node may take to claim the worker or redirect it to its owner.
     pub attach_timeout: Duration,
 }
 
@@ -44,25 +46,28 @@ impl Default for FinderConfig {
     }
 }
 
-/// How many dials run at one time: the last owner and both standbys, where none of them answers.
+/// The maximum number of concurrent dials: enough for the last owner and both standbys if none of them
+/// responds.
 const DIALS_MAX: usize = 3;
 
-/// How long a control node that is dialled has to answer before the next one is dialled too. One that is reached claims the worker
-/// or names its owner: a cluster to which thousands of workers come at one time, as after the loss of a control node, then has one or two
-/// handshakes for each, and not one for each of its nodes.
+/// How long a dialled control node has to respond before the next one is dialled as well.
+///
+/// Any node that is reached either claims the worker or redirects it. When thousands of workers connect at
+/// once, as after a control node fails, each therefore costs one or two handshakes rather than one per
+/// control node.
 const STAGGER: Duration = Duration::from_secs(2);
 
-/// How many discovered addresses are kept: each round tries them all.
+/// The maximum number of discovered addresses to keep. Each round tries all of them.
 const DISCOVERED_MAX: usize = 64;
 
-/// How many places that could not be reached are remembered: all that one round tries.
+/// The maximum number of failed addresses to remember: as many as one round tries.
 const FAILED_MAX: usize = DISCOVERED_MAX + 3;
 
-/// After how long a search is an old one.
+/// How long a search uses `backoff_max` before it switches to `backoff_max_later`.
 const YOUNG: Duration = Duration::from_secs(60);
 
-/// The search. Ask [`Finder::poll_dial`] after each call, and [`Finder::handle_timeout`] when
-/// [`Finder::poll_timeout`] has passed.
+/// The state machine of a worker's search for its owner. Call [`Finder::poll_dial`] after each input, and
+/// [`Finder::handle_timeout`] once the time from [`Finder::poll_timeout`] has passed.
 #[derive(Debug)]
 pub struct Finder {
     config: FinderConfig,
@@ -71,30 +76,33 @@ pub struct Finder {
     discovered: Vec<Address>,
     linked: BTreeSet<NodeId>,
     queue: VecDeque<Target>,
-    /// Whom the present owner is about to give the worker to: dialled beside it. At first the last owner.
+    /// The control node to dial first, even while the worker has an owner: the target of a redirect or
+    /// handover. Initially the last known owner.
     next_owner: Option<Target>,
     reach: Reach,
     dialling: Vec<Dialling>,
-    /// Where no control node could be reached since the worker had its last owner, the longest ago first. Others are dialled before.
+    /// The addresses at which dials have failed since the worker last had an owner, oldest first. They are
+    /// dialled after all others.
     failed: VecDeque<Address>,
-    /// Until then no other one of the queue is dialled; `None` while there is nothing to wait for.
+    /// The time before which no further queued target is dialled. `None` if there is no need to wait.
     staggered_until: Option<Instant>,
-    /// A control node was reached in this round, which has its time to claim the worker or to name its owner.
+    /// Whether a control node was reached in this round and is being given time to claim or redirect the
+    /// worker.
     is_heard: bool,
-    /// Since when the worker has had no owner; `None` while it has one.
+    /// When the worker lost its owner or started without one. `None` while it has an owner.
     orphan_since: Option<Instant>,
     rounds: u32,
     next_round_at: Option<Instant>,
-    /// The last round had no control node to ask.
+    /// Whether the last round had no control node to dial.
     was_empty: bool,
 }
 
 impl Finder {
-    /// A search that starts at once, with the owner of the worker's last process where that is known. The seed spreads the rounds of
-    /// different workers.
+    /// Creates a search that starts immediately, with `last_owner` from the worker's previous process if it
+    /// is known. `seed` provides the jitter that spreads out different workers' rounds.
     #[must_use]
     pub fn new(config: FinderConfig, seed: u64, now: Instant, last_owner: Option<Standby>) -> Self {
-        // What discovery finds meanwhile waits a moment, as for each one that is dialled.
+        // Give the last owner the usual head start before dialling discovered addresses.
         let staggered_until = last_owner.as_ref().map(|_| now + STAGGER);
         Self {
             config,
@@ -116,7 +124,8 @@ impl Finder {
         }
     }
 
-    /// The worker is owned: the search ends. `known` are the owner and its standbys, best first.
+    /// Ends the search because the worker has an owner. `known` lists the owner and its standbys in order of
+    /// preference.
     pub fn handle_owned(&mut self, known: Vec<Standby>) {
         self.known = known;
         self.orphan_since = None;
@@ -127,12 +136,12 @@ impl Finder {
         self.reach = Reach::default();
     }
 
-    /// Whom to dial has changed.
+    /// Updates the control nodes to dial if the owner is lost.
     pub fn handle_standbys(&mut self, known: Vec<Standby>) {
         self.known = known;
     }
 
-    /// The worker has no owner any more: the search starts at once.
+    /// Starts the search immediately because the worker has lost its owner.
     pub fn handle_orphaned(&mut self, now: Instant) {
         if self.orphan_since.is_none() {
             self.orphan_since = Some(now);
@@ -140,8 +149,8 @@ impl Finder {
         }
     }
 
-    /// A control node has named the owner: it is dialled next. While the worker has an owner, that goes on beside it; else the
-    /// round gets time to end well.
+    /// Handles a redirect by dialling `owner` next. If the worker has an owner, the dial runs alongside that
+    /// session. Otherwise the next round is postponed to give the dial time to succeed.
     pub fn handle_redirect(&mut self, now: Instant, owner: Standby) {
         self.known.retain(|known| known.node != owner.node);
         self.known.insert(0, owner.clone());
@@ -154,9 +163,9 @@ impl Finder {
         }
     }
 
-    /// Discovery has found these addresses. Those of before stay for as long as there is room: a worker whose control nodes
-    /// take other addresses again and again must find the present ones. A search that had no control node to ask starts its next
-    /// round at once where one of them is new.
+    /// Adds addresses that discovery found. Older addresses are kept only as capacity allows, so a worker
+    /// still finds control nodes whose addresses change often. If an address is new and the search had
+    /// nothing to dial, the next round starts immediately.
     pub fn handle_discovered(&mut self, now: Instant, addresses: impl IntoIterator<Item = Address>) {
         let before = std::mem::take(&mut self.discovered);
         let mut is_news = false;
@@ -178,7 +187,7 @@ impl Finder {
         }
     }
 
-    /// A link to a control node is up.
+    /// Records a new link to the control node `node`.
     pub fn handle_linked(&mut self, now: Instant, node: NodeId) {
         self.reach.handle_linked(&node);
         self.linked.insert(node);
@@ -188,12 +197,13 @@ impl Finder {
         }
     }
 
-    /// A link to a control node is lost.
+    /// Records that the link to the control node `node` was lost.
     pub fn handle_unlinked(&mut self, node: &NodeId) {
         self.linked.remove(node);
     }
 
-    /// The one that is dialled has answered, and is waited for; or that came to nothing, and another address of the target has its turn.
+    /// Records whether a dial in progress has had a response. If so, the search waits for it. `false` means
+    /// that the attempt failed after all and the target's next address is being tried.
     pub fn handle_answered(&mut self, target: &Target, is_answered: bool) {
         if let Some(dialling) = self.dialling.iter_mut().find(|dialling| dialling.target == *target) {
             dialling.is_answered = is_answered;
@@ -204,12 +214,12 @@ impl Finder {
         self.dialling.iter().any(|dialling| dialling.is_answered)
     }
 
-    /// A dial has ended.
+    /// Records the outcome of a finished dial.
     pub fn handle_dialled(&mut self, now: Instant, target: &Target, outcome: Dialled) {
         self.dialling.retain(|dialling| dialling.target != *target);
         self.staggered_until = None;
         if outcome != Dialled::Failed {
-            // This round is over. The link itself may be told later than its dial.
+            // This round is over. The link itself may be reported after the dial's outcome.
             self.is_heard = true;
             let pause = if outcome == Dialled::Busy { self.pause(now) } else { self.config.attach_timeout };
             self.next_round_at = self.orphan_since.map(|_| now + pause);
@@ -229,13 +239,14 @@ impl Finder {
         self.failed.drain(..surplus);
     }
 
-    /// The owner that the worker was sent to, when it cannot be reached: the control node that is linked is to be told. Again with
-    /// each word of it, and with each further dial that fails.
+    /// Returns the owner that the worker was redirected to if it is unreachable, so that the linked control
+    /// node can be informed. The owner is returned again after each further redirect to it and each further
+    /// failed dial.
     pub fn poll_out_of_reach(&mut self) -> Option<NodeId> {
         self.reach.poll_out_of_reach().filter(|_| self.orphan_since.is_some())
     }
 
-    /// Starts the next round when it is time.
+    /// Starts the next round of dials if it is due.
     pub fn handle_timeout(&mut self, now: Instant) {
         if self.orphan_since.is_none() {
             return;
@@ -247,7 +258,7 @@ impl Finder {
         if self.is_answered() || self.next_round_at.is_none_or(|at| now < at) {
             return;
         }
-        // The wait counts from the end of the slowest dial's patience, so that rounds do not pile up.
+        // Add the attach timeout to the backoff, so that slow dials finish first and rounds do not pile up.
         self.next_round_at = Some(now + self.pause(now) + self.config.attach_timeout);
         self.rounds += 1;
         self.is_heard = false;
@@ -255,7 +266,7 @@ impl Finder {
         self.was_empty = self.queue.is_empty();
     }
 
-    /// A random part of the window that there is after so many rounds.
+    /// Returns a random fraction of the backoff window for the current round.
     fn pause(&mut self, now: Instant) -> Duration {
         let age = self.orphan_since.map_or(Duration::ZERO, |since| now.saturating_duration_since(since));
         let most = if age < YOUNG { self.config.backoff_max } else { self.config.backoff_max_later };
@@ -263,12 +274,12 @@ impl Finder {
         window.mul_f64(self.fraction())
     }
 
-    /// Which control node to dial now, if any.
+    /// Returns the next control node to dial, if one is due.
     pub fn poll_dial(&mut self, now: Instant) -> Option<Target> {
         if self.dialling.len() >= DIALS_MAX {
             return None;
         }
-        // Two links to one node are one too many.
+        // Avoid opening two links to the same node.
         let next_owner = self.next_owner.take().filter(|owner| !self.is_dialling(owner));
         let target = next_owner.or_else(|| self.next_of_queue(now))?;
         self.dialling.push(Dialling { target: target.clone(), is_answered: false });
@@ -293,7 +304,7 @@ impl Finder {
         None
     }
 
-    /// When to call [`Finder::handle_timeout`].
+    /// Returns when to call [`Finder::handle_timeout`].
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Instant> {
         if self.is_answered() {
@@ -313,7 +324,7 @@ impl Finder {
             .filter(|address| !self.known.iter().any(|known| known.addresses.iter().any(|at| at == *address)))
             .cloned()
             .collect();
-        // Fisher and Yates: all workers that were told the same list would otherwise dial the same first one.
+        // Fisher-Yates shuffle. Otherwise all workers with the same list would dial the same node first.
         for at in (1..discovered.len()).rev() {
             let other = (self.next_random() % (at as u64 + 1)) as usize;
             discovered.swap(at, other);
@@ -322,7 +333,7 @@ impl Finder {
             .extend(discovered.into_iter().map(|address| Target { node: None, addresses: vec![address] }));
         let failed =
             |target: &Target| self.failed.iter().rposition(|address| target.addresses.contains(address));
-        // Stable: the others stay as they were, before all that failed.
+        // The sort is stable, so targets that have not failed keep their order and come first.
         self.queue.make_contiguous().sort_by_key(failed);
     }
 
@@ -330,7 +341,7 @@ impl Finder {
         (self.next_random() >> 11) as f64 / (1u64 << 53) as f64
     }
 
-    /// SplitMix64 (Steele, Lea and Flood, 2014): spreading needs no more.
+    /// Returns the next SplitMix64 value (Steele, Lea and Flood, 2014), which is good enough for jitter.
     fn next_random(&mut self) -> u64 {
         self.random = self.random.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut mixed = self.random;

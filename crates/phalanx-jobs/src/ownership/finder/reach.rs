@@ -1,39 +1,41 @@
-//! Whether the worker reaches the owner that it was sent to: of one that it does not, the control node that is linked is told.
+//! Tracks whether a worker can reach the owner that it was redirected to, so that an unreachable owner can be
+//! reported to the linked control node.
 
 use phalanx_base::NodeId;
 
-/// How many dials of the owner fail before it counts as out of reach: one may be lost by chance, or come while it starts.
+/// The number of failed dials after which the owner counts as unreachable. A single dial may fail by chance
+/// or because the owner is still starting.
 const OWNER_DIALS_FAILED: u32 = 2;
 
-/// The owner that was named, and what has become of the dials.
+/// The results of dialling the owner named in the latest redirect.
 #[derive(Debug, Default)]
 pub(super) struct Reach {
-    /// The owner that was named last, and how often it could not be dialled since.
+    /// The owner named in the latest redirect, and the number of failed dials to it.
     named: Option<(NodeId, u32)>,
-    /// Who was dialled in vain last, if it was not the one that was named.
+    /// The latest control node that could not be dialled, other than the redirect's target.
     unreached: Option<NodeId>,
-    /// It is out of reach, and no control node has been told.
+    /// The unreachable owner, if it has not yet been reported to a control node.
     out_of_reach: Option<NodeId>,
 }
 
 impl Reach {
-    /// A control node has named the owner, to which there is no link.
+    /// Handles a redirect to an owner to which the worker has no link.
     pub(super) fn handle_named(&mut self, owner: &NodeId) {
         if self.named.as_ref().is_none_or(|(named, _)| named != owner) {
-            // Its dial may have failed before it was named, as that of a last owner that has died.
+            // A dial may have failed before the redirect, for example if the previous owner has died.
             let failed = u32::from(self.unreached.as_ref() == Some(owner));
             self.named = Some((owner.clone(), failed));
         }
         self.note_out_of_reach();
     }
 
-    /// A link to a control node is up.
+    /// Clears the recorded failures of `node`, which is now linked.
     pub(super) fn handle_linked(&mut self, node: &NodeId) {
         self.named.take_if(|(named, _)| named == node);
         self.unreached.take_if(|unreached| unreached == node);
     }
 
-    /// A control node could not be dialled.
+    /// Records a failed dial to a control node.
     pub(super) fn handle_unreached(&mut self, node: Option<&NodeId>) {
         match &mut self.named {
             Some((named, failed)) if node == Some(named) => {
@@ -49,7 +51,7 @@ impl Reach {
         self.out_of_reach = failed.map(|(named, _)| named.clone());
     }
 
-    /// The owner that is out of reach, where no control node has been told since.
+    /// Returns the unreachable owner if it has not been reported yet.
     pub(super) fn poll_out_of_reach(&mut self) -> Option<NodeId> {
         self.out_of_reach.take()
     }

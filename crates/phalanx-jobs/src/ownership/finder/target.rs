@@ -1,4 +1,4 @@
-//! A control node to dial, and what becomes of the dial.
+//! The target and the outcome of a dial to a control node.
 
 use phalanx_base::{Address, NodeId};
 
@@ -7,15 +7,16 @@ use crate::wire::Standby;
 /// A control node to dial.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Target {
-    /// Which node, if that is known before.
+    /// The control node's name, if it is known before connecting.
     pub node: Option<NodeId>,
-    /// Where, in this order.
+    /// The addresses to try, in order.
     pub addresses: Vec<Address>,
 }
 
 impl Target {
-    /// Whether both lead to the same node, as far as can be known before. Two control nodes may have an address in common, such as a
-    /// virtual one, or that of their machines behind different routers: where both names are known, these alone decide.
+    /// Returns whether both targets appear to lead to the same node. If both names are known, only the names
+    /// are compared, because two control nodes can share an address: a virtual one, or the same private
+    /// address behind different routers.
     pub(super) fn meets(&self, other: &Self) -> bool {
         match (&self.node, &other.node) {
             (Some(node), Some(other)) => node == other,
@@ -30,21 +31,21 @@ impl From<Standby> for Target {
     }
 }
 
-/// A dial that is under way.
+/// A dial in progress.
 #[derive(Debug)]
 pub(super) struct Dialling {
     pub(super) target: Target,
-    /// The peer lives, and will let the worker in or send it away.
+    /// Whether the peer has responded, so that it will either admit or reject the worker.
     pub(super) is_answered: bool,
 }
 
-/// What has become of a dial.
+/// The outcome of a dial to a control node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Dialled {
-    /// There is a link.
+    /// A link was established.
     Reached,
-    /// The node has too much to do.
+    /// The control node is overloaded and turned the worker away.
     Busy,
-    /// No control node can be reached there, or the one that is there wants no link.
+    /// No control node could be reached at the target, or the node refused the link.
     Failed,
 }

@@ -1,4 +1,4 @@
-//! Whom a worker dials, and when.
+//! Tests of which control nodes a worker dials, and when.
 #![allow(clippy::disallowed_methods)]
 
 use super::*;
@@ -16,7 +16,7 @@ fn standby(name: &str, port: u16) -> Standby {
     Standby { node: id(name), addresses: AddressList::from(address(port)) }
 }
 
-/// The first dial to this node has ended, or one of an address where no node was expected.
+/// Finishes the first pending dial to `node`, or to an unnamed address if `node` is `None`.
 fn ended(finder: &mut Finder, now: Instant, node: Option<&str>, outcome: Dialled) {
     let node = node.map(id);
     let dialling = finder.dialling.iter().find(|dialling| dialling.target.node == node);
@@ -39,11 +39,15 @@ fn an_orphan_dials_its_last_owner_and_the_standbys_first() {
     finder.handle_timeout(now);
     assert_eq!(dialled(&mut finder, now), [Some("a".to_owned())]);
     ended(&mut finder, now, Some("a"), Dialled::Failed);
-    assert_eq!(dialled(&mut finder, now), [Some("b".to_owned())], "at once where one has failed");
+    assert_eq!(
+        dialled(&mut finder, now),
+        [Some("b".to_owned())],
+        "a failed dial starts the next one immediately"
+    );
     let now = now + STAGGER;
     assert_eq!(finder.poll_timeout(), Some(now));
     finder.handle_timeout(now);
-    assert_eq!(dialled(&mut finder, now), [None], "beside one who does not answer");
+    assert_eq!(dialled(&mut finder, now), [None], "the next dial overlaps one that gets no response");
 }
 
 #[test]
@@ -57,14 +61,18 @@ fn the_owner_of_the_last_process_comes_before_whom_discovery_finds() {
     finder.handle_timeout(now);
     assert_eq!(dialled(&mut finder, now), []);
     ended(&mut finder, now, Some("a"), Dialled::Failed);
-    assert_eq!(dialled(&mut finder, now), [None], "at once where it has failed");
+    assert_eq!(dialled(&mut finder, now), [None], "a failed dial starts the next one immediately");
 
     let mut finder = Finder::new(FinderConfig::default(), 1, now, Some(standby("a", 1)));
     finder.handle_discovered(now, found);
     finder.handle_timeout(now);
     assert_eq!(dialled(&mut finder, now), [Some("a".to_owned())]);
     finder.handle_timeout(now + STAGGER);
-    assert_eq!(dialled(&mut finder, now + STAGGER), [None], "beside it where it says nothing");
+    assert_eq!(
+        dialled(&mut finder, now + STAGGER),
+        [None],
+        "the next dial overlaps one that gets no response"
+    );
 }
 
 #[test]
@@ -80,7 +88,11 @@ fn a_last_owner_that_has_died_is_out_of_reach_once_the_standby_names_it() {
     }
     finder.handle_linked(now, id("b"));
     finder.handle_redirect(now, standby("a", 1));
-    assert_eq!(dialled(&mut finder, now), [Some("a".to_owned())], "nobody else while somebody was reached");
+    assert_eq!(
+        dialled(&mut finder, now),
+        [Some("a".to_owned())],
+        "no other node is dialled once one was reached"
+    );
     ended(&mut finder, now, Some("a"), Dialled::Failed);
     assert_eq!(finder.poll_out_of_reach(), Some(id("a")));
 }
@@ -92,7 +104,8 @@ fn control_nodes_with_an_address_in_common_are_dialled_each() {
         Standby { node: id(name), addresses }
     };
     let (first, second, third) = (Some("a".to_owned()), Some("b".to_owned()), Some("c".to_owned()));
-    // Each behind a router of its own, in private networks that use the same addresses; then all behind one virtual address.
+    // First each node is behind its own router with the same private address. Then all are behind one virtual
+    // address.
     let ports: [[&[u16]; 3]; 2] = [[&[1, 9], &[2, 9], &[3, 9]], [&[9], &[9], &[9]]];
     for [a, b, c] in ports {
         let now = Instant::now();
@@ -107,7 +120,7 @@ fn control_nodes_with_an_address_in_common_are_dialled_each() {
             assert_eq!(
                 dialled(&mut finder, now),
                 std::slice::from_ref(next),
-                "beside those that do not answer"
+                "the next dial overlaps those that get no response"
             );
         }
 
@@ -117,10 +130,10 @@ fn control_nodes_with_an_address_in_common_are_dialled_each() {
         assert_eq!(
             dialled(&mut finder, now),
             std::slice::from_ref(&second),
-            "also one that is named meanwhile"
+            "a redirect's target is dialled as well"
         );
         finder.handle_redirect(now, node("b", c));
-        assert_eq!(dialled(&mut finder, now), [], "but none twice, wherever it is said to be");
+        assert_eq!(dialled(&mut finder, now), [], "no node is dialled twice, even at another address");
     }
 }
 
@@ -157,21 +170,21 @@ fn an_owner_that_two_dials_have_not_reached_is_out_of_reach_until_there_is_a_lin
     ended(&mut finder, now, Some("a"), Dialled::Failed);
     ended(&mut finder, now, Some("c"), Dialled::Failed);
     ended(&mut finder, now, None, Dialled::Failed);
-    assert_eq!(finder.poll_out_of_reach(), None, "the others were not named");
+    assert_eq!(finder.poll_out_of_reach(), None, "failed dials to other nodes do not count");
     ended(&mut finder, now, Some("a"), Dialled::Failed);
     assert_eq!(finder.poll_out_of_reach(), Some(id("a")));
-    assert_eq!(finder.poll_out_of_reach(), None, "it is said once");
+    assert_eq!(finder.poll_out_of_reach(), None, "the owner is reported only once");
     finder.handle_redirect(now, standby("a", 1));
-    assert_eq!(finder.poll_out_of_reach(), Some(id("a")), "and again to whoever names it again");
+    assert_eq!(finder.poll_out_of_reach(), Some(id("a")), "another redirect reports the owner again");
     finder.handle_linked(now, id("a"));
     finder.handle_unlinked(&id("a"));
     finder.handle_redirect(now, standby("a", 1));
-    assert_eq!(finder.poll_out_of_reach(), None, "it was there since");
+    assert_eq!(finder.poll_out_of_reach(), None, "a link resets the failure count");
     for _ in 0..2 {
         ended(&mut finder, now, Some("a"), Dialled::Failed);
     }
     finder.handle_owned(vec![standby("b", 2)]);
-    assert_eq!(finder.poll_out_of_reach(), None, "whoever has an owner needs no other one");
+    assert_eq!(finder.poll_out_of_reach(), None, "a worker with an owner reports nothing");
 }
 
 #[test]
@@ -184,15 +197,15 @@ fn addresses_that_were_found_are_dialled_one_after_the_other_until_somebody_is_r
     assert_eq!(finder.poll_timeout(), Some(now + STAGGER));
     let now = now + STAGGER;
     finder.handle_timeout(now);
-    assert_eq!(dialled(&mut finder, now), [None], "beside the first one");
+    assert_eq!(dialled(&mut finder, now), [None], "the second dial overlaps the first");
     ended(&mut finder, now, None, Dialled::Failed);
-    assert_eq!(dialled(&mut finder, now), [None], "at once where one has failed");
+    assert_eq!(dialled(&mut finder, now), [None], "a failed dial starts the next one immediately");
     ended(&mut finder, now, None, Dialled::Reached);
-    assert_eq!(dialled(&mut finder, now), [], "whoever was reached says who the owner is");
+    assert_eq!(dialled(&mut finder, now), [], "dialling pauses once a node was reached");
     finder.handle_linked(now, id("a"));
     let now = finder.poll_timeout().unwrap();
     finder.handle_timeout(now);
-    assert_eq!(dialled(&mut finder, now), [None], "or has had its time");
+    assert_eq!(dialled(&mut finder, now), [None], "dialling resumes after the attach timeout");
 }
 
 #[test]
@@ -239,7 +252,7 @@ fn what_is_found_last_is_never_crowded_out() {
         assert!(finder.discovered.contains(&address(present)), "{present}");
     }
     finder.handle_discovered(now, []);
-    assert_eq!(finder.discovered.len(), DISCOVERED_MAX, "an empty answer takes nothing");
+    assert_eq!(finder.discovered.len(), DISCOVERED_MAX, "an empty result removes no address");
 }
 
 #[test]
@@ -260,7 +273,8 @@ fn rounds_wait_no_longer_than_their_window() {
     }
 }
 
-/// A worker that has lost its owner knows two control nodes, and the first one, which it dials, has answered.
+/// Returns a finder for a worker that has lost its owner and knows two control nodes. The first was dialled
+/// and has responded.
 fn answered() -> (Finder, Instant, Target) {
     let now = Instant::now();
     let mut finder = Finder::new(FinderConfig::default(), 1, now, None);
@@ -281,7 +295,11 @@ fn whoever_has_answered_is_waited_for() {
     assert_eq!(finder.poll_dial(later), None);
     finder.handle_dialled(later, &first, Dialled::Failed);
     finder.handle_timeout(later);
-    assert_eq!(dialled(&mut finder, later), [Some("b".to_owned())], "at once where it came to nothing");
+    assert_eq!(
+        dialled(&mut finder, later),
+        [Some("b".to_owned())],
+        "a failed dial starts the next one immediately"
+    );
 }
 
 #[test]
@@ -310,5 +328,5 @@ fn a_node_that_has_too_much_to_do_is_left_alone_and_another_one_is_asked_next() 
         let pause = finder.poll_timeout().unwrap() - now;
         assert!(pause <= config.backoff_max, "{pause:?}");
     }
-    assert_eq!(finder.poll_out_of_reach(), None, "it can be reached");
+    assert_eq!(finder.poll_out_of_reach(), None, "a busy node is not unreachable");
 }
