@@ -1,4 +1,5 @@
-//! What the texts of addresses and labels mean, as two tables: `cargo run -p phalanx-base --example texts`.
+//! Parses sample addresses and labels and prints the results as two tables:
+//! `cargo run -p phalanx-base --example texts`.
 
 use phalanx_base::{Address, Labels};
 
@@ -43,7 +44,7 @@ fn print_address(text: &str, address: &Address) {
 }
 
 fn print_labels(text: &str, labels: &Labels) {
-    // The text stands in the first line only.
+    // Print the input text only in the first row.
     let mut text = text;
     for item in labels.items() {
         println!("{text:<48} {}", item.name());

@@ -1,4 +1,4 @@
-//! Several addresses of one node, best first: `phalanx://10.0.0.5:7000,phalanx://[2001:db8::5]:7000`.
+//! A node's addresses in order of preference: `phalanx://10.0.0.5:7000,phalanx://[2001:db8::5]:7000`.
 
 use std::fmt;
 use std::str::FromStr;
@@ -7,41 +7,41 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Address, AddressError};
 
-/// Several addresses of one node, best first; may be empty.
+/// The addresses of one node, in order of preference. The list may be empty.
 ///
-/// As a text they are separated by commas, and white space around each is dropped. On the wire a list is its
-/// text.
+/// In the text format, commas separate the addresses and whitespace around each is ignored. The list is
+/// serialized as this text.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct AddressList(Vec<Address>);
 
-/// Why something is not an [`AddressList`].
+/// An error from parsing or constructing an [`AddressList`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AddressListError {
-    /// There are more than [`AddressList::LENGTH_MAX`].
-    #[error("a node has at most {} addresses: leave the others out", AddressList::LENGTH_MAX)]
+    /// The list has more than [`AddressList::LENGTH_MAX`] addresses.
+    #[error("too many addresses: a node can have at most {}", AddressList::LENGTH_MAX)]
     TooMany,
-    /// One of them is wrong.
+    /// An address in the list is invalid.
     #[error("address {number} of the list: {reason}")]
     Address {
-        /// Which one, counted from 1.
+        /// The 1-based position of the invalid address in the list.
         number: usize,
-        /// What is wrong with it; positions are bytes of the whole list.
+        /// The reason why the address is invalid. Byte offsets refer to the whole list.
         reason: AddressError,
     },
 }
 
 impl AddressList {
-    /// The greatest number of addresses: every address is dialled in turn, and the list travels with its node's
-    /// entry in the roster.
+    /// The maximum number of addresses in a list. The limit exists because each address is dialed in turn,
+    /// and the list is sent with the node's roster entry.
     pub const LENGTH_MAX: usize = 16;
 
-    /// A list of these addresses, in this order.
+    /// Creates a list of the given addresses, keeping their order.
     ///
     /// # Errors
-    /// [`AddressListError::TooMany`] where there are more than [`AddressList::LENGTH_MAX`].
+    /// Returns [`AddressListError::TooMany`] if there are more than [`AddressList::LENGTH_MAX`] addresses.
     pub fn new(addresses: impl IntoIterator<Item = Address>) -> Result<Self, AddressListError> {
-        // One more than the cap is enough to know that there are too many, however long the input is.
+        // Taking one more than the limit detects an overflow without consuming an unbounded iterator.
         let list: Vec<Address> = addresses.into_iter().take(Self::LENGTH_MAX + 1).collect();
         if list.len() > Self::LENGTH_MAX {
             return Err(AddressListError::TooMany);
@@ -49,24 +49,24 @@ impl AddressList {
         Ok(Self(list))
     }
 
-    /// The addresses, best first.
+    /// Iterates over the addresses in order of preference.
     pub fn iter(&self) -> std::slice::Iter<'_, Address> {
         self.0.iter()
     }
 
-    /// The addresses, best first.
+    /// Returns the addresses in order of preference.
     #[must_use]
     pub fn as_slice(&self) -> &[Address] {
         &self.0
     }
 
-    /// How many there are.
+    /// Returns the number of addresses.
     #[must_use]
     pub fn len(&self) -> usize {
         self.0.len()
     }
 
-    /// Whether there is none.
+    /// Returns whether the list has no addresses.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
@@ -183,7 +183,8 @@ mod tests {
         assert_eq!(refusal(",a"), empty(1, 0));
         assert_eq!(
             refusal("a, b;c=d").to_string(),
-            "address 2 of the list: unknown parameter \"c\" at byte 5: this version knows \"transport\" only"
+            "address 2 of the list: unknown parameter \"c\" at byte 5: this version supports only \
+             \"transport\""
         );
     }
 

@@ -1,8 +1,8 @@
-//! The machine in an address: an IP address or a DNS name.
+//! The host of an address: an IP address or a DNS name.
 //!
-//! A name is checked here, once and completely, so that the holder of a [`DnsName`] can hand it to a resolver
-//! or to TLS without asking again. What looks like a number but is no IPv4 address (`10.0.0.256`, `1.2.3`) is
-//! refused instead of being looked up: some resolvers read such texts as addresses that no user meant.
+//! Names are fully validated here, so a [`DnsName`] can be passed to a resolver or to TLS without further
+//! checks. A name that looks numeric but is not an IPv4 address (`10.0.0.256`, `1.2.3`) is rejected instead
+//! of looked up, because some resolvers interpret it as an unintended address.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -10,10 +10,10 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-/// The machine in an [`Address`](crate::Address).
+/// The host of an [`Address`](crate::Address).
 ///
-/// As a text an IPv6 address stands in brackets: `[::1]`. Zone ids (`fe80::1%eth0`) are refused, because they
-/// mean something on one machine only while addresses travel.
+/// An IPv6 address is written in brackets: `[::1]`. Zone IDs (`fe80::1%eth0`) are rejected because they are
+/// local to one machine, and addresses are sent to other nodes.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub enum Host {
@@ -23,61 +23,65 @@ pub enum Host {
     Name(DnsName),
 }
 
-/// A host name after RFC 1123: labels of letters, digits and inner hyphens with dots between them, in lower
-/// case. Underscores are allowed behind the first letter, since Docker names services so (`stack_control`).
+/// An RFC 1123 host name, stored in lower case: dot-separated labels of letters, digits and inner hyphens.
+/// Underscores are allowed after a label's first character, because Docker uses them in service names
+/// (`stack_control`).
 ///
-/// A final dot, which keeps a resolver from trying its search list, is allowed and kept.
+/// A trailing dot, which stops a resolver from trying its search list, is allowed and preserved.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct DnsName(String);
 
-/// Why a text is not a [`Host`] or a [`DnsName`]. Positions are bytes from the start of the host.
+/// An error from parsing a [`Host`] or a [`DnsName`]. Positions are byte offsets into the host.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum HostError {
-    /// There is no host.
+    /// The host is empty.
     #[error("the host is empty: give an IPv4 address, an [IPv6] address or a name")]
     Empty,
-    /// The name is longer than [`DnsName::LENGTH_MAX`], its final dot not counted.
-    #[error("a host name of {length} bytes is longer than {}", DnsName::LENGTH_MAX)]
+    /// The name is longer than [`DnsName::LENGTH_MAX`], excluding a trailing dot.
+    #[error("the host name is {length} bytes long; the limit is {}", DnsName::LENGTH_MAX)]
     TooLong {
-        /// Its length in bytes.
+        /// The length of the name in bytes.
         length: usize,
     },
-    /// Two dots meet, or the name begins with one.
-    #[error("nothing stands before the dot at byte {at} of the host")]
+    /// The name starts with a dot or contains two consecutive dots.
+    #[error("empty label before the dot at byte {at} of the host")]
     EmptyLabel {
-        /// Where the label should be.
+        /// The byte offset of the empty label.
         at: usize,
     },
-    /// A part between dots is longer than [`DnsName::LABEL_LENGTH_MAX`].
-    #[error("the part at byte {at} of the host has {length} bytes, more than {}", DnsName::LABEL_LENGTH_MAX)]
+    /// A dot-separated label is longer than [`DnsName::LABEL_LENGTH_MAX`].
+    #[error(
+        "the label at byte {at} of the host is {length} bytes long; the limit is {}",
+        DnsName::LABEL_LENGTH_MAX
+    )]
     LabelTooLong {
-        /// Where the part begins.
+        /// The byte offset of the label.
         at: usize,
-        /// Its length in bytes.
+        /// The length of the label in bytes.
         length: usize,
     },
-    /// A part between dots begins or ends with a hyphen.
-    #[error("the hyphen at byte {at} of the host begins or ends a part of the name")]
+    /// A dot-separated label starts or ends with a hyphen.
+    #[error("invalid hyphen at byte {at} of the host: a label cannot start or end with one")]
     EdgeHyphen {
-        /// Where the hyphen is.
+        /// The byte offset of the hyphen.
         at: usize,
     },
-    /// A character that no host may have.
+    /// The host contains a character that is not allowed.
     #[error("{found:?} at byte {at} of the host: only a-z, 0-9, '-', '.' and an inner '_' are allowed")]
     Forbidden {
-        /// The character.
+        /// The invalid character.
         found: char,
-        /// Where it is.
+        /// The byte offset of the invalid character.
         at: usize,
     },
-    /// The last part is a number, but the whole is no IPv4 address.
+    /// The last label is numeric, but the host is not a valid IPv4 address.
     #[error("the host ends in a number but is not an IPv4 address: write four numbers up to 255, or a name")]
     NotIpv4,
-    /// What stands in the brackets is no IPv6 address.
-    #[error("what stands in the brackets is not an IPv6 address (zone ids are not allowed)")]
+    /// The text in brackets is not an IPv6 address.
+    #[error("the text in brackets is not an IPv6 address (zone IDs are not allowed)")]
     NotIpv6,
-    /// An IPv6 address without brackets.
+    /// An IPv6 address is missing its brackets.
     #[error("an IPv6 address needs brackets: write [::1], not ::1")]
     Ipv6WithoutBrackets,
 }
@@ -97,7 +101,7 @@ impl Host {
         DnsName::new(text).map(Self::Name)
     }
 
-    /// The IP address, where this is one.
+    /// Returns the IP address, or `None` if the host is a DNS name.
     #[must_use]
     pub fn ip(&self) -> Option<IpAddr> {
         match self {
@@ -108,15 +112,16 @@ impl Host {
 }
 
 impl DnsName {
-    /// The greatest length in bytes without a final dot (RFC 1035: 255 on the wire).
+    /// The maximum length of a name in bytes, excluding a trailing dot (RFC 1035 allows 255 bytes in wire
+    /// format).
     pub const LENGTH_MAX: usize = 253;
-    /// The greatest length of a part between dots, in bytes (RFC 1035).
+    /// The maximum length of a dot-separated label in bytes (RFC 1035).
     pub const LABEL_LENGTH_MAX: usize = 63;
 
-    /// Checks a name and takes it in lower case.
+    /// Validates a host name and converts it to lower case.
     ///
     /// # Errors
-    /// [`HostError`] says what is wrong and where.
+    /// Returns a [`HostError`] with the cause and position if the name is invalid.
     pub fn new(name: &str) -> Result<Self, HostError> {
         let relative = name.strip_suffix('.').unwrap_or(name);
         if name.is_empty() {
@@ -138,16 +143,16 @@ impl DnsName {
         Ok(Self(name.to_ascii_lowercase()))
     }
 
-    /// The name, in lower case.
+    /// Returns the name in lower case.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
     }
 }
 
-/// Checks one part between dots, which begins at byte `at` of the name.
+/// Validates one dot-separated label, which starts at byte `at` of the name.
 fn check_label(label: &str, at: usize) -> Result<(), HostError> {
-    // In front, an underscore makes the name of a service, which has no address: `_phalanx._udp`.
+    // A leading underscore denotes a service name such as `_phalanx._udp`, which has no address.
     let allowed = |at: usize, c: char| c.is_ascii_alphanumeric() || c == '-' || (c == '_' && at > 0);
     if let Some((inside, found)) = label.char_indices().find(|(at, c)| !allowed(*at, *c)) {
         return Err(HostError::Forbidden { found, at: at + inside });

@@ -1,7 +1,7 @@
-//! Who a node is: its stable name, the boot it is in, and the fence that a worker issues.
+//! Node identity: the stable name, the current boot, and the fence that a worker issues.
 //!
-//! A name outlives restarts, a generation does not; the two together name one boot. Placement looks at names only, so
-//! that a restart moves nothing, while everything that must not survive a restart is stamped with the generation.
+//! A name survives restarts and a generation does not. Together they identify one boot. Placement uses only
+//! names, so a restart moves nothing. State that must not survive a restart is tagged with the generation.
 
 use std::cell::RefCell;
 use std::cmp::Ordering;
@@ -13,45 +13,46 @@ use std::sync::Arc;
 use serde::de::{self, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// The alphabet of RFC 4648 base32, in lower case: no two letters of it differ by case only.
+/// The RFC 4648 base32 alphabet in lower case. No two of its characters differ only by case.
 const BASE32: &[u8; 32] = b"abcdefghijklmnopqrstuvwxyz234567";
 
-/// The short, stable name of a node: 1 to 64 of `a-z A-Z 0-9 . _ -`, chosen by the user or generated.
+/// The short, stable name of a node: 1 to 64 characters from `a-z A-Z 0-9 . _ -`, chosen by the user or
+/// generated.
 ///
 /// Cheap to clone. Ordered by bytes, which breaks ties the same way on every node.
 #[derive(Clone)]
 pub struct NodeId(Arc<str>);
 
-/// Why a text is not a [`NodeId`].
+/// An error from parsing a [`NodeId`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NodeIdError {
-    /// The text is empty.
+    /// The node ID is empty.
     #[error("a node id is empty: give it 1 to {} characters", NodeId::LENGTH_MAX)]
     Empty,
     /// The text has more than [`NodeId::LENGTH_MAX`] bytes.
-    #[error("a node id of {length} bytes is longer than {}", NodeId::LENGTH_MAX)]
+    #[error("the node id is {length} bytes long; the limit is {}", NodeId::LENGTH_MAX)]
     TooLong {
-        /// Its length in bytes.
+        /// The length of the rejected ID in bytes.
         length: usize,
     },
-    /// The text holds a character that no node id may have.
+    /// The text contains a character that is not allowed in a node ID.
     #[error("{found:?} at byte {at} of a node id: only a-z, A-Z, 0-9, '.', '_' and '-' are allowed")]
     Forbidden {
-        /// The character.
+        /// The invalid character.
         found: char,
-        /// Its position in bytes.
+        /// The byte offset of the invalid character.
         at: usize,
     },
 }
 
 impl NodeId {
-    /// The greatest length in bytes: the id travels in every gossip packet.
+    /// The maximum length of a node ID in bytes. IDs are short because every gossip packet carries one.
     pub const LENGTH_MAX: usize = 64;
 
-    /// Checks a name and takes it.
+    /// Validates `name` and creates a node ID from it.
     ///
     /// # Errors
-    /// [`NodeIdError`] says what is wrong and where.
+    /// Returns a [`NodeIdError`] if the name is empty, is too long or contains an invalid character.
     pub fn new(name: &str) -> Result<Self, NodeIdError> {
         if name.is_empty() {
             return Err(NodeIdError::Empty);
@@ -66,7 +67,7 @@ impl NodeId {
         }
     }
 
-    /// The generated form: 128 random bits as 26 letters of base32.
+    /// Generates a node ID by encoding 128 random bits as 26 base32 characters.
     #[must_use]
     pub fn from_bits(bits: u128) -> Self {
         let name: String =
@@ -74,14 +75,14 @@ impl NodeId {
         Self(name.into())
     }
 
-    /// The name.
+    /// Returns the node ID as a string slice.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
     }
 }
 
-// The ids of one table are often clones of one another, which is seen faster than that their bytes are equal.
+// IDs in one table are often clones of each other, and comparing pointers is faster than comparing bytes.
 impl PartialEq for NodeId {
     fn eq(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.0, &other.0) || self.0 == other.0
@@ -120,12 +121,12 @@ impl<'de> Deserialize<'de> for NodeId {
     }
 }
 
-/// Takes a name as it lies in the input.
+/// A serde visitor that reads a [`NodeId`] from a borrowed string.
 struct NameVisitor;
 
 thread_local! {
-    /// The name that this thread has read last. One comes with each call and each answer, mostly the same: so it is neither
-    /// checked nor copied again.
+    /// The node ID that this thread deserialized last. Every call and response carries an ID, usually the
+    /// same one, so caching it avoids validating and copying it again.
     static LAST: RefCell<Option<NodeId>> = const { RefCell::new(None) };
 }
 
@@ -179,47 +180,48 @@ impl fmt::Debug for NodeId {
     }
 }
 
-/// A number that grows at every start of a node; with the [`NodeId`] it names one boot.
+/// A number that increases each time a node starts. Together with the [`NodeId`], it identifies one boot.
 ///
-/// The upper 48 bits are Unix milliseconds, or a second more than the last stored value where the clock went back; the
-/// lower 16 are random, so that two boots which share a store that was lost still differ.
+/// The upper 48 bits are Unix milliseconds, or the last stored value plus one second if the clock went
+/// backward. The lower 16 bits are random, so that two boots still differ if the stored value was lost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Generation(u64);
 
 impl Generation {
-    /// How much later a boot is than the last one where the clock went back. Event numbers have room by it: a thousand for each
-    /// millisecond.
+    /// The milliseconds added to the previous boot's time if the clock went backward. The step leaves space
+    /// for the previous boot's event numbers, 1,000 per millisecond.
     const STEP_MS: u64 = 1_000;
 
-    /// The generation of a boot that starts at `unix_ms`, after the `last` one that was stored.
+    /// Returns the generation of a boot that starts at `unix_ms`, given the `last` stored generation.
     #[must_use]
     pub fn next(unix_ms: u64, last: Option<Generation>, random: u16) -> Self {
         let last_ms = last.map_or(0, Generation::unix_ms);
         let ms = if last.is_none() || unix_ms > last_ms { unix_ms } else { last_ms + Self::STEP_MS };
-        // No clock shows the year 10889, but a peer may claim any number.
+        // A real clock cannot overflow this before the year 10889, but a peer can send any number.
         ms.checked_mul(1 << 16).map_or(Self(u64::MAX), |upper| Self(upper | u64::from(random)))
     }
 
-    /// The smallest generation above this one: what a node takes after a peer says that it knows this one already.
+    /// Returns the smallest greater generation. A node switches to it when a peer reports that it has already
+    /// seen the current one.
     #[must_use]
     pub fn after(self) -> Self {
         Self(self.0.saturating_add(1))
     }
 
-    /// When the boot began, in milliseconds since the Unix epoch; later than that where a boot before it says so, since it
-    /// is greater for each boot of a node that has stored the one before.
+    /// Returns the boot's start time in milliseconds since the Unix epoch. The value is later than the real
+    /// start if the clock went backward, because it must exceed that of the previously stored boot.
     #[must_use]
     pub fn unix_ms(self) -> u64 {
         self.0 >> 16
     }
 
-    /// As a number, for storage.
+    /// Returns the generation as an integer, for storage.
     #[must_use]
     pub fn as_u64(self) -> u64 {
         self.0
     }
 
-    /// From a stored number.
+    /// Restores a generation from a stored integer.
     #[must_use]
     pub fn from_u64(number: u64) -> Self {
         Self(number)
@@ -232,12 +234,12 @@ impl fmt::Display for Generation {
     }
 }
 
-/// One boot of one node.
+/// One run of a node, identified by the node's name and generation.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Boot {
-    /// Which node.
+    /// The node's name.
     pub node: NodeId,
-    /// Which start of it.
+    /// The generation that the node took when it started.
     pub generation: Generation,
 }
 
@@ -247,14 +249,15 @@ impl fmt::Display for Boot {
     }
 }
 
-/// The number a worker issues each time it accepts a proxy; every frame that causes work carries it.
+/// A fencing token that a worker issues each time it accepts a proxy. Every frame that causes work carries
+/// it.
 ///
-/// Nothing but the worker makes one, and within one boot of a worker none is made twice.
+/// Only the worker issues fences, and it never issues the same one twice within a boot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Default)]
 pub struct Fence(pub u64);
 
 impl Fence {
-    /// The fence a worker issues after this one.
+    /// Returns the fence that a worker issues after this one.
     #[must_use]
     pub fn next(self) -> Self {
         Self(self.0.saturating_add(1))

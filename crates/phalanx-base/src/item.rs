@@ -1,8 +1,8 @@
-//! One label of a node: a name, with keys that may have values.
+//! A single node label: a name with optional keys and values.
 //!
-//! Names, keys and values are any text; only their text form escapes what would be read as punctuation. Nothing
-//! is folded: `Core` and `core` are two names, and so are two spellings that only Unicode normalization makes
-//! equal.
+//! Names, keys and values can be any text. Only the text format escapes characters that would be read as
+//! punctuation. Comparison is exact: `Core` and `core` are different names, as are two spellings that are
+//! equal only after Unicode normalization.
 
 use std::fmt;
 use std::str::FromStr;
@@ -22,12 +22,12 @@ pub struct Item {
     keys: Vec<(String, Option<String>)>,
 }
 
-/// A part of an [`Item`].
+/// A component of an [`Item`]: its name, a key or a value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ItemPart {
-    /// What the item is called.
+    /// The item's name.
     Name,
-    /// One of its keys.
+    /// One of the item's keys.
     Key,
     /// The value of a key.
     Value,
@@ -44,7 +44,8 @@ impl fmt::Display for ItemPart {
 }
 
 impl ItemPart {
-    /// The greatest length of this part in bytes, before escapes: labels are copied to every control node.
+    /// Returns the maximum length of this component in bytes, before escaping. Labels are limited because
+    /// they are replicated to every control node.
     #[must_use]
     pub const fn length_max(self) -> usize {
         match self {
@@ -54,29 +55,30 @@ impl ItemPart {
     }
 }
 
-/// Why an [`Item`] cannot be. The item it was to be added to is gone; make it anew.
+/// An error from building an [`Item`]. The failed builder method consumes the item, so it must be built
+/// again.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ItemError {
     /// A name or a key is empty.
     #[error("the {part} is empty")]
     Empty {
-        /// Which part.
+        /// The component that is empty.
         part: ItemPart,
     },
     /// A name, key or value is longer than [`ItemPart::length_max`].
-    #[error("a {part} of {length} bytes is longer than {}", part.length_max())]
+    #[error("the {part} is {length} bytes long; the limit is {}", part.length_max())]
     TooLong {
-        /// Which part.
+        /// The component that is too long.
         part: ItemPart,
-        /// Its length in bytes, before escapes.
+        /// The length of the component in bytes, before escaping.
         length: usize,
     },
-    /// A key stands there twice.
-    #[error("key {key:?} of item {item:?} is given a second time: give it once")]
+    /// The item already has this key.
+    #[error("duplicate key {key:?} in item {item:?}: specify it only once")]
     RepeatedKey {
         /// The item's name.
         item: String,
-        /// The key.
+        /// The repeated key.
         key: String,
     },
     /// There are more keys than [`Item::KEYS_MAX`].
@@ -88,34 +90,36 @@ pub enum ItemError {
 }
 
 impl Item {
-    /// The greatest number of keys: what a selector has to look through for one item.
+    /// The maximum number of keys in an item, which bounds the work of matching a selector against it.
     pub const KEYS_MAX: usize = 32;
 
-    /// An item without keys.
+    /// Creates an item without keys.
     ///
     /// # Errors
-    /// [`ItemError::Empty`] and [`ItemError::TooLong`].
+    /// Returns [`ItemError::Empty`] or [`ItemError::TooLong`] if the name is empty or too long.
     pub fn new(name: impl Into<String>) -> Result<Self, ItemError> {
         Ok(Self { name: checked(ItemPart::Name, name.into())?, keys: Vec::new() })
     }
 
-    /// The item with one more key, which has no value.
+    /// Adds a key without a value.
     ///
     /// # Errors
-    /// [`ItemError`]: the key is empty, too long, given already, or one too many.
+    /// Returns an [`ItemError`] if the key is empty, too long or a duplicate, or if the item has too many
+    /// keys.
     pub fn with_key(self, key: impl Into<String>) -> Result<Self, ItemError> {
         self.with(key.into(), None)
     }
 
-    /// The item with one more key and its value.
+    /// Adds a key with a value.
     ///
     /// # Errors
-    /// [`ItemError`]: the key is empty, too long, given already, or one too many, or the value is too long.
+    /// Returns an [`ItemError`] if the key is empty, too long or a duplicate, if the item has too many keys,
+    /// or if the value is too long.
     pub fn with_value(self, key: impl Into<String>, value: impl Into<String>) -> Result<Self, ItemError> {
         self.with(key.into(), Some(value.into()))
     }
 
-    /// An item with one key, of texts that were checked before.
+    /// Creates an item with one key and value from strings that are already validated.
     pub(crate) fn with_one(name: &str, key: &str, value: &str) -> Self {
         Self { name: name.to_owned(), keys: vec![(key.to_owned(), Some(value.to_owned()))] }
     }
@@ -133,30 +137,30 @@ impl Item {
         Ok(self)
     }
 
-    /// What it is called.
+    /// Returns the item's name.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// Its keys with their values, in the order in which they were given.
+    /// Iterates over the item's keys and values in insertion order.
     pub fn keys(&self) -> impl ExactSizeIterator<Item = (&str, Option<&str>)> {
         self.keys.iter().map(|(key, value)| (key.as_str(), value.as_deref()))
     }
 
-    /// Whether it has this key, with or without a value.
+    /// Returns whether the item has this key, with or without a value.
     #[must_use]
     pub fn has(&self, key: &str) -> bool {
         self.keys.iter().any(|(own, _)| own == key)
     }
 
-    /// The value of this key; `None` also for a key without one.
+    /// Returns the value of `key`, or `None` if the key is missing or has no value.
     #[must_use]
     pub fn value(&self, key: &str) -> Option<&str> {
         self.keys.iter().find(|(own, _)| own == key).and_then(|(_, value)| value.as_deref())
     }
 
-    /// Writes the canonical text.
+    /// Appends the item's canonical text form to `text`.
     pub(crate) fn print_into(&self, text: &mut String) {
         escape_into(&self.name, text);
         for (key, value) in &self.keys {

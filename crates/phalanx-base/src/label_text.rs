@@ -1,16 +1,17 @@
-//! The text form of labels: splitting at punctuation, escapes, and positions for the errors.
+//! The text format of labels: tokenizing, percent-escapes, and byte offsets for errors.
 //!
-//! `,` separates items, `;` keys, `=` a key from its value. These, `%`, white space and control characters are
-//! printed as percent-escapes of their UTF-8 bytes, so that a text can be split before anything is decoded;
-//! everything else is printed raw. The parser takes more than the printer makes: any character may be escaped,
-//! and white space may stand raw inside a part, or around it, where it is dropped.
+//! `,` separates items, `;` separates keys, and `=` separates a key from its value. These characters, `%`,
+//! whitespace and control characters are printed as percent-escapes of their UTF-8 bytes, so the text can be
+//! split before it is decoded. All other characters are printed unchanged. The parser is more lenient than
+//! the printer: any character may be escaped, and unescaped whitespace is kept inside a name, key or value
+//! and ignored around it.
 
 use crate::item::{Item, ItemError};
 use crate::labels::LabelsError;
 
 const HEX: &[u8; 16] = b"0123456789ABCDEF";
 
-/// A piece of a text and where it begins, in bytes.
+/// A slice of the input and its byte offset.
 #[derive(Clone, Copy)]
 struct Piece<'a> {
     text: &'a str,
@@ -42,7 +43,7 @@ impl<'a> Piece<'a> {
         }
     }
 
-    /// The text of a name, key or value, without its escapes.
+    /// Trims a name, key or value and decodes its percent-escapes.
     fn decode(self) -> Result<String, LabelsError> {
         let Self { text, at } = self.trim();
         let mut bytes = Vec::with_capacity(text.len());
@@ -62,7 +63,7 @@ impl<'a> Piece<'a> {
     }
 }
 
-/// Appends the printed form of a name, key or value.
+/// Escapes a name, key or value and appends it to `text`.
 pub(crate) fn escape_into(part: &str, text: &mut String) {
     for c in part.chars() {
         if !(matches!(c, ',' | ';' | '=' | '%') || c.is_whitespace() || c.is_control()) {
@@ -77,7 +78,7 @@ pub(crate) fn escape_into(part: &str, text: &mut String) {
     }
 }
 
-/// Parses the text of one item, which begins at byte `at` of what the user gave.
+/// Parses one item that starts at byte `at` of the user's input.
 pub(crate) fn parse_item(text: &str, at: usize) -> Result<Item, LabelsError> {
     let mut pieces = Piece { text, at }.split(';');
     let name = pieces.next().unwrap_or(Piece { text, at });
@@ -95,7 +96,7 @@ pub(crate) fn parse_item(text: &str, at: usize) -> Result<Item, LabelsError> {
     Ok(item)
 }
 
-/// The texts of the items and where each begins; none in a text of white space only.
+/// Splits `text` into items and their byte offsets. Yields nothing for blank text.
 pub(crate) fn split_items(text: &str) -> impl Iterator<Item = (&str, usize)> {
     let nothing = text.trim().is_empty();
     Piece { text, at: 0 }.split(',').filter(move |_| !nothing).map(|piece| (piece.text, piece.at))

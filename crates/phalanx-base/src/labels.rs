@@ -1,7 +1,7 @@
-//! What a node is labelled with: `core;group=group1;master, meta2;labelA=1`.
+//! Node labels, such as `core;group=group1;master, meta2;labelA=1`.
 //!
-//! Selectors read labels to decide where work may go. They come from configuration, from an operator's update
-//! of one item, and from other nodes, and always through the checks of one parser.
+//! Selectors match labels to decide where work can run. Labels come from configuration, from an operator's
+//! update of one item, and from other nodes. The same parser validates all of them.
 
 use std::fmt;
 use std::str::FromStr;
@@ -11,116 +11,117 @@ use serde::{Deserialize, Serialize, Serializer};
 use crate::item::{Item, ItemError};
 use crate::label_text::{parse_item, split_items};
 
-/// The labels of a node: items with different names, in the order in which they were given.
+/// The labels of a node: uniquely named items in insertion order.
 ///
-/// As a text the items are separated by commas, and the keys of an item by semicolons:
-/// `core;group=group1;master, meta2;labelA=1`. White space around a part is dropped. `, ; = %`, white space and
-/// control characters inside a part are printed as `%2C` (the UTF-8 bytes in hexadecimal); everything else is
-/// printed as it is. Parsing what was printed gives the same labels back. Two values are equal when they print
-/// the same, so order counts. On the wire labels are their text.
+/// In the text format, commas separate items and semicolons separate an item's keys:
+/// `core;group=group1;master, meta2;labelA=1`. Whitespace around a name, key or value is ignored. Inside one,
+/// `, ; = %`, whitespace and control characters are printed as percent-escapes of their UTF-8 bytes, such as
+/// `%2C`. Printing and parsing round-trip. Two values are equal if they print the same, so order matters.
+/// Labels are serialized as their text.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Deserialize)]
 #[serde(try_from = "String")]
 pub struct Labels {
     items: Vec<Item>,
 }
 
-/// Why a text is not [`Labels`], or why a change of them is refused. After a refused change nothing has
-/// changed.
+/// An error from parsing or updating [`Labels`]. A failed update leaves the labels unchanged.
 ///
-/// Positions are bytes from the start of the text.
+/// Positions are byte offsets into the text.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum LabelsError {
-    /// Punctuation or a control character where it cannot stand raw.
-    #[error("{found:?} cannot stand at byte {at}: write it as a percent-escape, such as %2C for a comma")]
+    /// A separator or control character appears where it must be escaped.
+    #[error("{found:?} is not allowed at byte {at}: write it as a percent-escape, such as %2C for a comma")]
     Forbidden {
-        /// The character.
+        /// The character that must be escaped.
         found: char,
-        /// Where it is.
+        /// The byte offset of the character.
         at: usize,
     },
-    /// A percent sign without two hexadecimal digits.
+    /// A percent sign is not followed by two hexadecimal digits.
     #[error("the percent sign at byte {at} needs two hexadecimal digits: write %25 for the sign itself")]
     Escape {
-        /// Where the sign is.
+        /// The byte offset of the percent sign.
         at: usize,
     },
-    /// Escapes that are no UTF-8.
-    #[error("the escapes in the part at byte {at} are not UTF-8")]
+    /// The percent-escapes in a name, key or value do not decode to valid UTF-8.
+    #[error("the percent-escapes in the text at byte {at} are not valid UTF-8")]
     NotUtf8 {
-        /// Where the part begins.
+        /// The byte offset of the name, key or value.
         at: usize,
     },
     /// An item's name is followed by a value.
-    #[error("the '=' at byte {at} gives an item a value: only keys have one, write name;key=value")]
+    #[error("unexpected '=' at byte {at}: only keys can have a value, write name;key=value")]
     NameWithValue {
-        /// Where the sign is.
+        /// The byte offset of the `=`.
         at: usize,
     },
-    /// An item cannot be.
+    /// An item is invalid.
     #[error("bad item at byte {at}: {reason}")]
     Item {
-        /// Where the wrong part begins.
+        /// The byte offset of the invalid name or key.
         at: usize,
-        /// What is wrong.
+        /// The reason why the item is invalid.
         reason: ItemError,
     },
-    /// Two items have one name.
-    #[error("item {name:?} at byte {at} is given a second time: give it once")]
+    /// Two items have the same name.
+    #[error("duplicate item {name:?} at byte {at}: specify it only once")]
     RepeatedItem {
-        /// The name.
+        /// The repeated item name.
         name: String,
-        /// Where its repeat begins.
+        /// The byte offset of the item's second occurrence.
         at: usize,
     },
     /// There are more items than [`Labels::ITEMS_MAX`].
     #[error("more than {} labels: remove some", Labels::ITEMS_MAX)]
     TooManyItems,
-    /// The text, as given or as printed, is longer than [`Labels::LENGTH_MAX`].
-    #[error("labels of {length} bytes are longer than {}: remove some", Labels::LENGTH_MAX)]
+    /// The input text or its printed form is longer than [`Labels::LENGTH_MAX`].
+    #[error("the labels are {length} bytes long; the limit is {}: remove some", Labels::LENGTH_MAX)]
     TooLong {
-        /// The length in bytes, with escapes.
+        /// The length of the labels in bytes, including escapes.
         length: usize,
     },
 }
 
 impl Labels {
-    /// The greatest number of items: what a selector has to look through for one node.
+    /// The maximum number of items, which bounds the work of matching a selector against one node.
     pub const ITEMS_MAX: usize = 64;
-    /// The greatest length of the text in bytes: labels of every worker are copied to every control node.
+    /// The maximum length of the labels' text in bytes. The limit exists because every worker's labels are
+    /// replicated to every control node.
     pub const LENGTH_MAX: usize = 4096;
-    /// The name of the item by which a worker says that it is being emptied: tasks of jobs are to go on elsewhere. It counts only
-    /// while the worker takes no new task.
+    /// The label that marks a worker as draining, so that its job instances move elsewhere. The label takes
+    /// effect only while the worker accepts no new tasks.
     pub const DRAINING: &str = "phalanx.draining";
-    /// The key whose value names an object of data that a worker has, as `SET/NAME`. Who chooses a worker adds it for that choice: no
-    /// worker carries it.
+    /// The label key whose value names a stored object that a worker holds, as `SET/NAME`. Workers never
+    /// carry this label: the scheduler adds it for a single placement decision.
     pub const NEAR: &str = "phalanx.near";
 
-    /// The key that the selector of a job with health checks does not want. No worker carries it: who chooses one looks whether it knows
-    /// such checks.
+    /// The label key that the selector of a job with health checks excludes. Workers never carry this label:
+    /// the scheduler derives it from whether a worker supports such checks.
     pub const UNCHECKED: &str = "phalanx.unchecked";
 
-    /// Every item, in the order in which they were given.
+    /// Returns all items in insertion order.
     #[must_use]
     pub fn items(&self) -> &[Item] {
         &self.items
     }
 
-    /// The item of this name.
+    /// Returns the item with the given name.
     #[must_use]
     pub fn item(&self, name: &str) -> Option<&Item> {
         self.items.iter().find(|item| item.name() == name)
     }
 
-    /// Whether there is no item.
+    /// Returns whether there are no items.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.items.is_empty()
     }
 
-    /// Puts an item in the place of the one with its name, which is returned, or at the end.
+    /// Replaces and returns the item with the same name, or appends `item` if there is none.
     ///
     /// # Errors
-    /// [`LabelsError::TooManyItems`] and [`LabelsError::TooLong`]; then nothing has changed.
+    /// Returns [`LabelsError::TooManyItems`] or [`LabelsError::TooLong`] if the result would exceed a limit.
+    /// The labels are then unchanged.
     pub fn update(&mut self, item: Item) -> Result<Option<Item>, LabelsError> {
         let mut items = self.items.clone();
         let replaced = match items.iter().position(|own| own.name() == item.name()) {
@@ -134,21 +135,21 @@ impl Labels {
         Ok(replaced)
     }
 
-    /// The same labels for one choice, of a worker that has these objects of data: see [`NEAR`](Self::NEAR). They may be more than the
-    /// labels that a worker can carry, and are for no wire.
+    /// Adds a [`NEAR`](Self::NEAR) label for each stored object that a worker holds, for use in one placement
+    /// decision. The result may exceed the label limits and must not be serialized.
     #[must_use]
     pub fn near<'o>(mut self, objects: impl IntoIterator<Item = &'o str>) -> Self {
         self.items.extend(objects.into_iter().map(|object| Item::with_one(Self::NEAR, Self::NEAR, object)));
         self
     }
 
-    /// Removes the item of this name and returns it.
+    /// Removes and returns the item with the given name.
     pub fn remove(&mut self, name: &str) -> Option<Item> {
         let place = self.items.iter().position(|item| item.name() == name)?;
         Some(self.items.remove(place))
     }
 
-    /// Labels of these items, whose names differ, if they stay within the limits.
+    /// Creates labels from uniquely named items, checking the count and length limits.
     fn checked(items: Vec<Item>) -> Result<Self, LabelsError> {
         if items.len() > Self::ITEMS_MAX {
             return Err(LabelsError::TooManyItems);
@@ -291,7 +292,7 @@ mod tests {
         assert_eq!(refusal("a;k;%6B=1"), LabelsError::Item { at: 4, reason });
         assert_eq!(
             refusal("a, b;k;k").to_string(),
-            "bad item at byte 7: key \"k\" of item \"b\" is given a second time: give it once"
+            "bad item at byte 7: duplicate key \"k\" in item \"b\": specify it only once"
         );
     }
 
@@ -330,8 +331,8 @@ mod tests {
         assert!(matches!(refusal(&spaces.join(",")), LabelsError::TooLong { length } if length > 4096));
     }
 
-    /// Texts that are nearly labels: punctuation, escapes, white space and some letters, by chance in the right
-    /// order.
+    /// Returns a strategy for label-like text: random separators, escapes, whitespace and letters that are
+    /// sometimes valid.
     fn near_labels() -> impl Strategy<Value = String> {
         "([a-dä ]{0,3}(;[a-d\\x00-\\x20é%]{0,3}(=[0-9a-f% ]{0,4})?){0,3},){0,3}[a-d,;=%]{0,6}"
     }

@@ -1,25 +1,26 @@
-//! Classes of streams on a link.
+//! Priority classes of the streams on a link.
 
 use serde::{Deserialize, Serialize};
 
-/// A class of streams on a link, each with a priority of its own, so that the large never delays the small.
+/// A priority class of streams on a link. Separate priorities keep large transfers from delaying small
+/// messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Lane {
-    /// Heartbeats, status, fences and acks: one bidirectional stream.
+    /// One bidirectional stream for heartbeats, status, fences and acknowledgements.
     Control,
-    /// Small requests, commands and their outcomes: a few framed streams.
+    /// A few framed streams for small requests, commands and their outcomes.
     Request,
-    /// Events from worker to control, in order.
+    /// Ordered events from a worker to a control node.
     Event,
-    /// Large transfers: a stream each.
+    /// Large transfers, with one stream each.
     Bulk,
 }
 
 impl Lane {
-    /// All lanes, most urgent first.
+    /// All lanes, highest priority first.
     pub const ALL: [Lane; 4] = [Lane::Control, Lane::Request, Lane::Event, Lane::Bulk];
 
-    /// The byte that names this lane on the wire.
+    /// Returns the byte that identifies this lane on the wire.
     #[must_use]
     pub fn code(self) -> u8 {
         match self {
@@ -30,7 +31,7 @@ impl Lane {
         }
     }
 
-    /// The lane that a byte names, or `None` for a byte that names none.
+    /// Returns the lane that `code` identifies on the wire, or `None` if the code is unknown.
     #[must_use]
     pub fn from_code(code: u8) -> Option<Self> {
         Self::ALL.into_iter().find(|lane| lane.code() == code)

@@ -1,6 +1,7 @@
 #![doc = include_str!("../README.md")]
 //!
-//! This crate does no more than make, check, print and parse these nouns, so that every crate above can build on it.
+//! This crate only constructs, validates, formats and parses these types, so that every other crate can
+//! depend on it.
 
 mod address;
 mod address_list;

@@ -1,4 +1,4 @@
-//! Who owns what: the answers of placement, in the words that the other layers understand.
+//! Partitions and their owners: the results of ring placement that other layers use.
 
 use serde::{Deserialize, Serialize};
 
@@ -9,37 +9,38 @@ use crate::NodeId;
 pub struct Partition(pub u16);
 
 impl Partition {
-    /// How many there are.
+    /// The number of partitions in the ring.
     pub const COUNT: usize = 65_536;
 }
 
-/// The control node that should host a worker's proxy, and who stands in for it.
+/// The control node that should host a worker's proxy, and its standby control nodes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Owner {
-    /// The owner by the ring.
+    /// The owner that the ring assigns.
     pub node: NodeId,
-    /// Who takes over while the owner is down, in this order; fewer than two in a small cluster.
+    /// The control nodes that take over while the owner is down, in failover order. A small cluster has fewer
+    /// than two.
     pub standbys: Vec<NodeId>,
 }
 
 impl Owner {
-    /// How many standbys a partition has where the cluster is large enough.
+    /// The number of standby control nodes per partition, if the cluster is large enough.
     pub const STANDBYS: usize = 2;
 
-    /// The *acting* owner: the first of owner and standbys that is `alive` in the eyes of the caller.
+    /// Returns the *acting* owner: the first of the owner and its standbys for which `alive` returns true.
     pub fn acting(&self, mut alive: impl FnMut(&NodeId) -> bool) -> Option<&NodeId> {
         std::iter::once(&self.node).chain(&self.standbys).find(|node| alive(node))
     }
 }
 
-/// One partition that changes hands.
+/// A change of one partition's owner.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Move {
-    /// Which partition.
+    /// The partition that moves.
     pub partition: Partition,
-    /// Its owner before, if it had one.
+    /// The previous owner, if there was one.
     pub from: Option<NodeId>,
-    /// Its owner after, if it has one.
+    /// The new owner, if there is one.
     pub to: Option<NodeId>,
 }
 

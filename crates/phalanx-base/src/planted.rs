@@ -1,14 +1,14 @@
-//! Mistakes on purpose: by them the simulator proves that it would find others.
+//! Injected bugs (mutants), which verify that the simulator detects real bugs.
 //!
-//! They exist only in a build with `--cfg phalanx_planted`; a process of such a build makes the one that its environment
-//! names, if any. In every other build [`planted!`](crate::planted) is the constant `false`.
+//! Mutants exist only in a build with `--cfg phalanx_planted`, where an environment variable enables at most
+//! one. In every other build, [`planted!`](crate::planted) is the constant `false`.
 
 use std::sync::OnceLock;
 
-/// Which environment variable names the mistake.
+/// The environment variable that names the mutant to enable.
 const CHOICE: &str = "PHALANX_PLANTED";
 
-/// Whether this process makes that mistake. Asked by [`planted!`](crate::planted) alone.
+/// Returns whether the named mutant is enabled in this process. Only [`planted!`](crate::planted) calls this.
 #[doc(hidden)]
 #[must_use]
 pub fn is_planted(name: &str) -> bool {
@@ -16,7 +16,8 @@ pub fn is_planted(name: &str) -> bool {
     CHOSEN.get_or_init(|| std::env::var(CHOICE).ok()).as_deref() == Some(name)
 }
 
-/// Whether a mistake is to be made here: never, but in a build that is made to find it.
+/// Evaluates to whether the named mutant is enabled. Always `false` unless built with
+/// `--cfg phalanx_planted`.
 #[doc(hidden)]
 #[macro_export]
 macro_rules! planted {

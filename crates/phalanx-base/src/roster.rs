@@ -1,59 +1,62 @@
-//! The roster as the other layers see it: every control node that the cluster knows, in one sorted view.
+//! A sorted, read-only view of all control nodes that the cluster knows.
 
 use serde::{Deserialize, Serialize};
 
 use crate::{AddressList, Generation, NodeId};
 
-/// How far a control node is in its life in the cluster. Later states win a merge.
+/// The lifecycle state of a control node in the roster. When entries are merged, the later state wins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum RosterState {
-    /// It has met the cluster, and owns nothing yet.
+    /// The node has contacted the cluster but owns no partitions yet.
     Joining,
-    /// It owns its share of the partitions.
+    /// The node owns its share of the partitions.
     Active,
-    /// It hands over what it owns and leaves.
+    /// The node is handing over its partitions before it leaves.
     Draining,
-    /// It has left, or was down for too long; it owns nothing.
+    /// The node has left or was down for too long, and owns no partitions.
     Gone,
 }
 
-/// What the cluster knows about one control node.
+/// The roster's record of one control node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RosterEntry {
-    /// Which node.
+    /// The control node's name.
     pub node: NodeId,
-    /// The boot it was last seen in.
+    /// The generation in which the node was last seen.
     pub generation: Generation,
-    /// How far it is in its life.
+    /// The node's lifecycle state.
     pub state: RosterState,
-    /// How many shares of the partitions it takes: 1 to [`RosterEntry::WEIGHT_MAX`], usually 1.
+    /// The node's relative share of the partitions: 1 to [`RosterEntry::WEIGHT_MAX`], usually 1.
     pub weight: u16,
-    /// The failure zone, such as a rack or a data centre; empty when not given. Standbys avoid the owner's zone.
+    /// The node's failure zone, such as a rack or a data center, or empty if unset. Standbys are placed
+    /// outside the owner's zone where possible.
     pub zone: String,
-    /// Where it is reached.
+    /// The node's advertised addresses.
     pub addresses: AddressList,
-    /// Grows with every change of this entry.
+    /// The entry's version, which increases with every change.
     pub version: u64,
 }
 
 impl RosterEntry {
-    /// The greatest weight: a node this much larger than another wants another design.
+    /// The maximum weight of a control node. The ring is not designed for nodes that differ in size by more
+    /// than this factor.
     pub const WEIGHT_MAX: u16 = 64;
 }
 
-/// The sum of the versions of a roster's entries: grows with knowledge, so that of two views the one with the greater
-/// number is never the older one of the same history.
+/// The sum of the versions of a roster's entries. The sum grows with every update, so of two views with a
+/// shared history, the one with the greater version is never older.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Default)]
 pub struct RosterVersion(pub u64);
 
-/// An immutable view of the roster, sorted by node id, without repeats.
+/// An immutable view of the roster, sorted by node ID, with one entry per node.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct RosterView {
     entries: Vec<RosterEntry>,
 }
 
 impl RosterView {
-    /// A view of these entries, in any order; of two entries for one node the one with the greater version stays.
+    /// Creates a view from entries in any order. If a node has several entries, keeps the one with the
+    /// highest version.
     #[must_use]
     pub fn new(mut entries: Vec<RosterEntry>) -> Self {
         entries.sort_by(|a, b| a.node.cmp(&b.node).then(b.version.cmp(&a.version)));
@@ -61,24 +64,24 @@ impl RosterView {
         Self { entries }
     }
 
-    /// Every entry, sorted by node id.
+    /// Returns all entries, sorted by node ID.
     #[must_use]
     pub fn entries(&self) -> &[RosterEntry] {
         &self.entries
     }
 
-    /// The entry of a node.
+    /// Returns the entry for `node`, if there is one.
     #[must_use]
     pub fn entry(&self, node: &NodeId) -> Option<&RosterEntry> {
         self.entries.binary_search_by(|entry| entry.node.cmp(node)).ok().map(|at| &self.entries[at])
     }
 
-    /// The entries that own partitions.
+    /// Iterates over the entries of active nodes, which are the ones that own partitions.
     pub fn active(&self) -> impl Iterator<Item = &RosterEntry> {
         self.entries.iter().filter(|entry| entry.state == RosterState::Active)
     }
 
-    /// The sum of the versions.
+    /// Returns the sum of the entries' versions.
     #[must_use]
     pub fn version(&self) -> RosterVersion {
         RosterVersion(self.entries.iter().fold(0, |sum, entry| sum.saturating_add(entry.version)))

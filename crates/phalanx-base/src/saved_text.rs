@@ -1,36 +1,37 @@
-//! A text as editors, shells and Windows save it.
+//! Decoding of text files in the encodings that editors, shells and Windows write.
 
 use std::borrow::Cow;
 
-/// Why the bytes of a file are no text.
+/// An error from decoding a file's bytes as text.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum SavedTextError {
-    /// A line has bytes that are no UTF-8: an old code page of Windows, or no text at all.
+    /// A line is not valid UTF-8, for example because the file uses a Windows code page or is binary.
     #[error("line {line} is not UTF-8: save it as UTF-8")]
     NotUtf8 {
-        /// The line, from 1.
+        /// The 1-based number of the invalid line.
         line: usize,
     },
-    /// It begins like a text of UTF-16 or UTF-32, and is none.
-    #[error("it is neither UTF-8 nor whole UTF-16: save it as UTF-8")]
+    /// The file starts like UTF-16 or UTF-32 but is not valid UTF-16.
+    #[error("the text is neither UTF-8 nor valid UTF-16: save it as UTF-8")]
     NotUtf16,
 }
 
 const MARK: char = '\u{feff}';
 
-/// The text of a file that people write: UTF-8, or UTF-16 as Windows saves it, with a byte order mark or without. Each line ends
-/// with a line feed, whichever end it had.
+/// Decodes a user-written file as UTF-8 or UTF-16, with or without a byte order mark, and converts all line
+/// endings to line feeds.
 ///
-/// Where it is not borrowed, it is written into one allocation that never moves, so that the caller can wipe a secret.
+/// An owned result is written into a single allocation that is never reallocated, so the caller can zeroize a
+/// secret.
 ///
 /// # Errors
-/// [`SavedTextError`]; it quotes nothing of the text.
+/// Returns a [`SavedTextError`] if the bytes are not valid text. The error never quotes the contents.
 pub fn saved_text(bytes: &[u8]) -> Result<Cow<'_, str>, SavedTextError> {
     match bytes {
         [0xff, 0xfe, ..] => of_pairs(bytes, u16::from_le_bytes),
         [0xfe, 0xff, ..] => of_pairs(bytes, u16::from_be_bytes),
-        // Without a mark, a first letter of ASCII gives it away.
+        // Without a byte order mark, detect UTF-16 by a leading ASCII character.
         [1..0x80, 0, ..] => of_pairs(bytes, u16::from_le_bytes),
         [0, 1..0x80, ..] => of_pairs(bytes, u16::from_be_bytes),
         _ => of_utf8(bytes),
@@ -39,7 +40,7 @@ pub fn saved_text(bytes: &[u8]) -> Result<Cow<'_, str>, SavedTextError> {
 
 fn of_pairs(bytes: &[u8], of: fn([u8; 2]) -> u16) -> Result<Cow<'_, str>, SavedTextError> {
     let (pairs, []) = bytes.as_chunks::<2>() else { return Err(SavedTextError::NotUtf16) };
-    // Two bytes of UTF-16 are three of UTF-8 at most.
+    // Two bytes of UTF-16 become at most three bytes of UTF-8.
     let mut lines = Lines::with_capacity(bytes.len() * 3 / 2);
     for (at, letter) in char::decode_utf16(pairs.iter().map(|pair| of(*pair))).enumerate() {
         match letter {
@@ -65,7 +66,7 @@ fn of_utf8(bytes: &[u8]) -> Result<Cow<'_, str>, SavedTextError> {
     Ok(Cow::Owned(lines.text))
 }
 
-/// A text whose lines end with a line feed, where they ended with a carriage return, a line feed, or both.
+/// A string builder that converts CR and CRLF line endings to LF.
 struct Lines {
     text: String,
     is_after_return: bool,

@@ -1,28 +1,30 @@
-//! The seam for proof outside of a link: what a control node publishes, others can check.
+//! Signatures that let nodes authenticate a control node's messages outside a link.
 
-/// The length of a seal in bytes: a signature of Ed25519.
+/// The length in bytes of a seal, which is an Ed25519 signature.
 pub const SEAL_BYTES: usize = 64;
 
-/// Seals what control nodes tell where there is no link yet, such as a beacon: a node that holds a credential of the
-/// cluster can tell theirs from a stranger's. A node that has only a worker's credential can check a seal and not make one.
+/// Signs and verifies messages that control nodes send without a link, such as discovery beacons. A node with
+/// a cluster credential can distinguish them from an unauthenticated peer's. A worker's credential can verify
+/// a seal but cannot create one.
 ///
-/// A seal says who wrote a message, not when: what is sealed may be replayed.
+/// A seal proves who wrote a message but not when, so a sealed message can be replayed.
 pub trait ClusterSeal: Send + Sync + 'static {
-    /// Seals a message; `None` where the credential is a worker's.
+    /// Signs `message`. Returns `None` if this node has only a worker's credential.
     fn seal(&self, message: &[u8]) -> Option<[u8; SEAL_BYTES]>;
 
-    /// Whether a control node of this cluster has sealed exactly this message. Takes as long as a signature's check
-    /// does, tens of microseconds: bound how often strangers can make you call it.
+    /// Returns whether `seal` is a signature of exactly this message by a control node of this cluster.
+    /// Verification takes tens of microseconds, so rate-limit calls that unauthenticated peers can trigger.
     fn is_sealed(&self, message: &[u8], seal: &[u8]) -> bool;
 
-    /// As [`seal`](Self::seal), by each secret that counts, the present one first. While a cluster changes its secret, some nodes know only
-    /// one of two.
+    /// Signs `message` like [`seal`](Self::seal), once with each valid secret, starting with the current one.
+    /// During a secret rotation, some nodes know only one of the two secrets.
     fn seal_by_each(&self, message: &[u8]) -> Vec<[u8; SEAL_BYTES]> {
         self.seal(message).into_iter().collect()
     }
 
-    /// A seal of this message that stays the same while the cluster lives, whatever its secret is. Derive from it what all control nodes must
-    /// agree on; it proves nothing once the cluster's first secret is retired.
+    /// Returns a seal of `message` that stays the same for the cluster's lifetime, even across secret
+    /// rotations. Use it to derive values that all control nodes must agree on. The seal authenticates
+    /// nothing once the cluster's first secret is retired.
     fn lasting(&self, message: &[u8]) -> Option<[u8; SEAL_BYTES]> {
         self.seal(message)
     }

@@ -1,48 +1,49 @@
-//! The seam through which anything is started.
+//! The [`Spawn`] trait, through which all async and blocking work is started.
 
 use std::future::Future;
 use std::pin::Pin;
 
-/// Work that runs by itself once it is started.
+/// A boxed future that runs in the background once it is spawned.
 pub type Work = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-/// How the threads do that run the user's work.
+/// Statistics about the threads that run application code.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Threads {
-    /// How often a piece of the user's work has held up the thread of the framework, so that another one took its place.
+    /// The number of times that application code blocked the framework's thread and a relief thread took
+    /// over.
     pub reliefs: u64,
-    /// How many spare threads there are, since the user's work has blocked the others.
+    /// The number of spare threads started because application code blocked the others.
     pub spare: u64,
-    /// How many pieces of the user's work wait for a thread.
+    /// The number of application work items that are waiting for a thread.
     pub waiting: u64,
 }
 
-/// Starts work. The framework's own work and the user's run on different threads, so that a handler that blocks delays
-/// no heartbeat; a simulator runs both on one.
+/// Spawns background work. Framework and application work run on different threads, so a blocking handler
+/// cannot delay heartbeats. A simulator runs both on one thread.
 pub trait Spawn: Send + Sync + 'static {
-    /// Starts work of the framework: it never blocks.
+    /// Spawns framework work, which must never block.
     fn spawn(&self, work: Work);
-    /// Starts work of the framework that moves many bytes, on a thread of its own if there is one: it would hold up small
-    /// messages, heartbeats among them.
+    /// Spawns framework work that moves bulk data. Uses a dedicated thread if there is one, so that the work
+    /// does not delay heartbeats and other small messages.
     fn spawn_bulk(&self, work: Work) {
         self.spawn(work);
     }
-    /// Starts work of the framework that passes on what is published on topics, on a thread of its own if there is one: each message
-    /// goes through several pieces of such work, and none of them is to wait for another thread.
+    /// Spawns framework work that routes topic messages. Uses a dedicated thread if there is one, so that a
+    /// message passes through all routing stages without waiting for another thread.
     fn spawn_topics(&self, work: Work) {
         self.spawn(work);
     }
-    /// Starts work of the user, on threads of its own.
+    /// Spawns application work on the application's threads.
     fn spawn_user(&self, work: Work);
-    /// Starts work of the user that blocks for long.
+    /// Spawns application work that may block for a long time.
     fn spawn_blocking(&self, work: Box<dyn FnOnce() + Send>);
-    /// Starts work of the framework that blocks for a moment, such as a write to the disk. However much the user's code blocks, it
-    /// must not wait for that: control nodes follow the cluster with it.
+    /// Spawns framework work that blocks briefly, such as a disk write. The work must never wait behind
+    /// blocked application code, because control nodes depend on it to keep up with the cluster.
     fn spawn_brief(&self, work: Box<dyn FnOnce() + Send>) {
         self.spawn_blocking(work);
     }
-    /// How the threads do that run the user's work, where it is known.
+    /// Returns statistics about the threads that run application code, or zeros if none are collected.
     fn threads(&self) -> Threads {
         Threads::default()
     }

@@ -1,17 +1,18 @@
-//! What a node is for, and how it is.
+//! Node roles and worker states.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// What a node is for.
+/// The role of a node in the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Role {
-    /// Hosts proxies, gossips with the other control nodes, and works too.
+    /// A node that hosts worker proxies, gossips with the other control nodes, and can also run tasks.
     Control,
-    /// Runs jobs.
+    /// A node that runs jobs.
     Worker,
-    /// Asks control nodes to show and to change things, on behalf of a person. It is no member and runs nothing.
+    /// A client that queries and manages the cluster through its control nodes. An operator is not a cluster
+    /// member and runs no tasks.
     Operator,
 }
 
@@ -25,35 +26,35 @@ impl fmt::Display for Role {
     }
 }
 
-/// The states of a worker as the cluster sees it.
+/// The state of a worker as the cluster sees it.
 ///
 /// Requests run in `Ready`, `Standby`, `Stopping` and `Stopped`; new tasks only in `Ready`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum NodeStatus {
-    /// Its program has started and registers its job classes.
+    /// The worker's application has started and is registering its job classes.
     Launching,
-    /// It looks for its owner.
+    /// The worker is connecting to its owner.
     Connecting,
-    /// It takes requests and tasks.
+    /// The worker accepts requests and tasks.
     Ready,
-    /// It takes requests but no new task.
+    /// The worker accepts requests but no new tasks.
     Standby,
-    /// It has told every task to stop and waits for them.
+    /// The worker has asked all its tasks to stop and is waiting for them.
     Stopping,
-    /// It has no task left.
+    /// The worker has stopped all its tasks.
     Stopped,
-    /// Its link is lost.
+    /// The link to the worker is lost.
     NotConnected,
 }
 
 impl NodeStatus {
-    /// Whether a worker in this state runs requests.
+    /// Returns whether a worker in this state runs requests.
     #[must_use]
     pub fn runs_requests(self) -> bool {
         matches!(self, Self::Ready | Self::Standby | Self::Stopping | Self::Stopped)
     }
 
-    /// Whether a worker in this state takes new tasks.
+    /// Returns whether a worker in this state accepts new tasks.
     #[must_use]
     pub fn takes_tasks(self) -> bool {
         self == Self::Ready

@@ -1,16 +1,17 @@
-//! Times as people write them: `90s`, `5 min`, `1h 30m`.
+//! Human-readable durations: `90s`, `5 min`, `1h 30m`.
 //!
-//! One reader for the configuration, flags, files of jobs and addresses. It takes every spelling that has one meaning.
+//! Configuration, flags, job files and addresses share this parser. The parser accepts every unambiguous
+//! spelling.
 
 use std::fmt;
 use std::ops::Deref;
 use std::str::FromStr;
 use std::time::Duration;
 
-/// A length of time, from its text.
+/// A duration parsed from human-readable text.
 ///
-/// Units are `ms`, `s`, `m`, `h`, `d`, `w` and their names; capitals and blanks do not matter. A number without a unit is refused, and
-/// so is `M`, which is a minute to some people and a month to others.
+/// The units are `ms`, `s`, `m`, `h`, `d`, `w` and their full names. Case and spaces are ignored. A number
+/// without a unit is rejected, and so is `M`, which could mean minutes or months.
 ///
 /// ```
 /// use phalanx_base::TimeSpan;
@@ -21,20 +22,20 @@ use std::time::Duration;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct TimeSpan(pub Duration);
 
-/// Why a text is no [`TimeSpan`].
+/// An error from parsing a [`TimeSpan`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum TimeSpanError {
-    /// There is a number and no unit.
+    /// A number has no unit.
     #[error("no unit: write {0}s for seconds, {0}m for minutes or {0}h for hours")]
     NoUnit(String),
-    /// An `M`, which has two meanings.
-    #[error("M has two meanings: write {0}m for minutes or {0}months for months")]
+    /// The unit is `M`, which could mean minutes or months.
+    #[error("the unit M is ambiguous: write {0}m for minutes or {0}months for months")]
     MinuteOrMonth(String),
-    /// There is a comma in a number.
-    #[error("a comma has two meanings: write {0}")]
+    /// A number contains a comma, which could be a decimal or thousands separator.
+    #[error("a comma in a number is ambiguous: write {0}")]
     Comma(String),
-    /// It is something else.
+    /// The text is not a duration for any other reason.
     #[error("invalid time: write a number and ms, s, m, h or d, such as 90s or 1h 30m")]
     Invalid,
 }
@@ -55,7 +56,7 @@ impl FromStr for TimeSpan {
     }
 }
 
-/// What has more than one meaning, or none.
+/// Returns an error if `text` has a missing unit, the unit `M`, or a comma in a number.
 fn unclear(text: &str) -> Option<TimeSpanError> {
     let is_number = |letter: char| letter.is_ascii_digit() || letter == '.';
     let mut rest = text;

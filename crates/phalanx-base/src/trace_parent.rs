@@ -1,10 +1,11 @@
-//! The place of a piece of work in a trace, as W3C Trace Context names it.
+//! The W3C Trace Context `traceparent`, which locates a piece of work in a trace.
 
 use std::fmt;
 use std::str::FromStr;
 
-/// A trace, and the span in it that has caused what comes next: the `traceparent` of [W3C Trace
-/// Context](https://www.w3.org/TR/trace-context/). Its text is what HTTP headers and the variable `TRACEPARENT` hold.
+/// A trace ID and the ID of the parent span: the `traceparent` of [W3C Trace
+/// Context](https://www.w3.org/TR/trace-context/). HTTP headers and the `TRACEPARENT` environment variable
+/// hold its text form.
 ///
 /// ```
 /// use phalanx_base::TraceParent;
@@ -21,43 +22,43 @@ pub struct TraceParent {
     flags: u8,
 }
 
-/// Why a text or bytes are no [`TraceParent`].
+/// An error from parsing or constructing a [`TraceParent`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum TraceParentError {
-    /// It has another form.
+    /// The text is not in the `traceparent` format.
     #[error(
         "a traceparent has the form 00-TRACE-SPAN-FLAGS: 32, 16 and 2 digits of 0-9 and a-f, such as 00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"
     )]
     Form,
-    /// Its version is `ff`, which there is not.
-    #[error("a traceparent has no version ff: use 00")]
+    /// The version is `ff`, which the standard forbids.
+    #[error("traceparent version ff is invalid: use 00")]
     Version,
-    /// One of its ids is zero, which names nothing.
-    #[error("the ids of a traceparent are not zero: take random ones")]
+    /// The trace ID or span ID is zero, which the standard forbids.
+    #[error("the trace and span ids of a traceparent must not be zero: use random ones")]
     Zero,
 }
 
-/// The trace is recorded.
+/// The flag that marks a trace as sampled (recorded).
 const SAMPLED: u8 = 1;
 
-/// The flags that have a meaning: that one, and that the trace's id is random. A node that knows no more passes on no others.
+/// The defined flags: sampled, and random trace ID. Unknown flags are cleared instead of propagated.
 const KNOWN_FLAGS: u8 = 0b11;
 
-/// How long its text is: the version, the two ids and the flags, with dashes between them.
+/// The length of the text form in bytes: the version, two IDs and flags, separated by dashes.
 const TEXT_BYTES: usize = 55;
 
 impl TraceParent {
-    /// How long it is on the wire.
+    /// The length of the binary encoding in bytes.
     pub const BYTES: usize = 25;
 
-    /// The variable in which programs find it.
+    /// The environment variable that passes the trace context to programs.
     pub const VARIABLE: &str = "TRACEPARENT";
 
-    /// This span of this trace.
+    /// Creates a trace parent from a trace ID and a span ID.
     ///
     /// # Errors
-    /// [`TraceParentError::Zero`] where an id is zero.
+    /// Returns [`TraceParentError::Zero`] if either ID is zero.
     pub fn new(trace_id: [u8; 16], span_id: [u8; 8], is_sampled: bool) -> Result<Self, TraceParentError> {
         Self::with_flags(trace_id, span_id, u8::from(is_sampled))
     }
@@ -69,25 +70,25 @@ impl TraceParent {
         Ok(Self { trace_id, span_id, flags: flags & KNOWN_FLAGS })
     }
 
-    /// The trace, the same for all of its spans.
+    /// Returns the trace ID, which all spans of the trace share.
     #[must_use]
     pub fn trace_id(&self) -> [u8; 16] {
         self.trace_id
     }
 
-    /// The span.
+    /// Returns the ID of the parent span.
     #[must_use]
     pub fn span_id(&self) -> [u8; 8] {
         self.span_id
     }
 
-    /// Whether the trace is recorded: then all who take part in it tell their spans.
+    /// Returns whether the trace is sampled. Every participant in a sampled trace reports its spans.
     #[must_use]
     pub fn is_sampled(&self) -> bool {
         self.flags & SAMPLED != 0
     }
 
-    /// Its bytes on the wire: the trace, the span, and the flags.
+    /// Returns the binary encoding: the trace ID, the span ID and the flags.
     #[must_use]
     pub fn to_bytes(&self) -> [u8; Self::BYTES] {
         let mut bytes = [self.flags; Self::BYTES];
@@ -96,10 +97,10 @@ impl TraceParent {
         bytes
     }
 
-    /// What these bytes say.
+    /// Decodes the binary encoding that [`to_bytes`](Self::to_bytes) produces.
     ///
     /// # Errors
-    /// [`TraceParentError::Zero`] where an id is zero.
+    /// Returns [`TraceParentError::Zero`] if either ID is zero.
     pub fn from_bytes(bytes: &[u8; Self::BYTES]) -> Result<Self, TraceParentError> {
         let (mut trace_id, mut span_id) = ([0; 16], [0; 8]);
         trace_id.copy_from_slice(&bytes[..16]);
@@ -124,7 +125,7 @@ impl FromStr for TraceParent {
         if version == 0xff {
             return Err(TraceParentError::Version);
         }
-        // A later version may say more, behind another dash.
+        // A later version may append fields after another dash.
         let is_whole = more.is_empty() || (version > 0 && more[0] == b'-');
         if !is_whole || [2, 35, 52].iter().any(|at| known[*at] != b'-') {
             return Err(TraceParentError::Form);
@@ -134,7 +135,7 @@ impl FromStr for TraceParent {
     }
 }
 
-/// The bytes that these digits write. Capital letters are none.
+/// Decodes lower-case hexadecimal digits into bytes. Upper-case digits are rejected.
 fn number<const N: usize>(digits: &[u8]) -> Result<[u8; N], TraceParentError> {
     let value = |digit: u8| match digit {
         b'0'..=b'9' => Ok(digit - b'0'),
@@ -199,7 +200,7 @@ mod tests {
 
     fn trace() -> impl Strategy<Value = TraceParent> {
         (any::<[u8; 16]>(), any::<[u8; 8]>(), any::<bool>())
-            .prop_filter_map("zero names nothing", |(trace, span, sampled)| {
+            .prop_filter_map("ids must not be zero", |(trace, span, sampled)| {
                 TraceParent::new(trace, span, sampled).ok()
             })
     }
@@ -211,7 +212,7 @@ mod tests {
             prop_assert_eq!(TraceParent::from_bytes(&trace.to_bytes()), Ok(trace));
         }
 
-        /// Whatever comes, nothing panics, and what is taken names the same ids.
+        /// Parsing never panics, and accepted input keeps its IDs.
         #[test]
         fn what_is_taken_is_printed_alike(
             text in "[0-9a-f]{2}-([0-9a-f]{32}|0{32})-([0-9a-f]{16}|0{16})-[0-9a-fA-F]{2}(-?[a-z]{0,3})|\\PC{0,60}"

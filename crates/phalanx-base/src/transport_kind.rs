@@ -1,10 +1,10 @@
-//! What carries a link.
+//! The transport protocols that can carry a link.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// What carries a link.
+/// The transport protocol that carries a link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum TransportKind {
     /// QUIC over UDP.
@@ -16,10 +16,10 @@ pub enum TransportKind {
 }
 
 impl TransportKind {
-    /// All of them, the preferred one first.
+    /// All transports, in order of preference.
     pub const ALL: [TransportKind; 3] = [TransportKind::Quic, TransportKind::Tls, TransportKind::WebSocket];
 
-    /// The word for it in an address.
+    /// Returns the transport's name as written in an address.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {

@@ -1,24 +1,27 @@
-//! How full a worker is, as it says itself.
+//! The resource utilization that a worker reports.
 
 use serde::{Deserialize, Serialize};
 
-/// How much of a worker is in use, each in percent from 0 (idle) to 100 (full); `None` where the worker does not say.
+/// A worker's resource utilization, in percent from 0 (idle) to 100 (full). A value is `None` if the worker
+/// does not report it.
 ///
-/// Whole percent, because more would be noise, and a report goes out only when one of them has changed.
+/// Values are whole percentages, because finer detail would be noise and a report is sent only when a value
+/// changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
 pub struct Usage {
-    /// Its memory.
+    /// The percentage of memory in use.
     pub memory_percent: Option<u8>,
-    /// Its processors' time.
+    /// The percentage of CPU time in use.
     pub cpu_percent: Option<u8>,
-    /// The load average by processor; what is above 100 counts as 100.
+    /// The load average per CPU as a percentage, capped at 100.
     pub load_percent: Option<u8>,
-    /// Its disk.
+    /// The percentage of disk space in use.
     pub disk_percent: Option<u8>,
 }
 
 impl Usage {
-    /// Whether another usage is so near that it is no news: no value comes or goes, and none differs by `percent` or more.
+    /// Returns whether `other` is too similar to be worth reporting: both have the same values present, and
+    /// each differs by less than `percent`.
     #[must_use]
     pub fn is_near(&self, other: &Self, percent: u8) -> bool {
         let near = |one: Option<u8>, other: Option<u8>| match (one, other) {

@@ -1,9 +1,8 @@
-//! Where a node is reached: `phalanx://host:port;transport=quic`.
+//! Node addresses, such as `phalanx://host:port;transport=quic`.
 //!
-//! One text form serves people, configuration and the wire, so that an address that arrives from the network
-//! goes through the same checks as one that a user typed. Parameters that this version does not know are
-//! refused by name instead of being dropped: an address that asks for something is not the same place without
-//! it.
+//! Users, configuration and the wire protocol share one text format, so an address from the network is
+//! validated like one that a user typed. Unknown parameters are rejected instead of ignored, because dropping
+//! a parameter would change the meaning of the address.
 
 mod parse;
 
@@ -16,11 +15,11 @@ use serde::{Deserialize, Serialize};
 pub use self::parse::AddressError;
 use crate::{Host, TransportKind};
 
-/// Where a node is reached.
+/// The network address of a node.
 ///
-/// The text is `phalanx://host`, then `:port` and `;transport=quic` where they are given. The scheme may be
-/// left out (`10.0.0.5:7000`) and is always printed. Parsing what was printed gives the same address back; so a
-/// port that was left out stays out, and `a` and `a:7000` are two values for the same place.
+/// The text format is `phalanx://host`, optionally followed by `:port` and `;transport=quic`. The scheme is
+/// optional when parsing (`10.0.0.5:7000`) and is always printed. Printing and parsing round-trip, so an
+/// omitted port stays omitted: `a` and `a:7000` name the same endpoint but are not equal.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Address {
@@ -30,53 +29,53 @@ pub struct Address {
 }
 
 impl Address {
-    /// The scheme, which stands before `://`.
+    /// The URL scheme of an address, which precedes `://`.
     pub const SCHEME: &'static str = "phalanx";
-    /// The port of an address that gives none.
+    /// The port used when an address does not specify one.
     pub const DEFAULT_PORT: u16 = 7000;
-    /// The greatest length of the text in bytes: room for the longest name with every parameter, and no more,
-    /// since addresses arrive from the network and are quoted in errors.
+    /// The maximum length of an address in bytes. It fits the longest host name with every parameter and
+    /// little more, because addresses arrive from the network and are quoted in errors.
     pub const LENGTH_MAX: usize = 320;
 
-    /// The address of a port on a host, over any transport.
+    /// Creates an address from a host and a port, allowing any transport.
     ///
-    /// Port 0 stands for *any* port: one can listen on it but not dial it.
+    /// Port 0 means *any* port: it is valid for listening but not for dialing.
     #[must_use]
     pub fn new(host: Host, port: u16) -> Self {
         Self { host, port: Some(port), transport: None }
     }
 
-    /// The same address over this transport only.
+    /// Returns this address restricted to the given transport.
     #[must_use]
     pub fn with_transport(self, transport: TransportKind) -> Self {
         Self { transport: Some(transport), ..self }
     }
 
-    /// The machine.
+    /// Returns the host: an IP address or a DNS name.
     #[must_use]
     pub fn host(&self) -> &Host {
         &self.host
     }
 
-    /// The port: the given one, or else [`Address::DEFAULT_PORT`].
+    /// Returns the port, or [`Address::DEFAULT_PORT`] if the address does not specify one.
     #[must_use]
     pub fn port(&self) -> u16 {
         self.port.unwrap_or(Self::DEFAULT_PORT)
     }
 
-    /// The port, where one was given.
+    /// Returns the port if the address specifies one.
     #[must_use]
     pub fn explicit_port(&self) -> Option<u16> {
         self.port
     }
 
-    /// The one transport to use, or `None` where the dialler may choose.
+    /// Returns the required transport, or `None` if the dialer may choose.
     #[must_use]
     pub fn transport(&self) -> Option<TransportKind> {
         self.transport
     }
 
-    /// The socket's address, where the host is an IP address and needs no look-up.
+    /// Returns the socket address if the host is an IP address, or `None` if it needs a DNS lookup.
     #[must_use]
     pub fn socket_addr(&self) -> Option<SocketAddr> {
         self.host.ip().map(|ip| SocketAddr::new(ip, self.port()))
@@ -84,8 +83,7 @@ impl Address {
 }
 
 impl From<SocketAddr> for Address {
-    /// The flow label and the scope of an IPv6 socket address are left out: they mean nothing on another
-    /// machine.
+    /// Drops the flow label and scope ID of an IPv6 socket address, which are meaningless on another machine.
     fn from(socket: SocketAddr) -> Self {
         Self::new(Host::Ip(socket.ip()), socket.port())
     }
@@ -144,7 +142,7 @@ pub(crate) mod tests {
     use crate::HostError;
     use proptest::prelude::*;
 
-    /// Addresses of every kind that there is.
+    /// Returns a strategy that generates addresses with every combination of host kind, port and transport.
     pub(crate) fn any_address() -> impl Strategy<Value = Address> {
         let name = "[a-z0-9]([a-z0-9_-]{0,6}[a-z0-9_])?(\\.[a-z]([a-z0-9-]{0,6}[a-z0-9])?){1,3}\\.?";
         let host =
@@ -206,7 +204,7 @@ pub(crate) mod tests {
         assert_eq!(refusal(&"a".repeat(length)), AddressError::TooLong { at: 0, length });
         assert_eq!(
             refusal("a;b=c").to_string(),
-            "unknown parameter \"b\" at byte 2: this version knows \"transport\" only"
+            "unknown parameter \"b\" at byte 2: this version supports only \"transport\""
         );
     }
 

@@ -1,89 +1,90 @@
-//! An address from its text, or what is wrong with the text, and where.
+//! The address parser and its errors.
 
 use super::Address;
 use crate::{Host, HostError, TransportKind};
 
-/// Why a text is not an [`Address`]. Positions are bytes from the start of the text (in a list: of the whole
-/// list).
+/// An error from parsing an [`Address`]. Positions are byte offsets into the text, or into the whole list if
+/// the address is part of one.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AddressError {
-    /// There is nothing at all.
+    /// The address is empty.
     #[error("the address at byte {at} is empty: write phalanx://host:port")]
     Empty {
-        /// Where it should be.
+        /// The byte offset at which an address was expected.
         at: usize,
     },
     /// The text is longer than [`Address::LENGTH_MAX`].
     #[error("the address at byte {at} has {length} bytes, more than {}", Address::LENGTH_MAX)]
     TooLong {
-        /// Where it begins.
+        /// The byte offset of the address.
         at: usize,
-        /// Its length in bytes.
+        /// The length of the address in bytes.
         length: usize,
     },
-    /// Another scheme than `phalanx`.
+    /// The scheme is not `phalanx`.
     #[error("unknown scheme {found:?} at byte {at}: write {}:// or leave it out", Address::SCHEME)]
     Scheme {
-        /// The scheme.
+        /// The unknown scheme.
         found: String,
-        /// Where it begins.
+        /// The byte offset of the scheme.
         at: usize,
     },
-    /// The host is wrong.
+    /// The host is invalid.
     #[error("bad host at byte {at}: {reason}")]
     Host {
-        /// Where it begins.
+        /// The byte offset of the host.
         at: usize,
-        /// What is wrong with it.
+        /// The reason why the host is invalid.
         reason: HostError,
     },
-    /// What stands after the colon is not a port.
+    /// The text after the colon is not a port number.
     #[error("{found:?} at byte {at} is not a port: write a number up to 65535")]
     Port {
-        /// What stands there.
+        /// The text found in place of a port.
         found: String,
-        /// Where it begins.
+        /// The byte offset of the invalid port.
         at: usize,
     },
-    /// A `;` without a `key=value` after it.
+    /// A `;` is not followed by `key=value`.
     #[error("{found:?} at byte {at} is not a parameter: write key=value")]
     Parameter {
-        /// What stands there.
+        /// The text found in place of `key=value`.
         found: String,
-        /// Where it begins.
+        /// The byte offset of the malformed parameter.
         at: usize,
     },
-    /// A parameter that this version does not know.
-    #[error("unknown parameter {name:?} at byte {at}: this version knows \"transport\" only")]
+    /// The address has a parameter that this version does not support.
+    #[error("unknown parameter {name:?} at byte {at}: this version supports only \"transport\"")]
     UnknownParameter {
-        /// Its name.
+        /// The name of the unknown parameter.
         name: String,
-        /// Where it begins.
+        /// The byte offset of the unknown parameter.
         at: usize,
     },
-    /// A parameter stands there twice.
-    #[error("parameter {name:?} at byte {at} is given a second time: give it once")]
+    /// A parameter appears more than once.
+    #[error("duplicate parameter {name:?} at byte {at}: specify it only once")]
     RepeatedParameter {
-        /// Its name.
+        /// The name of the repeated parameter.
         name: String,
-        /// Where its repeat begins.
+        /// The byte offset of the parameter's second occurrence.
         at: usize,
     },
-    /// A transport that this version does not know.
-    #[error("unknown transport {found:?} at byte {at}: this version knows \"quic\", \"tls\" and \"wss\"")]
+    /// The address names a transport that this version does not support.
+    #[error("unknown transport {found:?} at byte {at}: this version supports \"quic\", \"tls\" and \"wss\"")]
     UnknownTransport {
-        /// What stands there.
+        /// The name of the unknown transport.
         found: String,
-        /// Where it begins.
+        /// The byte offset of the transport name.
         at: usize,
     },
 }
 
 impl Address {
-    /// Parses the text of one address, which begins at byte `at` of what the user gave: errors name places in all of that.
+    /// Parses one address that starts at byte `at` of a larger input. Error positions are relative to that
+    /// input.
     ///
     /// # Errors
-    /// [`AddressError`] says what is wrong, and where.
+    /// Returns an [`AddressError`] with the cause and position if the address is invalid.
     pub fn parse_at(text: &str, at: usize) -> Result<Self, AddressError> {
         if text.is_empty() {
             return Err(AddressError::Empty { at });
@@ -112,7 +113,8 @@ impl Address {
 
 /// Parses `host` or `host:port`.
 fn parse_authority(authority: &str, at: usize) -> Result<(Host, Option<u16>), AddressError> {
-    // In brackets colons belong to the host; elsewhere only an IPv6 address that lacks them has two.
+    // Colons inside brackets belong to the host. Outside brackets, two colons indicate an unbracketed IPv6
+    // address.
     let host_end = authority.rfind(']').map_or(0, |bracket| bracket + 1);
     let colon = authority[host_end..].find(':').map(|colon| host_end + colon);
     let (host, port) = match colon {
@@ -127,7 +129,7 @@ fn parse_authority(authority: &str, at: usize) -> Result<(Host, Option<u16>), Ad
     Ok((host.parse().map_err(bad_host)?, port.transpose()?))
 }
 
-/// Parses a port: digits only, since `u16::from_str` would take a plus sign too.
+/// Parses a port. Accepts only digits, because `u16::from_str` would also accept a plus sign.
 fn parse_port(text: &str, at: usize) -> Result<u16, AddressError> {
     let digits = text.bytes().all(|byte| byte.is_ascii_digit());
     let port = if digits { text.parse().ok() } else { None };
