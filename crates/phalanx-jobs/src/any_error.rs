@@ -1,14 +1,15 @@
-//! An error of any kind that travels: its words do.
+//! A type-erased error that is serialized as its message.
 
 use std::error::Error;
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// An error of any kind, as its words: for a job class whose callers show what went wrong, and need not tell one error from another.
+/// A type-erased error that keeps only its message. Use it for a job class whose callers display errors but
+/// do not match on them.
 ///
-/// With `error: AnyError` a handler may use `?` on whatever fails, and on texts. It travels as a text does, so that a class whose error is a
-/// `String` may change to this in the same version.
+/// With `error: AnyError`, a handler can use `?` on any error and on strings. `AnyError` is serialized as a
+/// string, so a class can switch its error type from `String` without changing its version.
 ///
 /// ```
 /// # use phalanx_jobs::{AnyError, JobHandlers, RegisterError, job_class, request_fn};
@@ -28,14 +29,14 @@ use serde::{Deserialize, Serialize};
 pub struct AnyError(String);
 
 impl AnyError {
-    /// What went wrong, and why as far as the error has said.
+    /// Returns the error message, including the messages of its sources.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
     }
 }
 
-/// The words of the error, and those of what has caused it unless they are among them.
+/// Keeps the error's message and appends the message of each source that it does not already contain.
 impl<E: Into<Box<dyn Error + Send + Sync>>> From<E> for AnyError {
     fn from(error: E) -> Self {
         let error = error.into();
@@ -58,7 +59,7 @@ impl fmt::Display for AnyError {
     }
 }
 
-/// The words alone, since the errors of calls show it so.
+/// Prints only the message, because call errors format their inner error with `Debug`.
 impl fmt::Debug for AnyError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
@@ -74,7 +75,7 @@ mod tests {
     #[error("the film has no end")]
     struct Endless(#[source] TransferError);
 
-    /// What a context's methods fail with passes `?`, whichever of these errors the handler has.
+    /// The errors of context methods convert with `?` into each common handler error type.
     #[test]
     fn what_fails_in_a_handler_passes_the_question_mark() {
         fn fails<E: From<EmitError> + From<BlockingPanicked> + From<TransferError>>(

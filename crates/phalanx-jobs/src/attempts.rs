@@ -1,7 +1,8 @@
-//! One call, several attempts: when to ask again, and what to say in the end.
+//! The retry policy of a call: when to retry, and which outcome to report.
 //!
-//! Asking again with the *same* id is always safe: the worker looks in its table of begun calls first. What must not
-//! happen is that "not executed" is said of a call whose earlier attempt has an unknown end; so doubt sticks.
+//! Retrying with the *same* ID is always safe, because the worker first checks its table of started calls.
+//! Once an attempt has an unknown outcome, the call stays in doubt and must never be reported as "not
+//! executed".
 
 use std::time::{Duration, Instant};
 
@@ -10,19 +11,20 @@ use phalanx_base::planted;
 use crate::outcome::{Outcome, Reason};
 use crate::spans::CallTrace;
 
-/// How a call may be made.
+/// The deadline and retry settings of a call.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CallOptions {
-    /// How long it may take in all; a day at most.
+    /// The total time allowed for the call, capped at one day.
     pub deadline: Duration,
-    /// How long to wait for a worker that was there and is away: its link is lost, or its proxy changes hands. Counted from when
-    /// that is seen; a worker that is away when it is called is not waited for. Nor is one whose process has ended, where only that
-    /// process could answer.
+    /// The retry timeout: how long to wait for a worker whose link is lost or whose proxy is moving to
+    /// another control node. The timeout starts when the disruption is first seen. A call does not wait for a
+    /// worker that was already disconnected, or for an exited process that alone could have responded.
     ///
-    /// 8 s: a worker of thousands notices that its control node has died when it reports, each 5 s, and needs a moment to find the
-    /// next. A shorter one ends calls that would have gone on elsewhere.
+    /// The default is 8 s. In a cluster of thousands, a worker notices its control node's death at its next
+    /// report, up to 5 s later, and then needs time to reconnect. A shorter timeout fails calls that would
+    /// have survived the failover.
     pub patience: Duration,
-    /// Whether running it twice is right: then it is repeated on a new boot of the worker too.
+    /// Whether the call is safe to run twice. An idempotent call is also retried after the worker restarts.
     pub idempotent: bool,
 }
 
@@ -32,52 +34,56 @@ impl Default for CallOptions {
     }
 }
 
-/// The first pause between attempts; [`PAUSE_GROWTH`] times as long each time, up to [`PAUSE_MAX`].
+/// The initial backoff between attempts. Each retry multiplies it by [`BACKOFF_GROWTH`], up to
+/// [`BACKOFF_MAX`].
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 const PAUSE_GROWTH: u32 = 4;
-/// The greatest pause between attempts, each of which may ask every control node: after the loss of one there are thousands of
-/// calls that wait. Who has a directory hears before that where the worker is.
+/// The maximum backoff between attempts. Each attempt may query every control node, and thousands of calls
+/// retry after a control node fails. A caller with a directory learns the worker's new location sooner.
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 
-/// The longest deadline and patience: no clock ends before.
+/// The cap on the deadline and the retry timeout, which prevents clock overflow.
 const CALL_TIME_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// How many times its patience the question for a task's end waits while the control node that had the worker is gone. One that dies
-/// without a sign is found out by its workers in up to fifteen seconds, and what a task has done is worth the wait.
+/// The factor that extends the retry timeout of a query for a task's end while the worker's control node is
+/// down. Workers need up to 15 seconds to detect a control node that dies without closing its links, and a
+/// task's result is worth the wait.
 const HOST_PATIENCE_FACTOR: u32 = 4;
 
-/// An attempt that lasted so long was with the worker, as looking for the owner takes less. What ends it is the begin of
-/// a motion, and not the rest of one before.
+/// An attempt that lasts this long must have reached the worker, because an owner lookup is faster. Its
+/// failure therefore starts a new disruption, which resets the retry timeout and the backoff.
 const SETTLED_AFTER: Duration = Duration::from_secs(5);
 
-/// What to do after an attempt.
+/// The action to take after an attempt.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Next {
-    /// Say this.
+    /// Report this outcome to the caller.
     Finish(Outcome),
-    /// Look for the owner again, and ask with the same id.
+    /// Look up the owner again and retry with the same call ID.
     Again {
-        /// After this pause.
+        /// The delay before the retry.
         pause: Duration,
     },
-    /// It surely did not run, or may run twice: ask anew, with a new id, the worker's present boot.
+    /// Retry with a new call ID on the worker's current boot. The call certainly did not run, or is
+    /// idempotent.
     Afresh,
 }
 
-/// The attempts of one call.
+/// The retry state of one call.
 #[derive(Debug)]
 pub(crate) struct Attempts {
     deadline: Instant,
     patience: Duration,
     idempotent: bool,
-    /// The call is bound to a boot of the worker, as a command to a task is.
+    /// Whether the call is bound to one boot of the worker, as a command to a task is.
     bound: bool,
-    /// It asks for the end of a task, which any later boot of the worker may know.
+    /// Whether the call queries a task's end, which any later boot of the worker may know.
     for_end: bool,
     in_doubt: bool,
-    /// Since when the control side has been seen in motion, so that an absent worker may be on its way.
+    /// When the call first saw a failover or handover, during which a disconnected worker may still return.
     moving_since: Option<Instant>,
-    /// The control node that had the worker lives: who else should have it is not in question, only the worker is away.
+    /// Whether the control node that hosted the worker is alive. If so, no failover is pending and only the
+    /// worker is missing.
     host_lives: bool,
     /// When the last attempt ended.
     ended_at: Instant,
@@ -88,7 +94,7 @@ pub(crate) struct Attempts {
 }
 
 impl Attempts {
-    /// A call that starts now.
+    /// Creates the retry state for a call that starts at `now`.
     pub(crate) fn new(now: Instant, options: &CallOptions, bound: bool) -> Self {
         Self {
             deadline: now + options.deadline.min(CALL_TIME_MAX),
@@ -106,54 +112,56 @@ impl Attempts {
         }
     }
 
-    /// The attempts of the question for a task's end.
+    /// Creates the retry state for a query for a task's end.
     pub(crate) fn for_end(now: Instant, options: &CallOptions, bound: bool) -> Self {
         Self { for_end: true, idempotent: true, ..Self::new(now, options, bound) }
     }
 
-    /// When the call must have ended.
+    /// Returns the call's deadline.
     pub(crate) fn deadline(&self) -> Instant {
         self.deadline
     }
 
-    /// What is left of the call's options, for another node to go on with.
+    /// Returns the call's options with the remaining time as the deadline, so that another node can continue
+    /// the call.
     pub(crate) fn options(&self, now: Instant) -> CallOptions {
         let deadline = self.deadline.saturating_duration_since(now);
         CallOptions { deadline, patience: self.patience, idempotent: self.idempotent }
     }
 
-    /// The attempts of the same call to whichever boot the worker has now: nothing is in doubt, and the deadline stays.
+    /// Returns fresh retry state for the same call on the worker's current boot. Keeps the deadline and
+    /// forgets that earlier attempts may have run.
     pub(crate) fn anew(&self, now: Instant) -> Self {
         let Self { moving_since, for_end, host_lives, .. } = *self;
         Self { moving_since, for_end, host_lives, ..Self::new(now, &self.options(now), false) }
     }
 
-    /// Whether an earlier attempt may have run.
+    /// Returns whether an earlier attempt may have run.
     pub(crate) fn is_in_doubt(&self) -> bool {
         self.in_doubt
     }
 
-    /// When the last attempt ended, or the first began.
+    /// Returns when the last attempt ended, or when the first one began if none has ended.
     pub(crate) fn last(&self) -> Instant {
         self.ended_at
     }
 
-    /// Whether the control node that was asked last, and had the worker, lives.
+    /// Records whether the control node that last hosted the worker is alive.
     pub(crate) fn note_host(&mut self, lives: bool) {
         self.host_lives = lives;
     }
 
-    /// The call gets another deadline; what was learnt of the control side stays.
+    /// Sets a new deadline, keeping what is known about an ongoing failover or handover.
     pub(crate) fn begin_round(&mut self, deadline: Instant) {
         self.deadline = deadline;
     }
 
-    /// Whether what has this reason may still pass at `then`, were it not for the deadline.
+    /// Returns whether a failure with `reason` would still be retried at `then`, ignoring the deadline.
     pub(crate) fn waits_for(&self, then: Instant, reason: &Reason) -> bool {
         self.until(reason).is_some_and(|until| then < until)
     }
 
-    /// How long what has this reason may still pass.
+    /// Returns the time until which a failure with `reason` is retried, or `None` if it is not retried.
     fn until(&self, reason: &Reason) -> Option<Instant> {
         if !is_motion(reason) && !matches!(reason, Reason::NotConnected | Reason::NotFound) {
             return None;
@@ -163,12 +171,12 @@ impl Attempts {
         Some(self.moving_since? + self.patience * factor)
     }
 
-    /// An attempt has ended.
+    /// Records an attempt's outcome and decides whether to retry.
     pub(crate) fn handle(&mut self, now: Instant, outcome: Outcome) -> Next {
         let has_ended = outcome == Outcome::PROCESS_ENDED;
         let (reason, doubtful) = match outcome {
             Outcome::Done(_) | Outcome::Failed(_) | Outcome::Aborted(_) => return Next::Finish(outcome),
-            // Only the next process can answer, and may be asked only what is right to do twice.
+            // Only the worker's next process can respond, and only an idempotent call may be sent to it.
             Outcome::Unknown(_) if has_ended && !self.idempotent => {
                 return Next::Finish(Outcome::Unknown(Reason::NotConnected));
             }
@@ -194,7 +202,7 @@ impl Attempts {
             return Next::Afresh;
         }
         if let Some(until) = self.until(&reason).filter(|until| now < *until) {
-            // The last attempt is at the end of the patience.
+            // Make the last attempt exactly when the retry timeout expires.
             let pause = self.pause.min(until - now);
             if now + pause < self.deadline {
                 self.pause = (self.pause * PAUSE_GROWTH).min(PAUSE_MAX);
@@ -206,7 +214,7 @@ impl Attempts {
     }
 }
 
-/// Whether a reason says that the control side is in motion.
+/// Returns whether `reason` indicates a failover, a handover or a lost link.
 fn is_motion(reason: &Reason) -> bool {
     matches!(reason, Reason::NotHosted | Reason::OwnerUnreachable(_) | Reason::Fenced | Reason::LinkLost)
 }
@@ -255,7 +263,7 @@ mod tests {
                 Next::Again { .. }
             ));
         }
-        // It goes on in one motion, but not beyond the patience.
+        // Within one disruption, retries stop at the retry timeout.
         let late = now + seconds(44) + Duration::from_millis(500);
         assert!(matches!(attempts.handle(late, lost()), Next::Again { .. }));
         assert!(matches!(attempts.handle(late + seconds(1), lost()), Next::Finish(_)));
@@ -282,7 +290,7 @@ mod tests {
         let mut attempts = Attempts::new(now, &CallOptions::default(), false);
         let away = Outcome::Unknown(Reason::NotConnected);
         assert_eq!(attempts.handle(now, Outcome::PROCESS_ENDED), Next::Finish(away.clone()));
-        // The next process may be asked what is right to do twice, for as long as the patience goes.
+        // An idempotent call is retried for the next process until the retry timeout.
         let options = CallOptions { idempotent: true, ..CallOptions::default() };
         let mut attempts = Attempts::new(now, &options, false);
         assert!(matches!(attempts.handle(now, Outcome::PROCESS_ENDED), Next::Again { .. }));

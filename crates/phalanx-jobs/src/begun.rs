@@ -1,8 +1,8 @@
-//! The worker's table of begun calls: why a call runs at most once, however often it arrives.
+//! The worker's table of started calls, which makes a call run at most once however often it arrives.
 //!
-//! The table is looked at before anything else, the fence included: an id that has begun gets its outcome, or *unknown*
-//! where the outcome is not kept any more. Ids of one caller grow, so one number a caller, the floor, stands for all that
-//! were forgotten; nothing at or below it ever runs.
+//! The worker checks the table first, even before the fence. A call that has already started gets its stored
+//! outcome, or *unknown* if the outcome was evicted. Each caller's IDs increase, so one number per caller,
+//! the floor, covers all evicted calls. A call at or below the floor never runs.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -13,27 +13,29 @@ use crate::outcome::Outcome;
 use crate::session::LinkNumber;
 use crate::wire::CallId;
 
-/// How many ended calls are kept for repeats: what a control node can have in flight when it loses its link.
+/// The number of finished calls kept for deduplicating retries. It matches the number that a control node can
+/// have in flight when it loses its link.
 pub const ENDED_CALLS_MAX: usize = 8_192;
 
-/// How many bytes of outcomes are kept for repeats.
+/// The maximum total size in bytes of the outcomes kept for retries.
 pub const ENDED_BYTES_MAX: usize = 16 << 20;
 
-/// How many callers are remembered. Each control node is one, and a new boot of it replaces the old one.
+/// The maximum number of callers that a worker tracks. Each control node counts once, because a new boot
+/// replaces the old one.
 pub const CALLERS_MAX: usize = 1_024;
 
-/// What the table knows of a call.
+/// The state of a call in a [`BegunTable`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Begun {
-    /// It has never begun, and may.
+    /// The call has never started and may run.
     No,
-    /// It is running.
+    /// The call is running.
     Running,
-    /// It has ended.
+    /// The call has finished with this outcome.
     Ended(Outcome),
-    /// It may have begun; it must not run again.
+    /// The call's record was evicted. The call may have run, so it must not run again.
     Forgotten,
-    /// The table is full of callers: it must not run now.
+    /// The table cannot track another caller, so the call must not run now.
     TooManyCallers,
 }
 
@@ -49,7 +51,7 @@ struct Caller {
     floor: Option<u64>,
 }
 
-/// The table. See the module's page.
+/// A worker's record of the calls that it has started, used to run each call at most once.
 #[derive(Debug, Default)]
 pub struct BegunTable {
     calls: CallMap<State>,
@@ -60,7 +62,7 @@ pub struct BegunTable {
 }
 
 impl BegunTable {
-    /// What is known of a call.
+    /// Returns the state of the call `id`.
     #[must_use]
     pub fn lookup(&self, id: &CallId) -> Begun {
         match self.calls.get(id) {
@@ -81,21 +83,22 @@ impl BegunTable {
         }
     }
 
-    /// Lets an id share its caller's name with those that are known: each call comes with a copy of its own, and thousands
-    /// are kept.
+    /// Replaces the caller's name in `id` with the table's shared copy. Each call arrives with its own
+    /// allocation, and the table keeps thousands of calls.
     pub fn share_name(&self, id: &mut CallId) {
         if let Some((known, _)) = self.callers.get_key_value(&id.caller.node) {
             id.caller.node = known.clone();
         }
     }
 
-    /// How many calls run.
+    /// Returns the number of running calls.
     #[must_use]
     pub fn running(&self) -> usize {
         self.running
     }
 
-    /// The call begins; its outcome goes to that link. Only after [`BegunTable::lookup`] said [`Begun::No`].
+    /// Records that a call has started and that its outcome goes to `reply_to`. Call this only after
+    /// [`BegunTable::lookup`] returned [`Begun::No`].
     pub fn begin(&mut self, id: CallId, reply_to: LinkNumber) {
         let caller = self
             .callers
@@ -108,27 +111,28 @@ impl BegunTable {
         self.running += 1;
     }
 
-    /// The call has begun in an earlier boot of the worker, and has ended so: a caller that asks again gets that outcome.
+    /// Records the outcome of a call from an earlier boot of the worker, so that a retry gets that outcome.
     pub fn adopt(&mut self, id: &CallId, outcome: Outcome) {
-        // No link waits for it, and the greatest number is none's.
+        // No link waits for the outcome, and no real link has the number `u64::MAX`.
         self.begin(id.clone(), LinkNumber(u64::MAX));
         self.end(id, outcome);
     }
 
-    /// A repeat of a running call has arrived over another link: the outcome goes there.
+    /// Redirects a running call's outcome to `link`, over which a retry has arrived.
     pub fn redirect(&mut self, id: &CallId, link: LinkNumber) {
         if let Some(State::Running { reply_to }) = self.calls.get_mut(id) {
             *reply_to = link;
         }
     }
 
-    /// The call has ended: says where its outcome goes, and lends it; `None` if it had ended before.
+    /// Records a call's outcome. Returns the link to reply on and the stored outcome, or `None` if the call
+    /// is not running.
     pub fn end(&mut self, id: &CallId, outcome: Outcome) -> Option<(LinkNumber, &Outcome)> {
         let bytes = match &outcome {
             Outcome::Done(body) | Outcome::Failed(body) => body.len(),
             _ => 0,
         };
-        // The last one stays, however long it is.
+        // The newest outcome is always kept, even if it exceeds the byte limit.
         while self.ended.len() >= ENDED_CALLS_MAX
             || (self.ended_bytes + bytes > ENDED_BYTES_MAX && !self.ended.is_empty())
         {
@@ -213,7 +217,7 @@ mod tests {
     }
 
     proptest! {
-        /// Against a model that remembers everything: no id is ever allowed to begin twice.
+        /// Checks against a model that never evicts: no call ID may start twice.
         #[test]
         fn nothing_begins_twice(steps in prop::collection::vec((0usize..2, 1u64..3, 0u64..30, any::<bool>()), 1..200)) {
             let mut table = BegunTable::default();

@@ -1,12 +1,12 @@
-//! Tables by the id of a call.
+//! A hash map keyed by call ID.
 //!
-//! Each call is entered into half a dozen of them and found there again, which in a map that keeps its order took a quarter of
-//! all that a worker does for a small request. So these tables have none. A caller that asks for all of their entries gets them in
-//! the order of the ids, the same in every run.
+//! Each call is inserted into and looked up in about six tables. An ordered map would take a quarter of a
+//! worker's time for a small request, so these tables are unordered. Methods that return several entries sort
+//! them by ID, which keeps runs deterministic.
 
 #![expect(
     clippy::disallowed_types,
-    reason = "nothing outside iterates over the map: entries are given out sorted"
+    reason = "the map is never iterated externally: entries are returned sorted"
 )]
 
 use std::collections::HashMap;
@@ -14,11 +14,11 @@ use std::hash::{BuildHasherDefault, Hasher};
 
 use crate::wire::CallId;
 
-/// For how many entries an empty table keeps its room: what a few dozen callers need who come again and again. There are thousands
-/// of tables, and most have a greater burst once.
+/// The largest capacity that an empty map retains, enough for a few dozen regular callers. There are
+/// thousands of maps, and most see a larger burst at some point.
 const ROOM_KEPT_MAX: usize = 128;
 
-/// Values by the ids of calls.
+/// A hash map from call IDs to values, with deterministic iteration order.
 #[derive(Debug)]
 pub(crate) struct CallMap<V>(HashMap<CallId, V, BuildHasherDefault<NumberHasher>>);
 
@@ -49,7 +49,7 @@ impl<V> CallMap<V> {
         self.0.get_mut(id)
     }
 
-    /// Says what was there before.
+    /// Inserts a value and returns the previous one for `id`, if any.
     pub(crate) fn insert(&mut self, id: CallId, value: V) -> Option<V> {
         self.0.insert(id, value)
     }
@@ -62,7 +62,7 @@ impl<V> CallMap<V> {
         value
     }
 
-    /// The ids of the entries for which this holds, in their order.
+    /// Returns the sorted IDs of the entries whose value satisfies the predicate.
     pub(crate) fn ids_where(&self, mut holds: impl FnMut(&V) -> bool) -> Vec<CallId> {
         let mut ids: Vec<CallId> =
             self.0.iter().filter(|(_, value)| holds(value)).map(|(id, _)| id.clone()).collect();
@@ -70,7 +70,7 @@ impl<V> CallMap<V> {
         ids
     }
 
-    /// Takes all entries out, in the order of their ids.
+    /// Removes and returns all entries, sorted by ID.
     pub(crate) fn take(&mut self) -> Vec<(CallId, V)> {
         let mut entries: Vec<(CallId, V)> = std::mem::take(&mut self.0).into_iter().collect();
         entries.sort_unstable_by(|(a, _), (b, _)| a.cmp(b));
@@ -78,8 +78,8 @@ impl<V> CallMap<V> {
     }
 }
 
-/// Hashes the number of a call. Numbers are given out one after the other by control nodes, which are trusted not to choose them
-/// so that they meet.
+/// A fast hasher for call sequence numbers. Control nodes assign them sequentially and are trusted not to
+/// provoke collisions.
 #[derive(Default)]
 pub(crate) struct NumberHasher(u64);
 
@@ -91,7 +91,8 @@ impl Hasher for NumberHasher {
     }
 
     fn write_u64(&mut self, number: u64) {
-        // The golden ratio's bits spread neighbours over the whole range (Knuth, volume 3, section 6.4).
+        // Multiplying by the golden ratio spreads consecutive numbers over the whole range (Knuth, volume 3,
+        // section 6.4).
         self.0 = (self.0 ^ number).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     }
 

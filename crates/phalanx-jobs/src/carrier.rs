@@ -1,4 +1,5 @@
-//! What the drivers need of a link: streams of frames, and an end. Who carries them is no business of this crate.
+//! The interface that the I/O drivers need from a link: streams of frames, and closing. This crate is
+//! independent of the transport.
 
 use futures_util::future::BoxFuture;
 use phalanx_base::{Boot, Lane, Role};
@@ -6,33 +7,35 @@ use phalanx_base::{Boot, Lane, Role};
 use crate::session::LinkNumber;
 use crate::wire::Frame;
 
-/// The link, or the stream, is lost.
+/// The error returned when a link or one of its streams is lost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the link is lost")]
 pub struct CarrierLost;
 
 /// One bidirectional stream of frames.
 pub struct Stream {
-    /// What is sent.
+    /// The sending half of the stream.
     pub sink: Box<dyn FrameSink>,
-    /// What comes.
+    /// The receiving half of the stream.
     pub source: Box<dyn FrameSource>,
 }
 
 /// The sending half of a stream.
 pub trait FrameSink: Send {
-    /// Sends frames, in order, and waits until they are taken over. Dropping the future may leave a part of them sent.
+    /// Sends frames in order and waits until the transport has accepted them. If the future is dropped, some
+    /// of them may have been sent.
     fn send<'a>(&'a mut self, frames: &'a [Frame]) -> BoxFuture<'a, Result<(), CarrierLost>>;
-    /// Says that nothing follows.
+    /// Closes the sending half, signaling that no more frames follow.
     fn finish(&mut self);
 }
 
 /// The receiving half of a stream.
 pub trait FrameSource: Send {
-    /// The next frame, within the cap of its kind; `None` when nothing follows. Cancellation safe.
+    /// Receives the next frame, enforcing the size limit of its kind. Returns `None` at the end of the
+    /// stream. Cancellation safe.
     fn next(&mut self) -> BoxFuture<'_, Result<Option<Frame>, CarrierLost>>;
-    /// The next frame if it has come already, as far as that is known without waiting or reading. A refused frame is none: the
-    /// next [`next`](Self::next) says so.
+    /// Returns the next frame if it is already buffered, without waiting or reading. An invalid frame yields
+    /// `None`, and the following call to [`next`](Self::next) reports the error.
     fn ready(&mut self) -> Option<Frame> {
         None
     }
@@ -40,23 +43,25 @@ pub trait FrameSource: Send {
 
 /// An authenticated link.
 pub trait Carrier: Send + Sync + 'static {
-    /// Its number.
+    /// Returns the link's number.
     fn id(&self) -> LinkNumber;
-    /// The proven other end.
+    /// Returns the authenticated identity of the peer.
     fn peer(&self) -> &Boot;
-    /// The proven role of the other end.
+    /// Returns the authenticated role of the peer.
     fn role(&self) -> Role;
-    /// The wire version that both ends speak. A frame or an opening that came with a later one ends the link: send none.
+    /// Returns the negotiated wire version. Do not send a frame or stream header that was introduced in a
+    /// later version, because the peer would close the link.
     fn wire(&self) -> u16 {
         1
     }
-    /// How many acknowledgements have come that only the peer's process can have made: while they come, it lives. `None` where
-    /// another one acknowledges for it, as the kernel does for a connection over TCP.
+    /// Returns the number of acknowledgements received that only the peer's process can have sent. While the
+    /// number grows, the process is alive. Returns `None` if something else acknowledges for the process, as
+    /// the kernel does for TCP.
     fn acknowledged(&self) -> Option<u64> {
         None
     }
     /// Opens a stream on a lane.
     fn open(&self, lane: Lane) -> BoxFuture<'static, Result<Stream, CarrierLost>>;
-    /// Closes the link and everything on it.
+    /// Closes the link and all its streams.
     fn close(&self, why: &str);
 }

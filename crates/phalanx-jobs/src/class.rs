@@ -1,58 +1,65 @@
-//! The contract of a kind of work: its name, its version, and the types that travel.
+//! Job classes: the name, version and message types of one kind of work.
 //!
-//! The contract stands alone so that a caller can depend on it without the code of either half: the worker's half is a
-//! [`JobHandler`](crate::JobHandler), the control node's half an [`EventHandler`](crate::EventHandler).
+//! A class is separate from its handlers so that a caller can depend on it without their code. The worker
+//! implements a [`JobHandler`](crate::JobHandler), and the control node an
+//! [`EventHandler`](crate::EventHandler).
 
 use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// What can travel: serialisable both ways, and owned.
+/// An owned type that can be serialized and deserialized for sending between nodes.
 ///
-/// It travels in the format of the crate `postcard`, fields in their order and without names, a mebibyte at most. So what
-/// serde can only do with names does not work: `flatten`, `tag`, `untagged`, `skip_serializing_if`, `serde_json::Value`; and a
-/// field that is added, removed or moved makes another type, `#[serde(default)]` or not: raise [`JobClass::VERSION`] then. What is
-/// larger goes as a transfer. Where a value cannot travel, the error of the call names its type and the likely attribute.
-/// [`check_payload`](crate::check_payload) says it in a test.
+/// Payloads are encoded with `postcard`, which writes fields in order and without names, and are limited to 1
+/// MiB. Send larger data as a transfer.
+///
+/// Serde features that need field names do not work: `flatten`, `tag`, `untagged`, `skip_serializing_if` and
+/// `serde_json::Value`. Adding, removing or reordering a field is an incompatible change, even with
+/// `#[serde(default)]`, so increase [`JobClass::VERSION`].
+///
+/// If a value cannot be encoded, the call's error names its type and the likely attribute. Use
+/// [`check_payload`](crate::check_payload) to detect this in a test.
 pub trait Payload: Serialize + DeserializeOwned + Send + 'static {}
 
 impl<T: Serialize + DeserializeOwned + Send + 'static> Payload for T {}
 
-/// The contract of a kind of work. Use [`Nothing`] for what a class does not have.
+/// The contract between callers and workers for one kind of work. Use [`Nothing`] for message types that the
+/// class does not need.
 pub trait JobClass: Send + Sync + 'static {
-    /// The name on the wire: 1 to [`CLASS_NAME_BYTES_MAX`] bytes, unique among the classes of a cluster.
+    /// The class name on the wire: 1 to [`CLASS_NAME_BYTES_MAX`] bytes, unique in the cluster.
     const NAME: &'static str;
-    /// Raised with each change of a type below that old peers cannot read; another version is refused by name.
+    /// The class version. Increase it whenever a message type changes in a way that old peers cannot read. A
+    /// call with another version is rejected with an error that names the class.
     const VERSION: u32;
 
-    /// A short question to a worker.
+    /// The payload of a short request to a worker.
     type Request: Payload;
-    /// Its answer.
+    /// The response to a request.
     type Reply: Payload;
-    /// What a long piece of work starts with.
+    /// The input of a long-running task.
     type Task: Payload;
-    /// What it ends with.
+    /// The output of a task that succeeds.
     type Output: Payload;
-    /// What a running task can be told.
+    /// A command that a caller can send to a running task.
     type Command: Payload;
-    /// Its answer.
+    /// The response to a command.
     type CommandReply: Payload;
-    /// What a running task tells.
+    /// An event that a running task emits.
     type Event: Payload;
-    /// What can go wrong, in the words of this class.
+    /// The error that a request, task or command of this class can fail with.
     type Error: Payload;
 }
 
-/// The longest name of a class, in bytes: it travels with each call.
+/// The maximum length of a class name in bytes. Every call carries the name.
 pub const CLASS_NAME_BYTES_MAX: usize = 64;
 
-/// How the names of the built-in classes begin.
+/// The name prefix reserved for built-in classes.
 pub(crate) const BUILTIN_PREFIX: &str = "phalanx.";
 
-/// How many classes a worker has handlers for: it names them all in one message when it attaches, which must stay within
-/// its cap with the longest names.
+/// The maximum number of job classes that a worker can register. The worker lists them all in one message
+/// when it attaches, and that message must fit its size limit even with the longest names.
 pub const JOB_CLASSES_MAX: usize = 128;
 
-/// The type without a value: for the parts of a contract that a class does not have.
+/// An uninhabited type for the message types that a job class does not use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Nothing {}
 

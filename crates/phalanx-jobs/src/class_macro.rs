@@ -1,45 +1,46 @@
-//! `job_class!`: a contract in a few lines, with only the parts that it has.
+//! The `job_class!` macro, which declares a job class with only the message types that it uses.
 //!
-//! The macro takes the parts one after the other, in any order, and fills a slot for each; a slot that stays empty is
-//! [`Nothing`](crate::Nothing). What it writes is a [`JobClass`](crate::JobClass) as one would write it by hand.
+//! The macro consumes the entries one at a time, in any order, and fills a slot for each. Empty slots become
+//! [`Nothing`](crate::Nothing). The expansion is an ordinary [`JobClass`](crate::JobClass) implementation.
 
 use crate::class::CLASS_NAME_BYTES_MAX;
 use crate::registry::BUILTIN_PREFIX;
 
-/// Makes a [`JobClass`]: the contract of a kind of work.
+/// Declares a [`JobClass`], the contract for one kind of work.
 ///
 /// ```
 /// # use phalanx_jobs::job_class;
 /// job_class! {
-///     /// Turns films into smaller ones.
+///     /// Compresses videos.
 ///     #[derive(Debug)]
 ///     pub struct Transcode = "transcode", version 1 {
-///         /// How many films wait?
+///         /// Returns the number of queued videos.
 ///         request: () => usize,
-///         /// The name of a film, and in the end how many frames it has.
+///         /// Takes a video's name and returns its frame count.
 ///         task: String => u64,
-///         /// Whether to pause, and at which frame it does.
+///         /// Pauses or resumes the task and returns the current frame.
 ///         command: bool => u64,
-///         /// The frames that are done.
+///         /// The number of frames completed.
 ///         event: u64,
 ///         error: String,
 ///     }
 /// }
 /// ```
 ///
-/// The name in quotes is unique in the cluster. Raise the version with each change of a type that older peers cannot read. Each part may be
-/// left out, and they may come in any order:
+/// The quoted name must be unique in the cluster. Increase the version whenever a type changes in a way that
+/// older peers cannot read. All entries are optional and may appear in any order:
 ///
-/// | part | what it is | in [`JobClass`] |
+/// | entry | meaning | in [`JobClass`] |
 /// |---|---|---|
-/// | `request: Question => Answer` | a short question to a worker | `Request`, `Reply` |
-/// | `task: Input => Output` | a long piece of work | `Task`, `Output` |
-/// | `command: Command => Answer` | what a running task can be told | `Command`, `CommandReply` |
-/// | `event: Event` | what a running task tells | `Event` |
-/// | `error: Error` | what can go wrong with any of these: [`AnyError`], a `String`, or a type of your own | `Error` |
+/// | `request: Request => Reply` | a short request to a worker | `Request`, `Reply` |
+/// | `task: Input => Output` | a long-running task | `Task`, `Output` |
+/// | `command: Command => Reply` | a command to a running task | `Command`, `CommandReply` |
+/// | `event: Event` | an event that a running task emits | `Event` |
+/// | `error: Error` | the error type of all of these: [`AnyError`], `String`, or your own type | `Error` |
 ///
-/// Types of your own travel when they implement serde's `Serialize` and `DeserializeOwned`: derive both. That needs no dependency on serde:
-/// with `#[serde(crate = "phalanx::serde")]` below the `derive` the one of `phalanx` does.
+/// Your own types must derive serde's `Serialize` and `Deserialize`. You do not need a direct dependency on
+/// serde: add `#[serde(crate = "phalanx::serde")]` below the `derive` to use the one that `phalanx`
+/// re-exports.
 ///
 /// [`AnyError`]: crate::AnyError
 /// [`JobClass`]: crate::JobClass
@@ -65,7 +66,7 @@ macro_rules! job_class {
         }
     };
 
-    // One rule for each part: its slot is empty, and is filled.
+    // One rule per entry, which fills the entry's slot if it is still empty.
     (
         @parts $head:tt (empty $($_:tt)*) $task:tt $command:tt $event:tt $error:tt
         { $(#[$attribute:meta])* request: $question:ty => $answer:ty $(, $($rest:tt)*)? }
@@ -107,7 +108,7 @@ macro_rules! job_class {
         }
     };
 
-    // No part is left.
+    // All entries are consumed.
     (
         @parts { $class:ident $name:tt $version:tt }
         ($_request:ident $(#[$of_request:meta])* $question:ty => $answer:ty)
@@ -136,34 +137,34 @@ macro_rules! job_class {
         }
     };
 
-    // What is left is written wrongly, or stands there twice.
+    // The next entry is malformed or a duplicate.
     (@parts $head:tt $_r:tt $_t:tt $_c:tt $_v:tt $_x:tt { $(#[$_:meta])* $part:ident $($rest:tt)* }) => {
         $crate::job_class! { @wrong $part }
     };
     (@wrong request) => {
         ::core::compile_error! {
-            "write `request: Question => Answer` once, and a comma before the next part"
+            "write `request: Request => Reply` once, and a comma before the next entry"
         }
     };
     (@wrong task) => {
-        ::core::compile_error! { "write `task: Input => Output` once, and a comma before the next part" }
+        ::core::compile_error! { "write `task: Input => Output` once, and a comma before the next entry" }
     };
     (@wrong command) => {
-        ::core::compile_error! { "write `command: Command => Answer` once, and a comma before the next part" }
+        ::core::compile_error! { "write `command: Command => Reply` once, and a comma before the next entry" }
     };
     (@wrong event) => {
         ::core::compile_error! {
-            "write `event: Event` once, and a comma before the next part: an event has no answer"
+            "write `event: Event` once, and a comma before the next entry: an event has no reply"
         }
     };
     (@wrong error) => {
-        ::core::compile_error! { "write `error: Error` once, and a comma before the next part" }
+        ::core::compile_error! { "write `error: Error` once, and a comma before the next entry" }
     };
     (@wrong $part:ident) => {
         ::core::compile_error! {
             ::core::concat!(
-                "a job class has no part `", ::core::stringify!($part),
-                "`: it has `request`, `task`, `command`, `event` and `error`"
+                "unknown job class entry `", ::core::stringify!($part),
+                "`: expected `request`, `task`, `command`, `event` or `error`"
             )
         }
     };
@@ -179,32 +180,33 @@ macro_rules! job_class {
     ($(#[$_:meta])* $visibility:vis struct $class:ident { $($parts:tt)* }) => {
         ::core::compile_error! {
             ::core::concat!(
-                "the job class has no name for other nodes: write `struct ", ::core::stringify!($class),
+                "the job class has no wire name: write `struct ", ::core::stringify!($class),
                 " = \"a name\", version 1 { … }`"
             )
         }
     };
     ($($_:tt)*) => {
         ::core::compile_error! {
-            "write a job class as `struct Double = \"double\", version 1 { request: u64 => u64 }`, with any of \
-             `request: Question => Answer`, `task: Input => Output`, `command: Command => Answer`, `event: Event` \
-             and `error: Error` in the braces"
+            "write a job class as `struct Double = \"double\", version 1 { request: u64 => u64 }`, with \
+             any of `request: Request => Reply`, `task: Input => Output`, `command: Command => Reply`, \
+             `event: Event` and `error: Error` in the braces"
         }
     };
 }
 
-/// What [`job_class!`] asks of a name while it compiles. Hand-written classes hear the same when a node registers them.
+/// Validates a class name at compile time for [`job_class!`]. Manually implemented classes get the same
+/// checks when a node registers them.
 #[doc(hidden)]
 pub const fn check_class_name(name: &str) {
     assert!(
         !name.is_empty() && name.len() <= CLASS_NAME_BYTES_MAX,
-        "the name of a job class has 1 to 64 bytes"
+        "a job class name must be 1 to 64 bytes long"
     );
     let (name, reserved, mut at) = (name.as_bytes(), BUILTIN_PREFIX.as_bytes(), 0);
     while at < reserved.len() && at < name.len() && name[at] == reserved[at] {
         at += 1;
     }
-    assert!(at < reserved.len(), "names that begin with \"phalanx.\" are kept for the built-in job classes");
+    assert!(at < reserved.len(), "names that begin with \"phalanx.\" are reserved for built-in job classes");
 }
 
 #[cfg(test)]
@@ -216,11 +218,11 @@ mod tests {
     const LONG: &str = "a name from elsewhere";
 
     job_class! {
-        /// Every part, in another order.
+        /// A class with every entry, in a different order.
         #[derive(Debug, PartialEq)]
         pub(crate) struct Whole = "whole", version (1 + 1) {
             error: String,
-            /// With words, and a type that has commas.
+            /// An entry with a doc comment and a type that contains commas.
             event: std::collections::BTreeMap<u8, Vec<(u8, u16)>>,
             command: bool => (),
             #[doc = "A question."] request: [u8; 4] => Option<u32>,
@@ -229,7 +231,7 @@ mod tests {
     }
     job_class! { struct Bare = LONG, version 7 {} }
 
-    /// A class by its parts.
+    /// A marker trait for asserting a class's associated types.
     trait Is<Request, Reply, Task, Output, Command, CommandReply, Event, Error> {}
     impl<C: JobClass>
         Is<C::Request, C::Reply, C::Task, C::Output, C::Command, C::CommandReply, C::Event, C::Error> for C
@@ -247,7 +249,7 @@ mod tests {
         assert_eq!((Bare::NAME, Bare::VERSION), (LONG, 7));
     }
 
-    /// What the macro needs of this crate, and no dependency: so that the compiler alone can read it.
+    /// Stubs of the crate items that the macro uses, so that `rustc` can compile it without dependencies.
     const AROUND: &str = "
         mod class { pub(crate) const CLASS_NAME_BYTES_MAX: usize = 64; }
         mod registry { pub(crate) const BUILTIN_PREFIX: &str = \"phalanx.\"; }
@@ -260,7 +262,7 @@ mod tests {
         }
     ";
 
-    /// What the compiler says of a program with this class.
+    /// Compiles a program that declares `class`. Returns the compiler's errors, or "nothing" on success.
     fn said_of(class: &str) -> String {
         let folder = tempfile::tempdir().unwrap();
         let (program, output) = (folder.path().join("program.rs"), folder.path().join("program"));
@@ -280,19 +282,19 @@ mod tests {
         let name = format!("struct A = \"{}\", version 1 {{}}", "a".repeat(65));
         for (class, words) in [
             ("struct A = \"a\", version 1 { request: u8 => u8 }", "nothing"),
-            ("struct A = \"a\", version 1 { request: u8 }", "write `request: Question => Answer` once"),
-            ("struct A = \"a\", version 1 { task: u8 => u8 event: u8 }", "a comma before the next part"),
+            ("struct A = \"a\", version 1 { request: u8 }", "write `request: Request => Reply` once"),
+            ("struct A = \"a\", version 1 { task: u8 => u8 event: u8 }", "a comma before the next entry"),
             ("struct A = \"a\", version 1 { event: u8, event: u8 }", "write `event: Event` once"),
-            ("struct A = \"a\", version 1 { event: u8 => u8 }", "an event has no answer"),
+            ("struct A = \"a\", version 1 { event: u8 => u8 }", "an event has no reply"),
             (
                 "struct A = \"a\", version 1 { query: u8 => u8 }",
-                "a job class has no part `query`: it has `request`",
+                "unknown job class entry `query`: expected `request`",
             ),
             ("struct A = \"a\" { request: u8 => u8 }", "write `struct A = \"a\", version 1 { … }`"),
-            ("struct A { request: u8 => u8 }", "no name for other nodes"),
+            ("struct A { request: u8 => u8 }", "has no wire name"),
             ("enum A { One }", "write a job class as `struct Double = \"double\", version 1 {"),
-            ("struct A = \"phalanx.a\", version 1 {}", "kept for the built-in job classes"),
-            (&name, "has 1 to 64 bytes"),
+            ("struct A = \"phalanx.a\", version 1 {}", "reserved for built-in job classes"),
+            (&name, "must be 1 to 64 bytes long"),
         ] {
             let said = said_of(class);
             assert!(said.contains(words), "{class}: {said}");

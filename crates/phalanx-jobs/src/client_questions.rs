@@ -1,6 +1,8 @@
-//! What control nodes ask each other about MQTT clients: where one was before, and what is kept for it. The nodes on the way do not read it.
+//! Queries between control nodes about MQTT clients: where a client was last connected, and its stored
+//! session. Payloads are opaque to this layer.
 //!
-//! A built-in class, so that a node of an earlier version refuses the question by name: the sessions of its clients stay there.
+//! The queries are a built-in class so that an older node rejects them as an unknown class. The sessions of
+//! that node's clients then stay there.
 
 use bytes::Bytes;
 
@@ -9,15 +11,15 @@ use crate::handler::JobHandler;
 use crate::registry::JobHandlers;
 use crate::wire::ClassId;
 
-/// The built-in job class of these questions. Only control nodes have it.
+/// The built-in job class for queries about MQTT clients. Only control nodes register it.
 pub enum ClientQuestions {}
 
 impl JobClass for ClientQuestions {
     const NAME: &'static str = "phalanx.clients";
     const VERSION: u32 = 1;
-    /// A question of the clients' protocol.
+    /// An encoded request of the MQTT session protocol.
     type Request = Bytes;
-    /// The answer to it, in the same protocol.
+    /// The encoded response to the request.
     type Reply = Bytes;
     type Task = Nothing;
     type Output = Nothing;
@@ -28,7 +30,7 @@ impl JobClass for ClientQuestions {
 }
 
 impl JobHandlers {
-    /// Says how this node answers other control nodes about MQTT clients. Returns the name of the class.
+    /// Registers the handler for other control nodes' queries about MQTT clients. Returns the class ID.
     pub fn answer_clients(&mut self, handler: impl JobHandler<ClientQuestions>) -> ClassId {
         self.register_builtin::<ClientQuestions, _>(handler)
     }

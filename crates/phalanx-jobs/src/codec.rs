@@ -1,4 +1,4 @@
-//! Between typed values and the bytes that travel, with the caps of the wire.
+//! Encoding and decoding of payloads, within the wire protocol's size limits.
 
 use std::borrow::Cow;
 
@@ -9,24 +9,25 @@ use crate::outcome::{CallError, Outcome, Reason, TaskEnd, TaskError};
 use crate::payload::{self, PayloadError};
 use crate::wire::{ClassId, PAYLOAD_BYTES_MAX, to_bytes};
 
-/// The bytes of what a caller sends to a worker.
+/// Encodes a payload that a caller sends to a worker.
 ///
 /// # Errors
-/// [`Reason::TooLarge`] beyond [`PAYLOAD_BYTES_MAX`]; else [`Reason::Panicked`] with the words of a
-/// [`PayloadError`](crate::PayloadError).
+/// Returns [`Reason::TooLarge`] if the encoding exceeds [`PAYLOAD_BYTES_MAX`]. Other failures return
+/// [`Reason::Panicked`] with the message of a [`PayloadError`](crate::PayloadError).
 pub(crate) fn encode<T: Payload>(value: &T) -> Result<Bytes, Reason> {
     payload::encode(value).map_err(Reason::from)
 }
 
-/// The bytes of what a worker tells: an answer, an output, an error, an event. The worker does not ask whether they can be read, since
-/// their reader finds that out by itself. There may be none; then the task has ended well all the same.
+/// Encodes a payload that a worker sends: a reply, output, error or event. Unlike [`encode`], tolerates a
+/// skipped field and leaves it to the reader to detect. There may be no reader, and the task has then still
+/// succeeded.
 ///
 /// # Errors
-/// As [`encode`].
+/// Otherwise fails like [`encode`].
 pub(crate) fn encode_told<T: Payload>(value: &T) -> Result<Bytes, Reason> {
     match payload::encode(value) {
         Err(error @ PayloadError::FieldLeftOut { .. }) => {
-            tracing::debug!(%error, "a reader will take the next field for this one");
+            tracing::debug!(%error, "payload skips a field, so its reader will misread the following fields");
             let bytes = to_bytes(value).map_err(|_| Reason::Malformed)?;
             match bytes.len() {
                 0..=PAYLOAD_BYTES_MAX => Ok(bytes),
@@ -37,10 +38,11 @@ pub(crate) fn encode_told<T: Payload>(value: &T) -> Result<Bytes, Reason> {
     }
 }
 
-/// The value in some bytes.
+/// Decodes a payload.
 ///
 /// # Errors
-/// [`Reason::Malformed`] when they are not a value of this type; [`Reason::Panicked`] when nothing that travels can be one.
+/// Returns [`Reason::Malformed`] if the bytes are not a valid `T`, or [`Reason::Panicked`] if `postcard`
+/// cannot decode this type at all.
 pub(crate) fn decode<T: Payload>(bytes: &[u8]) -> Result<T, Reason> {
     postcard::from_bytes(bytes).map_err(|error| match error {
         postcard::Error::WontImplement => payload::not_readable::<T>().into(),
@@ -48,31 +50,31 @@ pub(crate) fn decode<T: Payload>(bytes: &[u8]) -> Result<T, Reason> {
     })
 }
 
-/// The bytes of `()`.
+/// Returns the encoding of `()`, which is empty.
 pub(crate) fn unit() -> Bytes {
     Bytes::new()
 }
 
-/// The bytes of a task's end, as the answer to the question for it.
+/// Encodes a task's end as the response to a query for it.
 pub(crate) fn encode_end(end: &TaskEnd) -> Bytes {
     to_bytes(end).unwrap_or_default()
 }
 
-/// The end of a task in an answer.
+/// Decodes a task's end from a response.
 ///
 /// # Errors
-/// [`Reason::Malformed`] when the bytes are none.
+/// Returns [`Reason::Malformed`] if the bytes are not a valid [`TaskEnd`].
 pub(crate) fn decode_end(bytes: &[u8]) -> Result<TaskEnd, Reason> {
     postcard::from_bytes(bytes).map_err(|_| Reason::Malformed)
 }
 
-/// The name of a class on the wire.
+/// Returns the name and version that identify class `C` on the wire.
 pub(crate) fn class_id<C: JobClass>() -> ClassId {
     ClassId { name: Cow::Borrowed(C::NAME), version: C::VERSION }
 }
 
 impl Outcome {
-    /// The typed answer, or the typed error.
+    /// Decodes the outcome into the class's reply or error type.
     pub(crate) fn typed<T: Payload, E: Payload>(self) -> Result<T, CallError<E>> {
         match self {
             Outcome::Done(body) => decode(&body).map_err(CallError::Aborted),
@@ -88,10 +90,10 @@ impl Outcome {
 }
 
 impl TaskEnd {
-    /// The typed output, or the typed error.
+    /// Decodes the task's end into the class's output or error type.
     ///
     /// # Errors
-    /// [`TaskError`] says how the task ended without an output.
+    /// Returns a [`TaskError`] if the task ended without an output or the output cannot be decoded.
     pub fn typed<T: Payload, E: Payload>(&self) -> Result<T, TaskError<E>> {
         match self {
             TaskEnd::Done(body) => decode(body).map_err(TaskError::Aborted),

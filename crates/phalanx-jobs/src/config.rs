@@ -1,22 +1,23 @@
-//! The few numbers that users may turn, and the reasons of the rest.
+//! Configurable settings and fixed timing constants of the job layer.
 
 use std::time::Duration;
 
-/// The timing of sessions and the caps of a worker.
+/// Session timing and worker limits.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Config {
-    /// How often each end of a session gives a sign of life.
+    /// The interval at which each side of a worker session sends a heartbeat.
     pub beat_interval: Duration,
-    /// How long an end may be silent before its session is lost.
+    /// How long a session can go without receiving anything from the peer before it is considered lost.
     pub silence_max: Duration,
-    /// How many requests run at one time on a worker; more are refused as busy.
+    /// The maximum number of concurrent requests on a worker. Further requests are rejected as busy.
     pub running_requests_max: usize,
-    /// How many tasks a worker holds at one time; more are refused as busy.
+    /// The maximum number of concurrent tasks on a worker. Further tasks are rejected as busy.
     pub tasks_max: usize,
-    /// How many bytes of unacknowledged events a worker keeps; the oldest of the largest log become a gap.
+    /// The maximum total size in bytes of a worker's unacknowledged events. Beyond it, the oldest events of
+    /// the largest log are dropped and reported as a gap.
     pub outbox_bytes_max: usize,
-    /// How long the cluster must have been at rest before a control node gives workers away for balance. A node that
-    /// leaves does not wait, and a worker without an owner does not either.
+    /// How long the cluster must be stable before a control node hands over workers to rebalance. The delay
+    /// does not apply to a node that is leaving or to a worker without an owner.
     pub settle: Duration,
 }
 
@@ -33,28 +34,30 @@ impl Default for Config {
     }
 }
 
-/// How long a session that has been given up still carries replies.
+/// How long a replaced or released session stays open to deliver outstanding replies.
 pub const LINGER: Duration = Duration::from_secs(10);
 
-/// How long a task may still take that is told to stop because its worker has had no owner for too long.
+/// The grace period of a task that is stopped because its worker has had no owner for too long.
 pub const DISCONNECT_GRACE: Duration = Duration::from_secs(10);
 
 /// How long a control node keeps the state of a worker whose link is lost.
 pub const LOST_PROXY_KEPT: Duration = Duration::from_secs(120);
 
-/// How long a present owner is safe from a claim that rests on "I see it down": as long as a rumour needs to settle.
+/// How long a worker's current owner is protected from claims based only on another node seeing it as down.
+/// This gives gossip time to converge.
 pub const OWNER_HELD_MIN: Duration = Duration::from_secs(10);
 
-/// How long a refused or unanswered claim waits before it is repeated.
+/// The delay before a control node retries a claim that was refused or got no response.
 pub const CLAIM_RETRY: Duration = Duration::from_secs(2);
 
-/// How soon a claim with a valid offer is repeated: the last acknowledgements of the giver are still on their way to the
-/// worker, over another link than the claim.
+/// The delay before retrying a claim that has a valid handover offer. The delay is short because the old
+/// owner's last acknowledgements are still in flight to the worker, over a different link than the claim.
 pub const OFFER_RETRY: Duration = Duration::from_millis(100);
 
-/// How long before its giver goes on by itself an offer may not be used any more: longer than it may be on its way.
+/// The safety margin by which a handover offer expires before the old owner resumes hosting the worker. It
+/// exceeds the time that an offer can be in flight.
 pub const OFFER_MARGIN: Duration = Duration::from_secs(15);
 
-/// How often the calls under way are searched for those whose deadline has passed, at most: with as many as there may be a
-/// search takes some ten microseconds.
+/// The minimum interval between scans of in-flight calls for expired deadlines. A scan of a full table takes
+/// tens of microseconds.
 pub(crate) const DEADLINE_LOOK_INTERVAL: Duration = Duration::from_millis(1);

@@ -1,4 +1,5 @@
-//! What nodes and operators ask a control node about sets of data: where their copies are. The nodes on the way do not read it.
+//! Queries from nodes and operators to a control node about data sets and the locations of their replicas.
+//! Payloads are opaque to this layer.
 
 use bytes::Bytes;
 
@@ -7,15 +8,16 @@ use crate::handler::JobHandler;
 use crate::registry::JobHandlers;
 use crate::wire::ClassId;
 
-/// The built-in job class of these questions. Only control nodes since 0.1.6 have it.
+/// The built-in job class for queries about data sets. Only control nodes of version 0.1.6 or later register
+/// it.
 pub enum DataQuestions {}
 
 impl JobClass for DataQuestions {
     const NAME: &'static str = "phalanx.data";
     const VERSION: u32 = 1;
-    /// A question about sets.
+    /// An encoded query about data sets.
     type Request = Bytes;
-    /// The answer to it.
+    /// The encoded response to the query.
     type Reply = Bytes;
     type Task = Nothing;
     type Output = Nothing;
@@ -26,7 +28,7 @@ impl JobClass for DataQuestions {
 }
 
 impl JobHandlers {
-    /// Says how this node answers questions about sets of data. Returns the name of the class.
+    /// Registers the handler for queries about data sets. Returns the class ID.
     pub fn answer_data(&mut self, handler: impl JobHandler<DataQuestions>) -> ClassId {
         self.register_builtin::<DataQuestions, _>(handler)
     }

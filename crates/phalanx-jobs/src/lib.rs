@@ -1,5 +1,6 @@
 #![doc = include_str!("../README.md")]
-// Without the drivers nothing here hands work to handlers; the cores, and what users implement, stand alone.
+// Without the I/O drivers, nothing calls the handlers. The cores and the traits that users implement still
+// compile.
 #![cfg_attr(not(feature = "tokio"), allow(dead_code))]
 
 mod any_error;
@@ -102,18 +103,18 @@ pub use ownership::{
     Steward, Target, Verdict,
 };
 pub use passport_questions::PassportQuestions;
-/// The former name.
-#[deprecated(since = "0.1.4", note = "it is called `Handover`")]
+/// A deprecated alias of [`Handover`].
+#[deprecated(since = "0.1.4", note = "renamed to `Handover`")]
 pub type Giving = Handover;
 pub use payload::{PayloadError, check_payload};
 pub use phalanx_base::{Spawn, TraceParent, Work};
 pub use program_exit::ProgramExit;
 pub use registry::{EventHandlers, JobHandlers, RegisterError};
-/// The former name.
-#[deprecated(since = "0.1.3", note = "it is called `JobHandlers`")]
+/// A deprecated alias of [`JobHandlers`].
+#[deprecated(since = "0.1.3", note = "renamed to `JobHandlers`")]
 pub type Jobs = JobHandlers;
-/// The former name.
-#[deprecated(since = "0.1.4", note = "it is called `LinkNumber`")]
+/// A deprecated alias of [`LinkNumber`].
+#[deprecated(since = "0.1.4", note = "renamed to `LinkNumber`")]
 pub use session::LinkNumber as LinkId;
 pub use session::{Admitted, LinkNumber, Session, SessionLink, SessionTimeout, Side, Violation};
 pub use shelf::Shelf;

@@ -45,7 +45,7 @@ impl Deadlines {
     /// Renews the task's lease, given the expiry time of the worker's own.
     pub(crate) fn renew(&self, worker_lease: Instant) {
         if let Some(stop_after) = self.stop_after {
-            // A time beyond the end of the clock never comes.
+            // An expiry time that overflows the clock means no expiry.
             self.values().lease = worker_lease.checked_add(stop_after);
             self.notify();
         }
@@ -62,15 +62,16 @@ impl Deadlines {
 }
 
 impl<C: JobClass> TaskContext<C> {
-    /// The `stop-grace` of the task's job, once the job's supervisor has sent it.
+    /// Returns the `stop-grace` of the task's job, once the job supervisor has sent it.
     #[doc(hidden)]
     #[must_use]
     pub fn stop_grace(&self) -> Option<Duration> {
         self.life.deadlines.values().stop_grace
     }
 
-    /// When work outside this process must begin to stop, unless the lease is renewed first. `None` for a task that may run without an
-    /// owner indefinitely, and for a kept task until the worker has an owner.
+    /// Returns when work outside this process must begin to stop, unless the lease is renewed first. Returns
+    /// `None` for a task that may run without an owner indefinitely, and for a kept task until the worker has
+    /// an owner.
     #[doc(hidden)]
     #[must_use]
     pub fn lease(&self) -> Option<Instant> {

@@ -1,7 +1,7 @@
-//! What a worker's handler holds in its hands: the context of a request, and that of a task.
+//! The request and task contexts that a worker passes to its handlers.
 //!
-//! Contexts talk to the worker's driver through bounded channels that need no runtime, so that a handler can be driven
-//! by any executor, and tested without one.
+//! Contexts communicate with the worker's I/O driver through bounded, runtime-independent channels, so a
+//! handler can run on any executor and be tested without one.
 
 mod deadlines;
 mod request;
@@ -28,41 +28,42 @@ use crate::session::LinkNumber;
 use crate::spans::Scope;
 use crate::wire::{CallId, TaskId};
 
-/// What user code, and what carries its transfers, tells the worker's driver.
+/// A message from a handler or one of its transfers to the worker's I/O driver.
 #[derive(Debug)]
 pub(crate) enum FromUser {
-    /// Over which link, into a task or from one, and how many bytes have arrived; `None` where it has failed.
+    /// A transfer over `link` has ended. `bytes` is the number of bytes delivered, or `None` if the transfer
+    /// failed.
     TransferEnd {
         link: LinkNumber,
         is_incoming: bool,
         bytes: Option<u64>,
     },
     Emit(TaskId, Bytes),
-    /// Within another span than the task's own.
+    /// An event emitted within a span other than the task's own.
     TracedEmit(TaskId, Bytes, Box<TraceParent>),
-    /// Lines, each within its cap.
+    /// Log lines of a task, each within the line length limit.
     Log(TaskId, Vec<String>),
     Answer(CallId, Outcome),
     Exit(TaskId, ProgramExit),
     Program(TaskId, Vec<String>),
     Why(TaskId, String),
-    /// What the last check of a task has said.
+    /// The result of a task's latest health check.
     Health(TaskId, bool),
     TaskEnd(TaskId, TaskEnd),
     Outlives(TaskId, bool),
     Stopping(TaskId),
 }
 
-/// What the worker's driver tells a task.
+/// A message from the worker's I/O driver to a task.
 #[derive(Debug)]
 pub(crate) enum ToTask {
-    /// With the span of the command, where it belongs to a trace.
+    /// A command, with its span if it is traced.
     Command(CallId, Bytes, Option<Box<Scope>>),
     Status(NodeStatus),
     Stop(Instant),
 }
 
-/// Set by a handler that does not take a kind of call; looked at by the driver that polls it.
+/// A flag that a handler sets to reject a call. The I/O driver checks it after polling the handler.
 #[derive(Debug, Default)]
 pub(crate) struct Refusal {
     is_set: AtomicBool,
@@ -74,12 +75,12 @@ impl Refusal {
         self.is_set.load(Ordering::Relaxed)
     }
 
-    /// What the caller is told.
+    /// Returns the reason to report to the caller.
     pub(crate) fn reason(&self) -> Reason {
         self.why.get().cloned().unwrap_or(Reason::NotSupported)
     }
 
-    /// Never returns: the driver that polls the handler sees the mark and drops it.
+    /// Sets the flag and never returns. The I/O driver sees the flag and drops the handler.
     async fn set<T>(&self) -> T {
         self.is_set.store(true, Ordering::Relaxed);
         let never: Infallible = pending().await;
@@ -87,12 +88,12 @@ impl Refusal {
     }
 }
 
-/// Blocking work that panicked.
+/// The error returned when a handler's blocking work panics.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("the blocking work panicked")]
 pub struct BlockingPanicked;
 
-/// For `?` in a handler whose error is a text.
+/// Allows `?` in a handler whose error type is `String`.
 impl From<BlockingPanicked> for String {
     fn from(error: BlockingPanicked) -> Self {
         error.to_string()
@@ -105,7 +106,7 @@ pub(crate) async fn blocking<T: Send + 'static>(
 ) -> Result<T, BlockingPanicked> {
     let (sender, receiver) = async_channel::bounded(1);
     spawn.spawn_blocking(Box::new(move || {
-        // The caller may be gone, and wants no answer then.
+        // The caller may have been dropped, in which case the result is not needed.
         let _ = sender.send_blocking(work());
     }));
     receiver.recv().await.map_err(|_| BlockingPanicked)

@@ -1,4 +1,4 @@
-//! What the handler of a request holds in its hands, and how it ends when its caller goes away.
+//! The context of a request handler, and request cancellation.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -14,24 +14,24 @@ use crate::outcome::{Outcome, Reason};
 use crate::spans::Scope;
 use crate::wire::CallId;
 
-/// What the worker's driver, a request's handler and the task that polls it share.
+/// The state shared by the worker's I/O driver, a request handler and the async task that polls it.
 #[derive(Debug, Default)]
 pub(crate) struct RequestLife {
     pub(crate) refusal: Refusal,
     is_cancelled: AtomicBool,
     poller: AtomicWaker,
-    /// Where the request belongs to a trace.
+    /// The request's span, if it is traced.
     scope: Option<Box<Scope>>,
 }
 
 impl RequestLife {
-    /// Of a request in this span, if it has one.
-    #[cfg_attr(not(feature = "tokio"), expect(dead_code, reason = "the driver begins spans"))]
+    /// Creates the shared state of a request, with its span if it is traced.
+    #[cfg_attr(not(feature = "tokio"), expect(dead_code, reason = "only the I/O driver starts spans"))]
     pub(crate) fn within(scope: Option<Scope>) -> Self {
         Self { scope: scope.map(Box::new), ..Self::default() }
     }
 
-    /// Runs a part of the handler within the request's span.
+    /// Runs `work` within the request's span.
     pub(crate) fn run<T>(&self, work: impl FnOnce() -> T) -> T {
         match &self.scope {
             None => work(),
@@ -39,23 +39,23 @@ impl RequestLife {
         }
     }
 
-    /// The handler has come to this.
+    /// Ends the request's span with the handler's outcome.
     pub(crate) fn end(&self, outcome: &Outcome) {
         if let Some(scope) = &self.scope {
             scope.end_with(outcome);
         }
     }
 
-    /// Ends the request: the task that polls its handler drops that.
-    #[cfg_attr(not(feature = "tokio"), expect(dead_code, reason = "the driver cancels"))]
+    /// Cancels the request, which makes the polling task drop the handler.
+    #[cfg_attr(not(feature = "tokio"), expect(dead_code, reason = "only the I/O driver cancels requests"))]
     pub(crate) fn cancel(&self) {
         self.is_cancelled.store(true, Ordering::Relaxed);
-        // The task that is woken sees what is written before.
+        // Waking synchronizes with the woken task, so it sees the store above.
         self.poller.wake();
     }
 
-    /// What the handler comes to, which `poll` polls, unless the request ends before. Most handlers answer when they are first
-    /// polled, and need not listen.
+    /// Drives the handler through `poll` and returns its result, or `None` if the request is cancelled first.
+    /// The waker is registered only after the first poll, because most handlers complete immediately.
     pub(crate) async fn unless_cancelled<T>(
         &self,
         mut poll: impl FnMut(&mut Context<'_>) -> Poll<T>,
@@ -74,14 +74,14 @@ impl RequestLife {
             if !std::mem::replace(&mut is_listening, true) {
                 self.poller.register(cx.waker());
             }
-            // It may have been cancelled before it listened.
+            // The request may have been cancelled before the waker was registered.
             if self.is_cancelled.load(Ordering::Relaxed) { Poll::Ready(None) } else { Poll::Pending }
         })
         .await
     }
 }
 
-/// What a request's handler knows of it.
+/// The context passed to a request handler.
 pub struct RequestContext {
     pub(crate) call: CallId,
     pub(crate) worker: NodeId,
@@ -91,36 +91,36 @@ pub struct RequestContext {
 }
 
 impl RequestContext {
-    /// The worker that runs the request: this node.
+    /// Returns the name of this node, the worker that runs the request.
     #[must_use]
     pub fn worker(&self) -> &NodeId {
         &self.worker
     }
 
-    /// The boot of the control node where the request entered.
+    /// Returns the boot of the control node at which the request entered the cluster.
     #[must_use]
     pub fn caller(&self) -> &Boot {
         &self.call.caller
     }
 
-    /// The trace that the request belongs to, and the span in it that this handler is. Calls that the handler makes go on in it by
-    /// themselves.
+    /// Returns the request's trace and this handler's span, if the request is traced. Calls that the handler
+    /// makes join the trace automatically.
     #[must_use]
     pub fn trace(&self) -> Option<TraceParent> {
         self.life.scope.as_ref().map(|scope| scope.trace())
     }
 
-    /// When the handler is dropped if it has not answered.
+    /// Returns the time at which the handler is dropped if it has not replied.
     #[must_use]
     pub fn deadline(&self) -> Instant {
         self.deadline
     }
 
-    /// Runs blocking work on threads that are kept for it, and waits for its answer. Dropping the future does not stop
-    /// the work.
+    /// Runs blocking work on a dedicated thread pool and waits for its result. Dropping the future does not
+    /// stop the work.
     ///
     /// # Errors
-    /// [`BlockingPanicked`] when the work panics.
+    /// Returns [`BlockingPanicked`] if the work panics.
     pub async fn blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
@@ -128,16 +128,17 @@ impl RequestContext {
         blocking(self.spawn.as_ref(), work).await
     }
 
-    /// Ends the request as not supported. The future never completes: the handler is dropped. Call it before any
-    /// effect.
+    /// Rejects the request as unsupported. The future never completes, because the handler is dropped. Call
+    /// this before causing any side effect.
     pub async fn refuse<T>(self) -> T {
         self.life.refusal.set().await
     }
 
-    /// Ends the request with words that its caller reads by [`Reason::handler_refusal`], where the error of the class has no place for
-    /// them: a released class never gets another one. The future never completes: the handler is dropped.
+    /// Rejects the request with a message that the caller reads with [`Reason::handler_refusal`]. Use this if
+    /// the class's error type cannot express the failure, since the error type of a released class cannot
+    /// change. The future never completes, because the handler is dropped.
     pub async fn refuse_because<T>(self, why: String) -> T {
-        // The first reason counts.
+        // Keep the first reason.
         let _ = self.life.refusal.why.set(Reason::refused_by_handler(&why));
         self.life.refusal.set().await
     }

@@ -1,4 +1,4 @@
-//! What a task holds in its hands: what it is told, and what it tells its worker and its control node.
+//! The context of a task: the signals that it receives, and its reports to the worker and the control node.
 
 use std::marker::PhantomData;
 use std::path::{Path, PathBuf};
@@ -21,20 +21,21 @@ use crate::task_questions::program_of;
 use crate::transfer::{OutgoingTransfer, Transfer};
 use crate::wire::{CallId, Instance, OnDisconnect, TaskId};
 
-/// What a task is told.
+/// A command, status change or stop request delivered to a running task.
 pub enum Signal<C: JobClass> {
-    /// A command, and the way to answer it.
+    /// A command, with the handle for replying to it.
     Command(C::Command, CommandReply<C>),
     /// The worker's state has changed.
     Status(NodeStatus),
-    /// The task is to end by then, or it is dropped.
+    /// A request to stop. The task is dropped if it has not ended by the deadline.
     Stop {
-        /// By when.
+        /// The time by which the task must end.
         deadline: Instant,
     },
 }
 
-/// The way to answer a command. Dropped without an answer, the caller learns that there will be none.
+/// A handle for replying to a command. Dropping it without replying notifies the caller that no reply will
+/// come.
 pub struct CommandReply<C> {
     call: Option<CallId>,
     answers: Sender<FromUser>,
@@ -43,13 +44,13 @@ pub struct CommandReply<C> {
 }
 
 impl<C: JobClass> CommandReply<C> {
-    /// The trace that the command belongs to, and the span in it that lasts until the answer.
+    /// Returns the command's trace and its span, which lasts until the reply, if the command is traced.
     #[must_use]
     pub fn trace(&self) -> Option<TraceParent> {
         self.scope.as_ref().map(|scope| scope.trace())
     }
 
-    /// Answers the command. Waits while the worker's inbox is full; dropping the future gives no answer.
+    /// Replies to the command. Waits while the worker's inbox is full. Dropping the future sends no reply.
     pub async fn send(mut self, answer: Result<C::CommandReply, C::Error>) {
         if let Some(call) = self.call.take() {
             let outcome = match &answer {
@@ -60,7 +61,7 @@ impl<C: JobClass> CommandReply<C> {
             if let Some(scope) = self.scope.take() {
                 scope.end_with(&outcome);
             }
-            // The worker shuts down when its inbox is closed: the caller learns that by the lost link.
+            // A closed inbox means that the worker is shutting down, which the caller sees as a lost link.
             let _ = self.answers.send(FromUser::Answer(call, outcome)).await;
         }
     }
@@ -69,43 +70,43 @@ impl<C: JobClass> CommandReply<C> {
 impl<C> Drop for CommandReply<C> {
     fn drop(&mut self) {
         if let Some(call) = self.call.take() {
-            // Where the inbox is full, the deadline of the command says the same a little later.
+            // If the inbox is full, the command fails at its deadline instead.
             let _ = self.answers.try_send(FromUser::Answer(call, Outcome::Aborted(Reason::NoReply)));
         }
     }
 }
 
-/// Why an event was not taken.
+/// An error from emitting an event.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum EmitError {
-    /// The event is too large or refuses to be serialised; it has no number.
-    #[error("the event is not sent: {0}")]
+    /// The event is too large or cannot be serialized. It was not assigned a sequence number.
+    #[error("cannot emit the event: {0}")]
     Refused(Reason),
-    /// The worker shuts down.
-    #[error("the worker shuts down")]
+    /// The worker is shutting down.
+    #[error("the worker is shutting down")]
     ShuttingDown,
 }
 
-/// For `?` in a handler whose error is a text.
+/// Allows `?` in a handler whose error type is `String`.
 impl From<EmitError> for String {
     fn from(error: EmitError) -> Self {
         error.to_string()
     }
 }
 
-/// How a task stands to the boot of its worker.
+/// The lifecycle state that a task's context shares with the worker's I/O driver.
 #[derive(Debug, Clone)]
 pub(crate) struct TaskLife {
     pub(crate) kept: bool,
     pub(crate) on_disconnect: OnDisconnect,
     pub(crate) told_to_stop: Arc<AtomicBool>,
     pub(crate) deadlines: Arc<Deadlines>,
-    /// Where the task was started within a trace.
+    /// The span of the task's start, if it was traced.
     pub(crate) scope: Option<Arc<Scope>>,
 }
 
 impl TaskLife {
-    /// Runs the task's handler so that what it does hangs on the span of its start.
+    /// Runs the task's handler with the span of the task's start as the parent span.
     pub(crate) async fn run_all<F: Future>(&self, handler: F) -> F::Output {
         match &self.scope {
             None => handler.await,
@@ -114,7 +115,7 @@ impl TaskLife {
     }
 }
 
-/// What a task holds in its hands.
+/// The context passed to a task handler, for receiving signals and reporting events, logs and health.
 pub struct TaskContext<C: JobClass> {
     pub(crate) task: TaskId,
     pub(crate) instance: Option<Instance>,
@@ -131,77 +132,82 @@ pub struct TaskContext<C: JobClass> {
 }
 
 impl<C: JobClass> TaskContext<C> {
-    /// The task's name in the cluster.
+    /// Returns the task's cluster-wide ID.
     #[must_use]
     pub fn id(&self) -> &TaskId {
         &self.task
     }
 
-    /// Which attempt of which instance of a job this task is, if it was started as one. A handler that keeps something under the
-    /// instance's name can fence it by the attempt, which is greater than that of each run before.
+    /// Returns the job instance and attempt that this task runs, if it belongs to a job. Attempt numbers
+    /// always increase, so a handler can use them to fence state stored under the instance's name.
     #[must_use]
     pub fn instance(&self) -> Option<&Instance> {
         self.instance.as_ref()
     }
 
-    /// The worker that runs the task: this node.
+    /// Returns the name of this node, the worker that runs the task.
     #[must_use]
     pub fn worker(&self) -> &NodeId {
         &self.worker
     }
 
-    /// The trace that the task was started in, and the span of its start: what the task does hangs on that. `None` in a later boot of the
-    /// worker than the one that has started it.
+    /// Returns the trace and span in which the task was started. The span is the parent of the task's work.
+    /// Returns `None` if the start was not traced or the worker has restarted since.
     #[must_use]
     pub fn trace(&self) -> Option<TraceParent> {
         self.life.scope.as_ref().map(|scope| scope.trace())
     }
 
-    /// The object of data that the task was started beside, as a file to read; `None` where it was started beside none. The path is good
-    /// until the task ends, whatever becomes of the object meanwhile.
+    /// Returns the path of the task's pinned input object, or `None` if it was started without one. The file
+    /// stays readable until the task ends, even if the object is changed or deleted.
     #[must_use]
     pub fn data(&self) -> Option<&Path> {
         self.data.as_deref()
     }
 
-    /// Whether the task was started in an earlier boot of the worker, and [`JobHandler::kept`](crate::JobHandler::kept) has
-    /// named it.
+    /// Returns whether the task was started in an earlier boot of the worker and reported by
+    /// [`JobHandler::kept`](crate::JobHandler::kept).
     #[must_use]
     pub fn is_kept(&self) -> bool {
         self.life.kept
     }
 
-    /// What the task does when its worker has no owner, as its caller has said.
+    /// Returns the caller's policy for this task when its worker has no owner.
     #[must_use]
     pub fn on_disconnect(&self) -> OnDisconnect {
         self.life.on_disconnect
     }
 
-    /// Whether the task was told to stop. A task that is dropped without it is dropped because its worker ends: work that
-    /// outlives the worker's process goes on then.
+    /// Returns whether the task was asked to stop. A task that is dropped without a stop request is dropped
+    /// because its worker is exiting, and work that outlives the worker's process should then continue.
     #[must_use]
     pub fn is_told_to_stop(&self) -> bool {
         self.life.told_to_stop.load(Ordering::Relaxed)
     }
 
-    /// Says that a command of its class has told the task to stop: it is stopping from now on, and ends as killed, and not as
-    /// succeeded, while its output is kept. Its worker gives it no deadline. Cancellation safe: it is said or not.
+    /// Reports that a class-specific command has asked the task to stop. The task is then shown as stopping
+    /// and ends as killed instead of succeeded, but its output is kept. The worker sets no stop deadline.
+    /// Cancellation safe: the report is sent entirely or not at all.
     pub async fn note_stopping(&self) {
         self.life.told_to_stop.store(true, Ordering::Relaxed);
-        // A worker that has stopped does not tell how its tasks end.
+        // A stopped worker no longer reports how its tasks end.
         let _ = self.answers.send(FromUser::Stopping(self.task.clone())).await;
     }
 
-    /// Says whether the task's work goes on when the worker's process ends, so that the next boot will be told of it by
-    /// [`JobHandler::kept`](crate::JobHandler::kept). A worker that stops as a whole leaves such a task alone, while one that
-    /// is told to stop by itself stops. Cancellation safe: it is said or not.
+    /// Sets whether the task's work continues after the worker's process exits, to be reported to the next
+    /// boot by [`JobHandler::kept`](crate::JobHandler::kept). Such a task is left running when the whole
+    /// worker stops, but still stops on a request for that task. Cancellation safe: the setting is sent
+    /// entirely or not at all.
     pub async fn outlive_worker(&self, outlives: bool) {
-        // A worker that has stopped does not stop its tasks any more.
+        // A stopped worker no longer stops its tasks.
         let _ = self.answers.send(FromUser::Outlives(self.task.clone(), outlives)).await;
     }
 
-    /// Waits for the next command or change of state; `None` when the worker shuts down. Cancellation safe. Take what
-    /// comes in time: a task with [`COMMANDS_MAX`](crate::COMMANDS_MAX) waiting commands gets no further one.
+    /// Waits for the next command, status change or stop request. Returns `None` when the worker shuts down.
+    /// Cancellation safe.
+    ///
+    /// Receive promptly: once [`COMMANDS_MAX`](crate::COMMANDS_MAX) commands are waiting, the task gets no
+    /// more.
     pub async fn recv(&self) -> Option<Signal<C>> {
         loop {
             match self.signals.recv().await.ok()? {
@@ -223,86 +229,95 @@ impl<C: JobClass> TaskContext<C> {
         }
     }
 
-    /// Tells the control node's [`EventHandler`](crate::EventHandler) something. It waits for the worker's own inbox, never
-    /// for the network: what does not fit the outbox pushes out the oldest, as a gap with its bounds.
+    /// Sends an event to the control node's [`EventHandler`](crate::EventHandler). Waits only for the
+    /// worker's inbox, never for the network. If the outbox is full, the oldest events are dropped and
+    /// reported as a gap.
     ///
     /// # Errors
-    /// [`EmitError`]: the event has no number and will not come.
+    /// Returns an [`EmitError`] if the event was not accepted. It then has no sequence number and is never
+    /// delivered.
     pub async fn emit(&self, event: C::Event) -> Result<(), EmitError> {
         let body = codec::encode_told(&event).map_err(EmitError::Refused)?;
         let message = FromUser::Emit(self.task.clone(), body);
         self.answers.send(message).await.map_err(|_| EmitError::ShuttingDown)
     }
 
-    /// As [`emit`](Self::emit), within another span than the task's own, such as that of a [command](CommandReply::trace). Its handler finds
-    /// the trace in [`EventContext::trace`](crate::EventContext::trace).
+    /// Sends an event like [`emit`](Self::emit), but within another span than the task's own, such as that of
+    /// a [command](CommandReply::trace). The event handler gets the trace from
+    /// [`EventContext::trace`](crate::EventContext::trace).
     ///
     /// # Errors
-    /// As [`emit`](Self::emit).
+    /// Fails like [`emit`](Self::emit).
     pub async fn emit_in(&self, trace: TraceParent, event: C::Event) -> Result<(), EmitError> {
         let body = codec::encode_told(&event).map_err(EmitError::Refused)?;
         let message = FromUser::TracedEmit(self.task.clone(), body, Box::new(trace));
         self.answers.send(message).await.map_err(|_| EmitError::ShuttingDown)
     }
 
-    /// Writes a line down, or several: the worker keeps the last [`LOG_LINES_MAX`](crate::LOG_LINES_MAX) of each task, also
-    /// for a while after its end, for callers that ask what it was about (`WorkerHandle::task_details`). A line longer than
-    /// [`LOG_LINE_BYTES_MAX`](crate::LOG_LINE_BYTES_MAX) is cut. It waits for the worker's own inbox, never for the network;
-    /// dropping the future may leave it written or not.
+    /// Appends one or more lines to the task's log. The worker keeps each task's last
+    /// [`LOG_LINES_MAX`](crate::LOG_LINES_MAX) lines for `WorkerHandle::task_details`, including for a while
+    /// after the task ends. Lines longer than [`LOG_LINE_BYTES_MAX`](crate::LOG_LINE_BYTES_MAX) are
+    /// truncated.
+    ///
+    /// Waits only for the worker's inbox, never for the network. If the future is dropped, the lines may or
+    /// may not have been logged.
     pub async fn log(&self, text: impl AsRef<str>) {
         let lines = lines_of(text.as_ref());
-        // A worker that shuts down keeps nothing.
+        // A worker that is shutting down discards this.
         let _ = self.answers.send(FromUser::Log(self.task.clone(), lines)).await;
     }
 
-    /// Says how the task's program has ended, which the task's own end does not tell. Call it before the task ends. The worker
-    /// keeps it for as long as the task's end, and callers ask for it by `WorkerHandle::task_exit`. Cancellation safe: it is
-    /// said or not.
+    /// Reports how the task's program exited, which the task's result does not include. Call this before the
+    /// task ends. The worker keeps the report as long as the task's result, and callers read it with
+    /// `WorkerHandle::task_exit`. Cancellation safe: the report is sent entirely or not at all.
     pub async fn program_ended(&self, exit: ProgramExit) {
-        // A worker that shuts down keeps nothing.
+        // A worker that is shutting down discards this.
         let _ = self.answers.send(FromUser::Exit(self.task.clone(), exit)).await;
     }
 
-    /// Says what the task runs: a program and its arguments, or what comes closest to that. Operators see it in lists, so leave out
-    /// what is secret. The worker keeps [`PROGRAM_BYTES_MAX`](crate::PROGRAM_BYTES_MAX) bytes of it. Cancellation safe: it is said
-    /// or not.
+    /// Reports the program and arguments that the task runs, or the closest equivalent. Operators see them in
+    /// task lists, so omit secrets. The worker keeps the first
+    /// [`PROGRAM_BYTES_MAX`](crate::PROGRAM_BYTES_MAX) bytes. Cancellation safe: the report is sent entirely
+    /// or not at all.
     pub async fn note_program(&self, program: impl IntoIterator<Item = impl Into<String>>) {
         let program = program_of(program.into_iter().map(Into::into));
-        // A worker that shuts down keeps nothing.
+        // A worker that is shutting down discards this.
         let _ = self.answers.send(FromUser::Program(self.task.clone(), program)).await;
     }
 
-    /// Says why the task is about to end as it does, in a line for operators: such as what an error of its class means, which only its
-    /// callers can read. Lists, events and the records of jobs show it. Of a long one the begin is kept, and of several the last.
-    /// Cancellation safe: it is said or not.
+    /// Reports in one line why the task is about to end, for example to explain a class-specific error that
+    /// only callers can decode. Operators see the line in task lists, events and job records. A long line is
+    /// truncated, and a later call replaces an earlier one. Cancellation safe: the report is sent entirely or
+    /// not at all.
     pub async fn explain_end(&self, why: impl AsRef<str>) {
-        // A worker that shuts down keeps nothing.
+        // A worker that is shutting down discards this.
         let _ = self.answers.send(FromUser::Why(self.task.clone(), why_of(why.as_ref()))).await;
     }
 
-    /// Says whether the task does its work, each time that it was looked at. A supervisor asks for it where the job
-    /// [waits for that](crate::HealthQuestions): an update goes on to the next tasks once this one is well. Cancellation safe: it is said or
-    /// not.
+    /// Reports the result of a health check of the task. If the job [waits for health
+    /// checks](crate::HealthQuestions), its supervisor continues a rolling update only once this task is
+    /// healthy. Cancellation safe: the report is sent entirely or not at all.
     pub async fn note_health(&self, is_healthy: bool) {
-        // A worker that shuts down keeps nothing.
+        // A worker that is shutting down discards this.
         let _ = self.answers.send(FromUser::Health(self.task.clone(), is_healthy)).await;
     }
 
-    /// Waits for the next transfer into this task; `None` when the worker shuts down. Cancellation safe.
+    /// Waits for the next incoming transfer. Returns `None` when the worker shuts down. Cancellation safe.
     pub async fn transfer(&self) -> Option<Transfer> {
         self.transfers.recv().await.ok()
     }
 
-    /// Waits until bytes of this task are asked for; `None` when the worker shuts down. Cancellation safe. Several may be
-    /// answered side by side.
+    /// Waits for the next request to fetch data from this task. Returns `None` when the worker shuts down.
+    /// Several fetches may be served concurrently. Cancellation safe.
     pub async fn outgoing(&self) -> Option<OutgoingTransfer> {
         self.outgoing.recv().await.ok()
     }
 
-    /// As [`RequestContext::blocking`](crate::RequestContext::blocking).
+    /// Runs blocking work on a dedicated thread pool, like
+    /// [`RequestContext::blocking`](crate::RequestContext::blocking).
     ///
     /// # Errors
-    /// [`BlockingPanicked`] when the work panics.
+    /// Returns [`BlockingPanicked`] if the work panics.
     pub async fn blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
@@ -310,7 +325,8 @@ impl<C: JobClass> TaskContext<C> {
         blocking(self.spawn.as_ref(), work).await
     }
 
-    /// Ends the task as not supported. The future never completes: the handler is dropped. Call it before any effect.
+    /// Rejects the task as unsupported. The future never completes, because the handler is dropped. Call this
+    /// before causing any side effect.
     pub async fn refuse<T>(self) -> T {
         self.refusal.set().await
     }

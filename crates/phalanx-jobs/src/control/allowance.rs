@@ -1,14 +1,15 @@
-//! How much one worker can make its control node keep, and what one that wants more loses.
+//! Limits on the memory that one worker can make its control node use.
 //!
-//! | what comes from a worker | at most |
+//! | data from a worker | limit |
 //! |---|---|
-//! | states of its tasks, of classes whose events are handled here | [`STATES_BYTES_MAX`] |
-//! | events that wait, and events that handlers have in hand | [`EVENTS_BYTES_MAX`] each |
-//! | names of tasks, with their classes and instances | [`TASKS_MAX`], some 500 bytes each |
+//! | task states, for classes whose events are handled here | [`STATES_BYTES_MAX`] |
+//! | queued events, and events dispatched to handlers | [`EVENTS_BYTES_MAX`] each |
+//! | task IDs with their classes and instances | [`TASKS_MAX`], about 500 bytes each |
 //! | labels and classes | one frame, 16 KiB |
 //!
-//! That is some 300 MiB, whichever boots of the worker there were. A worker of a usual configuration comes nowhere near it: each cap is the
-//! sum of what is legal. Beyond it the worker loses what is its own: a state, or its link.
+//! The total is about 300 MiB across all boots of the worker. Each limit is the sum of the largest legal
+//! values, so a typically configured worker stays far below it. Exceeding a limit affects only that worker,
+//! which loses a task state or its link.
 
 use std::collections::BTreeMap;
 
@@ -18,44 +19,50 @@ use crate::class::JOB_CLASSES_MAX;
 use crate::events::{EVENTS_IN_FLIGHT_BYTES_MAX, EVENTS_IN_FLIGHT_MAX, LOGS_MAX};
 use crate::wire::{CHECKPOINT_BYTES_MAX, EventBody, PAYLOAD_BYTES_MAX, TaskId};
 
-/// The states of all tasks together: as many as a worker runs unless it is configured otherwise (4,096), each with the largest state.
+/// The maximum total size of a worker's task states: the default task limit (4,096) times the largest
+/// checkpoint.
 pub(super) const STATES_BYTES_MAX: usize = 4_096 * CHECKPOINT_BYTES_MAX;
 
-/// Entries of event logs, and their bytes: twice what a worker may have under way, since it may send anew after a lost link what handlers
-/// still have.
+/// The limits on the number and total size of event log entries. Each is twice the worker's in-flight window,
+/// because after a lost link the worker may resend entries that handlers are still processing.
 pub(super) const ENTRIES_MAX: usize = 2 * EVENTS_IN_FLIGHT_MAX;
 pub(super) const EVENTS_BYTES_MAX: usize = 2 * (EVENTS_IN_FLIGHT_BYTES_MAX + PAYLOAD_BYTES_MAX);
 
-/// Tasks: all whose logs a worker can have, and as many that are being started.
+/// The maximum number of tasks tracked per worker: one for each event log that it can have, and as many again
+/// that are starting.
 pub(super) const TASKS_MAX: usize = 2 * LOGS_MAX;
 
-/// Job classes of a worker: those of its program, and as many built-in ones of later versions.
+/// The maximum number of job classes per worker: those of its application, and as many again for the built-in
+/// classes of later versions.
 pub(super) const CLASSES_MAX: usize = 2 * JOB_CLASSES_MAX;
 
-/// What a worker has wanted its control node to keep, and what has become of it.
+/// A memory limit that a worker has exceeded. The message states the consequence.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Excess {
-    /// States that do not fit beside the others.
+    /// The worker's task states exceed [`STATES_BYTES_MAX`].
     #[error(
-        "the states of its tasks have more than {STATES_BYTES_MAX} bytes: the event handlers of further tasks begin anew"
+        "its task states exceed {STATES_BYTES_MAX} bytes: the event handlers of further tasks restart \
+         without their state"
     )]
     States,
-    /// Logs of sessions that ended before all were named.
+    /// Too many event logs remain from sessions that ended before the worker had listed all its logs.
     #[error(
-        "it has named more than {TASKS_MAX} tasks in sessions that broke off: they are forgotten until it names them again"
+        "it listed more than {TASKS_MAX} tasks in interrupted sessions: they are dropped until it lists \
+         them again"
     )]
     Tasks,
-    /// Boots that ended while the handlers of earlier ones had not returned.
+    /// The worker restarted too often while event handlers for its earlier boots were still running.
     #[error(
-        "it starts again and again while event handlers are busy: some do not hear that their tasks are lost"
+        "it restarts repeatedly while event handlers are busy: some handlers are not notified that \
+         their tasks are lost"
     )]
     Boots,
 }
 
-/// The batches of one worker's events that handlers have, of all its boots.
+/// The batches of one worker's events that handlers are processing, across all its boots.
 #[derive(Debug, Default)]
 pub(super) struct InHand {
-    /// Entries and bytes of each.
+    /// The entry count and size in bytes of each batch.
     batches: BTreeMap<(Generation, TaskId), (usize, usize)>,
     entries: usize,
     bytes: usize,
@@ -67,7 +74,7 @@ impl InHand {
     }
 
     pub(super) fn begin(&mut self, generation: Generation, task: &TaskId, entries: &[(u64, EventBody)]) {
-        // One that an earlier life of the proxy has given out has no successor yet.
+        // Replace any batch of this task that an earlier incarnation of the proxy dispatched.
         self.end(generation, task);
         let bytes = entries.iter().map(|(_, body)| body.bytes()).sum();
         self.batches.insert((generation, task.clone()), (entries.len(), bytes));

@@ -1,4 +1,4 @@
-//! What holds up a worker that shall go, in words that say what to do about it.
+//! The reasons why a worker's handover is blocked during a drain.
 
 use std::fmt;
 use std::time::Instant;
@@ -8,46 +8,47 @@ use phalanx_base::NodeId;
 use crate::ownership::{MOVES_IN_FLIGHT_MAX, MOVES_PER_SECOND};
 use crate::wire::{ClassId, TaskId};
 
-/// What holds up a worker that shall go. The text of each says what to do about it.
+/// The reason why a draining control node has not yet handed over a worker. Each variant's message says what
+/// to do.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum BlockReason {
-    /// The handler of its events has not returned, so that it is not known where the next owner begins.
+    /// An event handler is still running, so the position at which the next owner resumes is not yet known.
     Handler {
-        /// For which task.
+        /// The task whose events are being handled.
         task: TaskId,
-        /// The task's class, whose handler it is.
+        /// The task's class, which identifies the event handler.
         class: ClassId,
     },
-    /// It has no link to its next owner.
+    /// The worker has no link to its next owner.
     NotLinked {
         /// The next owner.
         receiver: NodeId,
     },
-    /// The next owner does not take it.
+    /// The next owner declined the handover offer.
     OfferDeclined {
         /// The next owner.
         receiver: NodeId,
     },
-    /// The next owner was offered it, and has not claimed it yet.
+    /// The next owner was offered the worker but has not claimed it yet.
     OfferUnanswered {
         /// The next owner.
         receiver: NodeId,
     },
-    /// No other control node can take it. The drain does not wait for it.
+    /// No other control node can take the worker. The drain does not wait for such a worker.
     NoReceiver,
-    /// It has just begun its session, and has not told yet how far its event logs are.
+    /// The worker has just started its session and has not yet reported the positions of its event logs.
     Resuming,
-    /// It is linking to its next owner, which has not asked for it yet.
+    /// The worker is connecting to its next owner, which has not asked for it yet.
     Calling {
         /// The next owner.
         receiver: NodeId,
     },
-    /// It has moved, and calls that were sent over its former link have no answer yet.
+    /// The worker has moved, but calls sent over its old link are still in flight.
     CallsUnderWay {
-        /// How many.
+        /// The number of calls in flight.
         calls: usize,
     },
-    /// It waits for its turn.
+    /// The handover is queued behind the rate limit on moves.
     Pace,
 }
 
@@ -56,42 +57,50 @@ impl fmt::Display for BlockReason {
         match self {
             Self::Handler { task, class } => write!(
                 f,
-                "the handler of {}'s events has not returned for task {task}: let it return, or the worker is released, and \
-                 the events that the handler has in hand come again at its next owner",
+                "the handler of {}'s events has not returned for task {task}: let it return, or the \
+                 worker is released and its unacknowledged events are redelivered to the next owner",
                 class.name
             ),
             Self::NotLinked { receiver } => write!(
                 f,
-                "the worker has no link to {receiver}: see that it can reach an address that {receiver} advertises"
+                "the worker has no link to {receiver}: check that it can reach an address that \
+                 {receiver} advertises"
             ),
             Self::OfferDeclined { receiver } => write!(
                 f,
-                "{receiver} does not take itself for its owner: it is offered again, once both see the same control nodes"
+                "{receiver} does not consider itself the worker's owner: the offer is repeated once \
+                 both nodes see the same control nodes"
             ),
             Self::OfferUnanswered { receiver } => write!(
                 f,
-                "{receiver} was offered it and has not claimed it: see that {receiver} is well, and linked to this node and \
-                 to the worker"
+                "{receiver} was offered the worker and has not claimed it: check that {receiver} is \
+                 healthy and connected to this node and to the worker"
             ),
-            Self::NoReceiver => write!(f, "no other control node can take it: start one, or let one join"),
+            Self::NoReceiver => {
+                write!(f, "no other control node can take the worker: start one, or let one join")
+            }
             Self::Resuming => {
-                write!(f, "the worker has yet to say how far its event logs are: it needs a moment")
+                write!(f, "the worker has not yet reported the positions of its event logs: wait a moment")
             }
             Self::Calling { receiver } => {
-                write!(f, "the worker is linking to {receiver}, which then asks for it: it needs a moment")
+                write!(f, "the worker is connecting to {receiver}, which will then ask for it: wait a moment")
             }
             Self::CallsUnderWay { calls } => {
-                write!(f, "it has moved, and {calls} calls wait for their answers: ten seconds at most")
+                write!(
+                    f,
+                    "the worker has moved but still has calls in flight ({calls}): wait up to ten seconds"
+                )
             }
             Self::Pace => write!(
                 f,
-                "it waits for its turn: {MOVES_PER_SECOND} workers move in a second, {MOVES_IN_FLIGHT_MAX} at one time"
+                "the handover is queued: at most {MOVES_PER_SECOND} workers move per second, and \
+                 {MOVES_IN_FLIGHT_MAX} at a time"
             ),
         }
     }
 }
 
-/// What holds up a worker, and since when.
+/// The reason why a worker's handover is blocked, and when that began.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Obstacle {
     pub(super) reason: BlockReason,

@@ -1,5 +1,5 @@
-//! The event logs of one worker over its boots: those of the present one, and those of earlier ones until their handlers
-//! have heard the end.
+//! A worker's event logs across its boots: those of the current boot, and those of earlier boots until their
+//! handlers have processed the tasks' ends.
 
 use std::collections::VecDeque;
 use std::time::Instant;
@@ -12,30 +12,31 @@ use super::followed::{Followed, Handled};
 use super::{ControlEvent, Effects, HandledClasses};
 use crate::wire::TaskId;
 
-/// How many earlier boots of a worker are remembered whose handlers have not returned: each restart adds one at most.
+/// The maximum number of earlier boots kept while their event handlers are still running. Each restart adds
+/// at most one.
 const CLOSING_BOOTS_MAX: usize = 4;
 
-/// A handler has returned, for a batch of that boot.
+/// The result of an event handler for one batch of a task's events.
 #[derive(Debug)]
 pub(super) struct Returned<'a> {
     pub(super) generation: Generation,
     pub(super) task: &'a TaskId,
-    /// Everything up to this number is handled.
+    /// The last sequence number that was handled.
     pub(super) through: u64,
-    /// The state after it.
+    /// The handler's state after the batch.
     pub(super) checkpoint: Option<Bytes>,
 }
 
-/// The logs of all boots that matter.
+/// The event logs of a worker's current boot and of earlier boots that are still being closed.
 #[derive(Debug)]
 pub(super) struct Boots {
     worker: NodeId,
     /// The classes that have a handler here.
     handled: HandledClasses,
     present: Option<Followed>,
-    /// The logs of earlier boots, while their handlers are told the end.
+    /// The logs of earlier boots, kept until their handlers have been notified of the tasks' ends.
     closing: VecDeque<Followed>,
-    /// What handlers have of the worker's events.
+    /// The batches of this worker's events that handlers are processing.
     hand: InHand,
 }
 
@@ -44,7 +45,7 @@ impl Boots {
         Self { worker, handled, present: None, closing: VecDeque::new(), hand: InHand::default() }
     }
 
-    /// The logs of the present boot, once there was a link.
+    /// Returns the logs of the current boot, or `None` if the worker has never connected.
     pub(super) fn present(&self) -> Option<&Followed> {
         self.present.as_ref()
     }
@@ -53,18 +54,18 @@ impl Boots {
         self.present.as_mut()
     }
 
-    /// The present boot.
+    /// Returns the generation of the current boot.
     pub(super) fn generation(&self) -> Option<Generation> {
         self.present.as_ref().map(Followed::generation)
     }
 
-    /// Whether handlers of earlier boots have not returned.
+    /// Returns whether event handlers for earlier boots are still running.
     pub(super) fn are_closing(&self) -> bool {
         !self.closing.is_empty()
     }
 
-    /// Whether the events of a task of that boot are followed, if only to tell its handler that it is lost. Of one that goes on
-    /// in the present boot only those are.
+    /// Returns whether the events of `task` in the given boot are followed, even if only to report the task
+    /// as lost. For a task that continues in the current boot, only the current boot counts.
     pub(super) fn follow(&self, generation: Generation, task: &TaskId) -> bool {
         let goes_on = self.present.as_ref().is_some_and(|present| present.contains(task));
         let closing = self.closing.iter().filter(|_| !goes_on && !planted!("closing-state-lost"));
@@ -72,8 +73,8 @@ impl Boots {
         all.any(|followed| followed.generation() == generation && followed.contains(task))
     }
 
-    /// The worker has started anew: the handlers of what it ran before will be told that it is lost, once it has said what of
-    /// it goes on.
+    /// Switches to a new boot after a worker restart. Tasks of the old boot are reported as lost once the
+    /// worker has listed the ones that continue.
     pub(super) fn begin(&mut self, now: Instant, generation: Generation, fx: &mut Effects) {
         let next = Followed::new(self.worker.clone(), generation, self.handled.clone());
         let Some(mut last) = self.present.replace(next) else { return };
@@ -89,19 +90,21 @@ impl Boots {
         self.share_room();
     }
 
-    /// Another node follows the events now: what is known here will soon be old.
+    /// Discards the current boot's logs. Another node follows the events now, so the local state would become
+    /// stale.
     pub(super) fn begin_again(&mut self, generation: Generation, fx: &mut Effects) {
         self.present = Some(Followed::new(self.worker.clone(), generation, self.handled.clone()));
         self.share_room();
         fx.event(ControlEvent::Forgotten(self.worker.clone()));
     }
 
-    /// The session is lost.
+    /// Marks the current boot's session as lost.
     pub(super) fn lose(&mut self) {
         self.present.iter_mut().for_each(Followed::lose);
     }
 
-    /// The handlers of earlier boots are told which tasks are lost: all but those that the present boot has named.
+    /// Notifies the handlers of earlier boots that their tasks are lost, except for tasks that the current
+    /// boot has listed.
     pub(super) fn tell_lost(&mut self, now: Instant, fx: &mut Effects) {
         let present = self.present.as_ref();
         for closing in &mut self.closing {
@@ -111,21 +114,22 @@ impl Boots {
         self.drop_done();
     }
 
-    /// Gives the handler of a task of the present boot its next batch.
+    /// Dispatches the next batch of a task of the current boot to its handler.
     pub(super) fn dispatch(&mut self, now: Instant, task: &TaskId, fx: &mut Effects) {
         if let Some(present) = &mut self.present {
             present.dispatch(now, task, &mut self.hand, fx);
         }
     }
 
-    /// Gives each handler of the present boot that is free its next batch.
+    /// Dispatches the next batch to each idle handler of the current boot.
     pub(super) fn dispatch_all(&mut self, now: Instant, fx: &mut Effects) {
         if let Some(present) = &mut self.present {
             present.dispatch_all(now, &mut self.hand, fx);
         }
     }
 
-    /// Gives handlers what has waited until they had less in hand; those of the present boot only if they are served.
+    /// Dispatches batches that were deferred because handlers were at capacity. Includes the current boot
+    /// only if `serves_current` is set.
     pub(super) fn dispatch_held_back(&mut self, now: Instant, serves_present: bool, fx: &mut Effects) {
         let present = self.present.iter_mut().filter(|_| serves_present);
         for followed in present.chain(&mut self.closing) {
@@ -133,7 +137,8 @@ impl Boots {
         }
     }
 
-    /// A handler has returned. Returns what to acknowledge to the worker: nothing of a boot that is over.
+    /// Records a handler's result. Returns the acknowledgement to send to the worker, or `None` for a batch
+    /// of an earlier boot.
     pub(super) fn handle_returned(
         &mut self,
         now: Instant,
@@ -159,7 +164,7 @@ impl Boots {
         self.share_room();
     }
 
-    /// Of the room for states the present boot has what earlier ones leave.
+    /// Limits the current boot's task states to the memory that earlier boots leave free.
     fn share_room(&mut self) {
         let taken = self.closing.iter().map(Followed::states_bytes).sum();
         self.present.iter_mut().for_each(|present| present.leave_room_for(taken));

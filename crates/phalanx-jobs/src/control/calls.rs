@@ -1,5 +1,4 @@
-//! The calls of one worker, as its proxy carries them: with the fence on the way there, with exactly one reply on the way
-//! back.
+//! Call forwarding in a worker's proxy: each call is sent with the fence and gets exactly one reply.
 
 use std::time::Instant;
 
@@ -18,7 +17,7 @@ impl Proxy {
                 Outcome::NotExecuted(_) => followed.forget(&TaskId(id.clone())),
                 Outcome::Done(_) => {
                     let is_new = followed.note_started(&TaskId(id.clone()), fx);
-                    // A choice among workers counts it before the worker's next report.
+                    // Count the task now, so that scheduling sees it before the worker's next report.
                     self.said.tasks = self.said.tasks.saturating_add(is_new.into());
                 }
                 Outcome::Failed(_) | Outcome::Aborted(_) | Outcome::Unknown(_) => {}
@@ -27,7 +26,7 @@ impl Proxy {
         self.in_flight.reply(id, outcome, fx);
     }
 
-    /// A call has come for the worker. It is answered with exactly one [`ControlEvent::Reply`].
+    /// Forwards a call to the worker, or rejects it. Each call produces exactly one [`ControlEvent::Reply`].
     pub(crate) fn handle_call(&mut self, now: Instant, call: ProxyCall, fx: &mut Effects) {
         let refused = match (&self.link, self.fence()) {
             (Some(link), Some(_))
@@ -66,7 +65,7 @@ impl Proxy {
         fx.event(ControlEvent::Reply(call.id, Outcome::NotExecuted(refused)));
     }
 
-    /// The caller of a call went away.
+    /// Cancels a call on the worker after its caller has stopped waiting.
     pub(crate) fn handle_cancel(&mut self, id: &CallId, fx: &mut Effects) {
         if let Some(link) = &self.link
             && self.in_flight.contains(id)

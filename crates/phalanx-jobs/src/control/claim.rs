@@ -1,4 +1,4 @@
-//! How far this node's claim to a worker is.
+//! The state of this node's claim on a worker.
 
 use std::time::Instant;
 
@@ -6,23 +6,23 @@ use phalanx_base::Fence;
 
 use crate::ownership::{Handover, Stage};
 
-/// The claim.
+/// The state of this node's claim to host a worker.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Claim {
-    /// None is made.
+    /// This node has not claimed the worker.
     None,
-    /// The worker has been sent to its owner, by a redirect or a release.
+    /// The worker was sent to another owner by a redirect or a release.
     SentOn,
-    /// Attach is under way; if refused, until then.
+    /// An attach is in flight or, if it was refused, will be retried at `retry_at`.
     Attaching { retry_at: Option<Instant> },
-    /// Accepted under this fence.
+    /// The worker accepted this node as its host under this fence.
     Active(Fence),
-    /// Accepted under this fence, and being given to another control node.
+    /// This node hosts the worker under this fence and is handing it over to another control node.
     Giving(Fence, Handover),
 }
 
 impl Claim {
-    /// The present fence, while this node holds it.
+    /// Returns the current fence if this node holds it.
     pub(super) fn fence(&self) -> Option<Fence> {
         match self {
             Self::Active(fence) | Self::Giving(fence, _) => Some(*fence),
@@ -30,7 +30,8 @@ impl Claim {
         }
     }
 
-    /// Whether handlers may be given events: not once another node is about to begin where this one ends.
+    /// Returns whether events may be dispatched to handlers. Dispatch stops once another node is about to
+    /// resume from this node's position.
     pub(super) fn serves_events(&self) -> bool {
         match self {
             Self::Active(_) => true,
@@ -39,8 +40,8 @@ impl Claim {
         }
     }
 
-    /// Whether the worker owes signs of life: one that was sent on, or another control node that this one does not own,
-    /// owes none; its link has a keep-alive of its own.
+    /// Returns whether the worker must send heartbeats. A redirected worker need not, nor does a control node
+    /// that this one does not own. Their links have their own keep-alive.
     pub(super) fn is_live(&self) -> bool {
         !matches!(self, Self::None | Self::SentOn)
     }

@@ -1,9 +1,9 @@
-//! What a node that gives all its workers away can say of it: how many are gone, how many are left, and what holds up
-//! those.
+//! The progress of a control node's drain: how many workers have moved, how many remain, and what blocks
+//! them.
 //!
-//! An operator who waits for a node to go has one question: *why is it not done?* So each worker that is still here has a reason,
-//! which names who must do something about it. The reasons follow from the state of each proxy when they are asked for;
-//! only the counts are kept.
+//! An operator who waits for a drain wants to know why it has not finished, so each remaining worker has a
+//! reason that says who must act. Reasons are computed from the proxies' states on request. Only the counts
+//! are stored.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -13,17 +13,18 @@ use phalanx_base::NodeId;
 
 use super::{BlockReason, Proxy};
 
-/// How many workers are named with their reasons: as many as a person reads. The rest is counted.
+/// The maximum number of blocked workers listed with a reason, to keep the report readable. The rest are only
+/// counted.
 pub const BLOCKED_NAMED_MAX: usize = 16;
 
-/// A worker that shall go and is still here.
+/// A worker whose handover is blocked during a drain.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Blocked {
-    /// What holds it up.
+    /// The reason why the handover is blocked.
     pub reason: BlockReason,
-    /// Which worker.
+    /// The blocked worker.
     pub worker: NodeId,
-    /// For how long it has been held up so, in whole seconds.
+    /// How long the worker has been blocked for this reason, rounded to whole seconds.
     pub waited: Duration,
 }
 
@@ -33,29 +34,32 @@ impl fmt::Display for Blocked {
     }
 }
 
-/// How far a node is that gives all its workers away. `total` is the sum of the other four counts.
+/// The progress of a control node's drain. `total` is the sum of the other four counts.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct DrainProgress {
-    /// How many workers it had to give away; control nodes work too.
+    /// The number of workers that the node has to hand over, including control nodes in their role as
+    /// workers.
     pub total: usize,
-    /// How many have another owner, or were sent to it since they linked anew.
+    /// The number of workers that have another owner, or were redirected to it after reconnecting.
     pub moved: usize,
-    /// How many were lost meanwhile, or have stopped.
+    /// The number of workers that were lost or stopped during the drain.
     pub lost: usize,
-    /// How many were given up without an offer, because their time was up. They look for their owner by themselves.
+    /// The number of workers released without a handover when the drain timed out. They look for their owner
+    /// on their own.
     pub released: usize,
-    /// How many it still hosts.
+    /// The number of workers that the node still hosts.
     pub left: usize,
-    /// What holds up the workers that are left, and what had held up those that were released; also workers that have
-    /// moved, while calls to them are under way. [`BLOCKED_NAMED_MAX`] at most, those first about which something can be
-    /// done.
+    /// The reasons that block the remaining workers, that blocked the released ones, or that moved workers
+    /// still have calls in flight. Lists at most [`BLOCKED_NAMED_MAX`], actionable reasons first.
     pub blocked: Vec<Blocked>,
-    /// It has ended. What `left` counts then stays here, since no other control node can take it.
+    /// Whether the drain has finished. Workers counted in `left` then stay, because no other control node can
+    /// take them.
     pub done: bool,
 }
 
 impl DrainProgress {
-    /// The sum of what several shards say. It does not say that it has ended: the caller that waits for them knows.
+    /// Sums the progress of several shards. `done` stays false, because only the caller that waits for the
+    /// shards knows it.
     #[must_use]
     pub fn joined(shards: impl IntoIterator<Item = Self>) -> Self {
         let mut sum = Self::default();
@@ -73,7 +77,7 @@ impl DrainProgress {
     }
 }
 
-/// The workers of one shard that are named: the first ones in the order of their reasons.
+/// The blocked workers of one shard to report: the first [`BLOCKED_NAMED_MAX`], ordered by reason.
 #[derive(Debug, Default)]
 pub(super) struct Named(BTreeSet<Blocked>);
 
@@ -90,7 +94,7 @@ impl Named {
     }
 }
 
-/// What has become of the workers of one shard since its node began to leave.
+/// The drain state of one shard: the outcome for each of its workers since the drain began.
 #[derive(Debug)]
 pub(super) struct Draining {
     since: Instant,
@@ -98,7 +102,7 @@ pub(super) struct Draining {
     moved: usize,
     lost: usize,
     released: usize,
-    /// What had held up those that were released.
+    /// The reasons that had blocked the released workers.
     released_why: Vec<Blocked>,
 }
 
@@ -111,7 +115,7 @@ impl Draining {
         self.since
     }
 
-    /// A proxy may have changed.
+    /// Updates the counts after a worker's proxy may have changed.
     pub(super) fn note(&mut self, worker: &NodeId, proxy: Option<&Proxy>) {
         if proxy.is_some_and(|proxy| proxy.serving().is_some()) {
             if !self.hosted.contains(worker) {
@@ -125,7 +129,7 @@ impl Draining {
         }
     }
 
-    /// The time is up for these.
+    /// Records that `workers` were released because the drain timed out.
     pub(super) fn note_released(&mut self, workers: &[NodeId], why: Vec<Blocked>) {
         let released = workers.iter().filter(|worker| self.hosted.remove(*worker)).count();
         self.released += released;

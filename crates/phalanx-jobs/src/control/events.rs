@@ -1,4 +1,5 @@
-//! The proxy's part in the event logs of its worker: what comes of them, what handlers have done, what it acknowledges.
+//! Event handling in a worker's proxy: receiving log entries, processing handler results and sending
+//! acknowledgements.
 
 use std::time::Instant;
 
@@ -14,12 +15,12 @@ use crate::session::Violation;
 use crate::wire::{Ack, Beat, Ending, EventEntry, TaskId, TaskSnapshot};
 
 impl Proxy {
-    /// Whether the events of a task of that boot are followed.
+    /// Returns whether this proxy follows the events of `task` in the given boot.
     pub(crate) fn follows(&self, generation: Generation, task: &TaskId) -> bool {
         self.boots.follow(generation, task)
     }
 
-    /// The worker says how far one of its logs is.
+    /// Handles a snapshot, in which the worker reports the position of one of its event logs.
     pub(super) fn handle_snapshot(
         &mut self,
         now: Instant,
@@ -38,8 +39,8 @@ impl Proxy {
         Ok(())
     }
 
-    /// Once the worker has said how far each log is, the first beat tells it that its events are welcome: on another lane
-    /// they would otherwise overtake what says where they begin.
+    /// Sends the first heartbeat, which lets the worker start sending events, once all its log snapshots have
+    /// arrived. Events use another lane and could otherwise overtake the snapshots.
     pub(super) fn welcome_events(
         &mut self,
         now: Instant,
@@ -55,7 +56,7 @@ impl Proxy {
         }
     }
 
-    /// An entry of a log has come.
+    /// Handles an event log entry from the worker.
     pub(super) fn handle_event(
         &mut self,
         now: Instant,
@@ -79,7 +80,8 @@ impl Proxy {
         Ok(())
     }
 
-    /// The worker says in words how a task has ended. It speaks of its own tasks, and only of those that are known here.
+    /// Handles a task's exit status from the worker. Ignores tasks that this proxy does not track for the
+    /// worker.
     pub(super) fn handle_ending(&self, ending: Ending, fx: &mut Effects) {
         let Ending { task, ending, .. } = ending;
         if self.boots.present().is_some_and(|followed| followed.contains(&task)) {
@@ -87,7 +89,7 @@ impl Proxy {
         }
     }
 
-    /// A handler has returned.
+    /// Acknowledges a batch that a handler has finished and dispatches the next ones.
     pub(super) fn handle_returned(&mut self, now: Instant, returned: Returned<'_>, fx: &mut Effects) {
         let task = returned.task;
         if let Some(handled) = self.boots.handle_returned(now, returned, fx) {
@@ -99,11 +101,11 @@ impl Proxy {
                 self.offer_when_quiet(now, fx);
             }
         }
-        // Whatever has returned leaves room for others.
+        // A finished batch frees capacity for deferred ones.
         self.boots.dispatch_held_back(now, self.claim.serves_events(), fx);
     }
 
-    /// The mistake of an owner that takes an event for handled when it has arrived.
+    /// Injected bug: acknowledges an event on arrival, before its handler has run.
     fn ack_too_early(&self, event: &EventEntry, fx: &mut Effects) {
         if let (true, Some(link)) = (planted!("ack-before-handler"), &self.link) {
             let (fence, through, task) = (event.fence, event.sequence, event.task.clone());

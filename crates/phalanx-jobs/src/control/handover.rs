@@ -1,7 +1,10 @@
-//! How a proxy changes hands without a gap: both ends of an offer.
+//! The handover of a worker between two control nodes without downtime, on both the sending and the receiving
+//! side.
 //!
-//! The giver's steps are those of [`Handover`], and what it remembers of earlier tries is in [`Giver`](super::giver::Giver). The receiver
-//! asks, takes the offer, which [`Receiver`](super::receiver::Receiver) keeps, and claims with its token.
+//! The sender follows the stages of [`Handover`] and records earlier attempts in
+//! [`HandoverSender`](super::outgoing_handover::HandoverSender). The receiver asks for the worker, stores the
+//! offer in [`HandoverReceiver`](super::incoming_handover::HandoverReceiver), and claims the worker with the
+//! offer's token.
 
 use std::time::Instant;
 
@@ -16,7 +19,7 @@ use crate::ownership::{Handover, Owners, Stage};
 use crate::wire::{Declined, HandoverToken, Offer, Redirect, Release, Wanted};
 
 impl Proxy {
-    /// Whether the worker should be given away, and nothing but the pace stands against it.
+    /// Returns whether the worker is ready to be handed over, subject only to the rate limit.
     pub(crate) fn wants_to_give(&self, owners: &dyn Owners) -> bool {
         self.is_elsewhere(owners)
             && !planted!("never-gives")
@@ -25,17 +28,18 @@ impl Proxy {
             && owners.may_give()
     }
 
-    /// Whether the last try to give it to its acting owner has failed.
+    /// Returns whether the last handover to the worker's acting owner failed.
     pub(crate) fn has_failed_to_give(&self) -> bool {
         self.giver.failure().is_some()
     }
 
-    /// Whether a handover is under way that counts among those at one time.
+    /// Returns whether a handover is in progress that counts toward the limit on concurrent moves.
     pub(crate) fn is_moving(&self) -> bool {
         matches!(&self.claim, Claim::Giving(_, handover) if handover.counts())
     }
 
-    /// Begins to give the worker to its acting owner: a worker that dials is told whom to link to beside this node.
+    /// Starts handing the worker over to its acting owner. A worker that dials is redirected to open a second
+    /// link, to that owner.
     pub(crate) fn start_giving(&mut self, now: Instant, owners: &dyn Owners, fx: &mut Effects) {
         let (Claim::Active(fence), Some(acting), Some(link)) = (&self.claim, &self.acting, &self.link) else {
             return;
@@ -52,7 +56,7 @@ impl Proxy {
         self.offer_when_quiet(now, fx);
     }
 
-    /// Another control node asks for the worker.
+    /// Handles another control node's request for the worker.
     pub(crate) fn handle_wanted(&mut self, now: Instant, by: &NodeId, wanted: &Wanted, fx: &mut Effects) {
         if self.generation() != Some(wanted.generation) {
             return;
@@ -60,7 +64,7 @@ impl Proxy {
         let Claim::Giving(_, handover) = &mut self.claim else {
             return self.giver.note_wanted(now, by);
         };
-        // A receiver that asks after an offer has not seen it.
+        // A receiver that asks again after the offer was sent has not received it.
         let again = handover.stage() == Stage::Offered && handover.to() == by;
         handover.handle_wanted(now, by);
         if again {
@@ -70,8 +74,8 @@ impl Proxy {
         }
     }
 
-    /// Makes the offer once no handler has anything in hand: what it had is acknowledged before, so that the receiver
-    /// neither loses it nor sees it again.
+    /// Sends the offer once all event handlers are idle. Their batches are acknowledged first, so the
+    /// receiver neither misses nor repeats events.
     pub(super) fn offer_when_quiet(&mut self, now: Instant, fx: &mut Effects) {
         let quiet = self.boots.present().is_none_or(|followed| followed.is_resumed() && followed.is_quiet());
         if let Claim::Giving(_, handover) = &mut self.claim
@@ -101,7 +105,7 @@ impl Proxy {
         fx.event(ControlEvent::Offer { to: handover.to().clone(), offer, states_of });
     }
 
-    /// The receiver does not take it.
+    /// Handles the receiver's refusal of an offer.
     pub(crate) fn handle_declined(
         &mut self,
         now: Instant,
@@ -119,7 +123,7 @@ impl Proxy {
         }
     }
 
-    /// Time has passed: a step that takes too long has failed.
+    /// Advances the handover's timers and fails it if the current stage has timed out.
     pub(super) fn tend_handover(&mut self, now: Instant, fx: &mut Effects) {
         let Claim::Giving(_, handover) = &mut self.claim else { return };
         handover.handle_timeout(now);
@@ -131,18 +135,18 @@ impl Proxy {
         }
     }
 
-    /// A step of the handover has failed: this node is the owner as before, and tries again later.
+    /// Fails the handover. This node remains the owner and retries after a backoff.
     fn give_up_giving(&mut self, now: Instant, obstacle: Obstacle, fx: &mut Effects) {
         if let Claim::Giving(_, handover) = &self.claim {
             let (to, why) = (handover.to(), &obstacle.reason);
-            tracing::info!(worker = %self.worker, %to, %why, "a handover has failed, and is tried again");
+            tracing::info!(worker = %self.worker, %to, %why, "handover failed and will be retried");
         }
         self.giver.handle_failed(now, obstacle);
         fx.handovers.failed += 1;
         self.keep(now, fx);
     }
 
-    /// The handover is called off.
+    /// Cancels the handover in progress and resumes dispatching events.
     pub(super) fn keep(&mut self, now: Instant, fx: &mut Effects) {
         if let Claim::Giving(fence, _) = self.claim {
             self.claim = Claim::Active(fence);
@@ -150,7 +154,8 @@ impl Proxy {
         }
     }
 
-    /// Gives the worker up at once, without an offer: it looks for the acting owner by itself. Says whether there is one.
+    /// Releases the worker immediately, without an offer, so that it finds the acting owner on its own.
+    /// Returns `false` if this node does not host the worker or no other node can take it.
     pub(crate) fn release(&mut self, now: Instant, owners: &dyn Owners, fx: &mut Effects) -> bool {
         let (Some(fence), Some(link), Some(acting)) = (self.fence(), &self.link, &self.acting) else {
             return false;
@@ -167,7 +172,8 @@ impl Proxy {
         true
     }
 
-    /// Asks the present owner for the worker. One that is down cannot answer, and is passed over otherwise.
+    /// Asks the worker's current owner to hand it over. An owner that is down is not asked, because the claim
+    /// reports it as down instead.
     pub(super) fn want(&self, present: &NodeId, owners: &dyn Owners, fx: &mut Effects) {
         if owners.is_down(present) || owners.is_me(present) {
             return;
@@ -178,7 +184,8 @@ impl Proxy {
         }
     }
 
-    /// The present owner offers the worker: this node claims it with the offer's token, if it still should have it.
+    /// Handles the current owner's offer. Claims the worker with the offer's token if this node should still
+    /// host it, and declines otherwise.
     pub(crate) fn handle_offer(
         &mut self,
         now: Instant,

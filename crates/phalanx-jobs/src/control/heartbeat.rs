@@ -1,4 +1,4 @@
-//! Signs of life: the proxy beats, and gives up a worker that gives none.
+//! Heartbeats: the proxy sends them, and declares a worker lost if it receives none.
 
 use std::time::Instant;
 
@@ -10,12 +10,12 @@ use crate::session::{Session, SessionTimeout};
 use crate::wire::Beat;
 
 impl Proxy {
-    /// When to see whether the worker still gives signs of life: then, or a moment later.
+    /// Returns the time of the next heartbeat check. The check may run slightly late.
     pub(crate) fn poll_session(&self) -> Option<Instant> {
         self.session.as_ref().filter(|_| self.claim.is_live()).and_then(Session::poll_timeout)
     }
 
-    /// Gives a sign of life when it is time, and gives up a worker that gives none.
+    /// Sends a heartbeat if one is due, and closes the link of a worker that has timed out.
     pub(super) fn tend_session(&mut self, now: Instant, owners: &dyn Owners, fx: &mut Effects) {
         while self.claim.is_live()
             && let Some(session) = &mut self.session
@@ -23,7 +23,8 @@ impl Proxy {
         {
             let link = session.link();
             match (timeout, session.fence()) {
-                // The first beat says that events are welcome, which they are once every log is known.
+                // The first heartbeat lets the worker send events, so it waits until all log snapshots have
+                // arrived.
                 (SessionTimeout::Beat, Some(_))
                     if !self.boots.present().is_some_and(Followed::is_resumed) => {}
                 (SessionTimeout::Beat, Some(fence)) => {
@@ -34,7 +35,7 @@ impl Proxy {
                 }
                 (SessionTimeout::Beat | SessionTimeout::Ended, _) => break,
                 (SessionTimeout::Lost, _) => {
-                    fx.event(ControlEvent::CloseLink(link, "the worker has been silent"));
+                    fx.event(ControlEvent::CloseLink(link, "the worker stopped sending heartbeats"));
                     self.lose(now, LinkEnd::Lost, fx);
                 }
             }

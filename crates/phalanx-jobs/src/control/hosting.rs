@@ -1,4 +1,4 @@
-//! How this node stands to a worker, for its peers and for its own counts.
+//! Whether this node hosts a worker, as reported to peers and used in loss counts.
 
 use phalanx_base::{Fence, Generation};
 
@@ -9,31 +9,33 @@ use crate::session::LinkNumber;
 use crate::wire::{HostedWorker, Hosting};
 
 impl Proxy {
-    /// How this node stands to the worker.
+    /// Returns whether this node hosts the worker, expects a change of host, or has no link to it.
     #[must_use]
     pub fn hosting(&self) -> Hosting {
         match (&self.link, self.fence()) {
             (Some(link), Some(fence)) => Hosting::Hosted { fence, generation: link.boot.generation },
             (Some(_), None) => Hosting::Between,
             (None, _) if self.loss.is_some_and(|loss| loss.returns) => Hosting::Between,
-            // Also one that was sent on: it keeps this link until it is attached elsewhere, or gone.
+            // This includes a redirected worker, which keeps its link until it is attached elsewhere or gone.
             (None, _) => Hosting::NotConnected,
         }
     }
 
-    /// The link under the present fence, and that fence: for transfers.
+    /// Returns the link, fence and generation to use for transfers, if this node hosts the worker.
     #[must_use]
     pub fn serving(&self) -> Option<(LinkNumber, Fence, Generation)> {
         let (link, fence) = (self.link.as_ref()?, self.fence()?);
         Some((link.link, fence, link.boot.generation))
     }
 
-    /// Whether nothing of the worker is here that another owner should have, and no call is under way.
+    /// Returns whether the proxy has no calls in flight and does not host a worker that belongs to another
+    /// owner.
     pub(crate) fn is_let_go(&self, owners: &dyn Owners) -> bool {
         self.in_flight.is_empty() && !(self.is_elsewhere(owners) && self.fence().is_some())
     }
 
-    /// How the worker stands to this node, for the counts of losses. One that has a link lives, wherever it is hosted.
+    /// Returns the worker's state for the loss counts. A worker that has a link is alive, wherever it is
+    /// hosted.
     pub(super) fn standing(&self) -> Standing {
         match (self.serving(), self.loss) {
             (Some(_), _) => Standing::Hosted,
@@ -42,7 +44,7 @@ impl Proxy {
         }
     }
 
-    /// What is known of the worker, while this node hosts its proxy.
+    /// Returns the worker's details if this node hosts it.
     pub(crate) fn hosted(&self) -> Option<HostedWorker> {
         let (_, fence, generation) = self.serving()?;
         let Said { tasks, labels, classes, usage } = &self.said;

@@ -1,4 +1,4 @@
-//! The calls that a proxy has sent and that have not been answered.
+//! The calls that a proxy has sent to its worker and that await an outcome.
 
 use std::time::{Duration, Instant};
 
@@ -10,14 +10,15 @@ use crate::earliest::Earliest;
 use crate::outcome::{Outcome, Reason};
 use crate::wire::CallId;
 
-/// How many calls may be under way to one worker: far more than it runs at one time, and a bound on what a silent
-/// worker can pin.
+/// The maximum number of calls in flight to one worker. It is far above the number that a worker runs
+/// concurrently, and bounds the memory that an unresponsive worker can hold.
 pub(crate) const CALLS_IN_FLIGHT_MAX: usize = 8_192;
 
-/// How long after its deadline a call is given up: the worker's own word about the deadline is the better one.
+/// How long after its deadline a call is timed out locally. The delay lets the worker's own, more precise
+/// outcome arrive first.
 const DEADLINE_GRACE: Duration = Duration::from_millis(500);
 
-/// The table. Whatever enters leaves it with exactly one reply.
+/// The calls in flight to one worker. Every inserted call gets exactly one reply.
 #[derive(Debug, Default)]
 pub(crate) struct InFlight {
     calls: CallMap<Instant>,
@@ -37,7 +38,7 @@ impl InFlight {
         self.calls.len() >= CALLS_IN_FLIGHT_MAX
     }
 
-    /// A call has been sent. A repeat of one that is under way takes its place, since both are the same call.
+    /// Records a sent call. A retry replaces the entry of the same call.
     pub(crate) fn insert(&mut self, id: CallId, deadline: Instant) {
         let until = deadline + DEADLINE_GRACE;
         self.calls.insert(id, until);
@@ -54,7 +55,7 @@ impl InFlight {
         }
     }
 
-    /// The link is lost: it is not known what became of any of them.
+    /// Fails all calls with an unknown outcome after the link is lost.
     pub(crate) fn lose_all(&mut self, end: LinkEnd, fx: &mut Effects) {
         for (id, _) in self.calls.take() {
             let outcome = match end {

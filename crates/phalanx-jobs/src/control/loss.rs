@@ -1,29 +1,30 @@
-//! When a proxy has lost its worker, and how long it is kept after that.
+//! The loss of a proxy's link to its worker, and how long the proxy is kept afterward.
 
 use std::time::{Duration, Instant};
 
 use crate::config::LOST_PROXY_KEPT;
 
-/// How long a worker may take to come back that was sent away for that. Callers wait for it meanwhile.
+/// How long a worker has to reconnect after this node closed its link to make it do so. Callers wait during
+/// that time.
 const RETURNS_WITHIN: Duration = Duration::from_secs(5);
 
-/// The worker has no link here, and had one.
+/// A record that the link to a worker was lost.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Loss {
     pub(super) at: Instant,
-    /// The worker was hosted here, and did not say that it would stop.
+    /// Whether the worker is missing: it was hosted here and did not announce that it would stop.
     pub(super) is_missed: bool,
-    /// This node has closed the link so that the worker makes it anew, and a moment ago.
+    /// Whether this node recently closed the link to make the worker reconnect.
     pub(super) returns: bool,
 }
 
 impl Loss {
-    /// Until when a worker is waited for that makes its link anew.
+    /// Returns how long to wait for a worker that is expected to reconnect.
     pub(super) fn returns_until(self) -> Option<Instant> {
         self.returns.then(|| self.at + RETURNS_WITHIN)
     }
 
-    /// Until when the proxy is kept, in case the worker comes back.
+    /// Returns the time until which the proxy is kept in case the worker reconnects.
     pub(super) fn kept_until(self) -> Instant {
         self.at + LOST_PROXY_KEPT
     }

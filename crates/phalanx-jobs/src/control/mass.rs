@@ -1,50 +1,52 @@
-//! Whether so many workers are lost at one time that it is one failure of something they share: a switch, a provider, this
-//! node's own network.
+//! Mass failure detection: the loss of so many workers at once that a shared cause is likely, such as a
+//! switch, a provider or this node's own network.
 //!
-//! One worker that is lost is best replaced soon. When most of them are lost within seconds, what was lost is more likely
-//! the way to them: they run on, and whatever replaced them would run twice, or press all their work on the few that are
-//! left. So a node says when it sees that, and nothing is replaced while it lasts. (Eureka calls the same thing
-//! *self-preservation*; Kubernetes stops evicting in a zone most of whose nodes are unready.)
+//! A single lost worker is best replaced quickly. If most workers are lost within seconds, the network path
+//! to them has more likely failed and they are still running. Replacements would then duplicate their tasks
+//! or overload the remaining workers, so the node reports a mass failure and nothing is replaced while it
+//! lasts. (Eureka calls this *self-preservation*. Kubernetes likewise stops evicting in a zone where most
+//! nodes are unready.)
 //!
-//! Each shard counts its own losses ([`Losses`]); [`MassFailure`] decides about the sum.
+//! Each shard counts its own losses in [`Losses`], and [`MassFailure`] evaluates the sum.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use phalanx_base::NodeId;
 
-/// Losses within this time count as one.
+/// The time window within which lost workers count toward the same mass failure.
 pub const MASS_WINDOW: Duration = Duration::from_secs(30);
 
-/// Of fewer workers than these it is not said that most are lost: two of three may well go for reasons of their own.
+/// The minimum number of known workers for declaring a mass failure. Two of three workers may well fail
+/// independently.
 pub const MASS_KNOWN_MIN: usize = 4;
 
-/// How a worker stands to this node.
+/// The state of a worker in this node's loss counts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) enum Standing {
-    /// It is no business of this node: it was never hosted here, is hosted elsewhere, has stopped as it said it would, or
-    /// is forgotten.
+    /// The worker is not counted: it was never hosted here, is hosted elsewhere, stopped gracefully, or was
+    /// forgotten.
     #[default]
     Away,
-    /// It is hosted here.
+    /// The worker is hosted here.
     Hosted,
-    /// It was hosted here, and its link was lost then.
+    /// The worker was hosted here until its link was lost at this time.
     Missing(Instant),
 }
 
-/// How many workers are there, and how many are lost.
+/// The numbers of hosted and lost workers, used to detect a mass failure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct LossCounts {
-    /// How many are hosted here.
+    /// The number of workers hosted here.
     pub hosted: usize,
-    /// How many were lost within [`MASS_WINDOW`], and are not back.
+    /// The number of workers that were lost within [`MASS_WINDOW`] and have not returned.
     pub recent: usize,
-    /// How many were lost at any time, and are neither back nor forgotten: those of `recent` among them.
+    /// The number of lost workers that have neither returned nor been forgotten, including those in `recent`.
     pub missing: usize,
 }
 
 impl LossCounts {
-    /// The sum of the counts of several shards.
+    /// Sums the counts of several shards.
     #[must_use]
     pub fn joined<'a>(counts: impl IntoIterator<Item = &'a Self>) -> Self {
         counts.into_iter().fold(Self::default(), |sum, counts| Self {
@@ -54,7 +56,7 @@ impl LossCounts {
         })
     }
 
-    /// How many workers this node knew when the window began.
+    /// Returns the number of workers that this node had at the start of the window.
     fn known(self) -> usize {
         self.hosted + self.recent
     }
@@ -64,7 +66,7 @@ impl LossCounts {
     }
 }
 
-/// The losses of one shard: no more of them than it has proxies.
+/// The lost workers of one shard. Holds at most one entry per proxy.
 #[derive(Debug, Default)]
 pub(super) struct Losses {
     hosted: usize,
@@ -73,7 +75,7 @@ pub(super) struct Losses {
 }
 
 impl Losses {
-    /// A worker stands to this node in another way.
+    /// Updates the counts for a worker whose state has changed.
     pub(super) fn change(&mut self, worker: &NodeId, from: Standing, to: Standing) {
         match from {
             Standing::Away => {}
@@ -108,29 +110,30 @@ impl Losses {
     }
 }
 
-/// What has changed.
+/// The start or end of a mass failure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MassChange {
-    /// Most workers are lost.
+    /// A mass failure has begun: most workers are lost.
     Began {
-        /// How many were lost within [`MASS_WINDOW`].
+        /// The number of workers lost within [`MASS_WINDOW`].
         lost: usize,
-        /// Of how many.
+        /// The number of workers that this node had before the losses.
         known: usize,
     },
-    /// Most of those that were lost are back or forgotten.
+    /// The mass failure has ended: most of the lost workers have returned or been forgotten.
     Ended,
 }
 
-/// Says when a mass failure begins and ends. It has no clock of its own: the counts have.
+/// A detector for the start and end of a mass failure. It needs no clock, because [`LossCounts`] already
+/// reflects the time window.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct MassFailure {
-    /// How many were missing at the worst moment, while it lasts.
+    /// The peak number of missing workers, or `None` if there is no mass failure.
     worst: Option<usize>,
 }
 
 impl MassFailure {
-    /// The counts have changed. Each episode is said once, and so is its end.
+    /// Evaluates new counts. Returns the start and the end of each mass failure exactly once.
     pub fn handle_counts(&mut self, counts: LossCounts) -> Option<MassChange> {
         let is_mass = counts.is_mass();
         match self.worst {
@@ -150,7 +153,7 @@ impl MassFailure {
         }
     }
 
-    /// Whether it lasts.
+    /// Returns whether a mass failure is in progress.
     #[must_use]
     pub fn lasts(&self) -> bool {
         self.worst.is_some()
@@ -173,7 +176,7 @@ mod tests {
         assert_eq!(mass.handle_counts(counts(0, 3, 3)), None, "three are too few");
         assert_eq!(mass.handle_counts(counts(5, 5, 9)), None, "half is not most");
         assert_eq!(mass.handle_counts(counts(4, 6, 6)), Some(MassChange::Began { lost: 6, known: 10 }));
-        assert_eq!(mass.handle_counts(counts(0, 10, 10)), None, "it is said once");
+        assert_eq!(mass.handle_counts(counts(0, 10, 10)), None, "the start is reported only once");
         assert_eq!(mass.handle_counts(counts(0, 0, 10)), None, "time alone does not end it");
         assert_eq!(mass.handle_counts(counts(5, 0, 5)), None);
         assert!(mass.lasts());
@@ -191,7 +194,7 @@ mod tests {
         assert_eq!(mass.handle_counts(counts(0, 0, 8)), Some(MassChange::Ended));
     }
 
-    /// What a worker does next.
+    /// An action that a simulated worker takes.
     #[derive(Debug, Clone, Copy)]
     enum Turn {
         Attach,
@@ -205,8 +208,9 @@ mod tests {
     }
 
     proptest! {
-        /// The counts are those of a list that is counted anew each time; a mass failure begins exactly when most workers
-        /// of four or more are lost in the window, and lasts until most are back; no time before the next timeout matters.
+        /// Checks against a model that recounts at each step. The counts match, a mass failure begins exactly
+        /// when most of four or more workers are lost within the window and lasts until most return, and the
+        /// next timeout is always within the window.
         #[test]
         fn the_counts_are_right_and_the_window_is_bounded(turns in turns()) {
             let names: Vec<NodeId> = (0..12).map(|number| NodeId::new(&format!("w{number}")).unwrap()).collect();

@@ -1,4 +1,4 @@
-//! What is known of a worker that was hosted here and went without a word.
+//! Details of a missing worker: one that was hosted here and disconnected without leaving gracefully.
 
 use std::time::{Duration, Instant};
 
@@ -7,45 +7,48 @@ use phalanx_base::{Fence, Generation, Labels, NodeId};
 use super::Proxy;
 use crate::wire::{ClassId, Instance, TaskId};
 
-/// How many tasks of a missed worker are named: as many as a person reads. The rest is counted.
+/// The maximum number of tasks listed for a missing worker, to keep the report readable. The rest are only
+/// counted.
 pub const MISSED_TASKS_MAX: usize = 16;
 
-/// A worker whose link was lost while this node hosted it, and that had not said that it would stop.
+/// A missing worker: its link was lost while this node hosted it, and it had not announced that it would
+/// stop.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct MissedWorker {
-    /// Which worker.
+    /// The worker's name.
     pub worker: NodeId,
-    /// Its boot.
+    /// The generation of the worker's last known boot.
     pub generation: Generation,
-    /// Under which fence it was hosted.
+    /// The fence under which this node hosted the worker.
     pub fence: Fence,
-    /// How long ago its link was lost.
+    /// The time since the worker's link was lost.
     pub lost_for: Duration,
-    /// How many tasks ran there, as it had said last.
+    /// The number of running tasks in the worker's last report.
     pub tasks: u32,
-    /// What it was labelled with.
+    /// The worker's last known labels.
     pub labels: Labels,
-    /// The job classes that it ran.
+    /// The job classes that the worker supported.
     pub classes: Vec<ClassId>,
-    /// Tasks that ran there, [`MISSED_TASKS_MAX`] at most.
+    /// Up to [`MISSED_TASKS_MAX`] of the tasks that were running on the worker.
     pub running: Vec<MissedTask>,
 }
 
-/// A task that ran on a worker that is missed.
+/// A task that was running on a missing worker.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct MissedTask {
-    /// Its id.
+    /// The task's ID.
     pub task: TaskId,
-    /// Its class.
+    /// The task's job class.
     pub class: ClassId,
-    /// Which attempt of which instance of a job it is, if it is one.
+    /// The job instance and attempt that the task ran, if it belongs to a job.
     pub instance: Option<Instance>,
 }
 
 impl Proxy {
-    /// What is known of the worker, if it is missed. Not of a control node's own one: who looks for that one asks membership.
+    /// Returns the worker's details if it is missing. Returns `None` for a control node's own worker, because
+    /// membership tracks control nodes.
     pub(crate) fn missed(&self, now: Instant) -> Option<MissedWorker> {
         let loss = self.loss.filter(|loss| loss.is_missed && !self.is_of_control())?;
         let followed = self.boots.present()?;

@@ -1,11 +1,13 @@
-//! The control node's half of the contract, without I/O: [`ShardCore`], which holds many proxies.
+//! The control node's side of worker sessions, without I/O: [`ShardCore`] and its proxies.
 //!
-//! A [`Proxy`] is the control-side end of one worker's session: it claims, redirects and gives away as the
-//! [`Steward`](crate::Steward) says, carries calls, and feeds events to their handler. Proxies know nothing of each other;
-//! a shard routes to them and keeps their timers, so that one task can drive thousands.
+//! A [`Proxy`] is the control node's end of one worker's session. It claims, redirects or hands over the
+//! worker as the [`Steward`](crate::Steward) ownership policy decides, forwards calls, and passes events to
+//! their handler. Proxies are independent of each other. A shard routes input to them and manages their
+//! timers, so that one async task can drive thousands.
 //!
-//! Order of calls: any `handle_…`, then [`ShardCore::poll_transmit`], [`ShardCore::poll_ending`] and [`ShardCore::poll_event`] until all are empty;
-//! [`ShardCore::handle_timeout`] when [`ShardCore::poll_timeout`] has passed. The caller owns the clock.
+//! After any `handle_…` call, drain [`ShardCore::poll_transmit`], [`ShardCore::poll_ending`] and
+//! [`ShardCore::poll_event`]. Call [`ShardCore::handle_timeout`] once the time from
+//! [`ShardCore::poll_timeout`] has passed. The caller supplies the current time.
 
 mod allowance;
 mod block_reason;
@@ -54,126 +56,128 @@ use crate::wire::{
     CallId, ClassId, Declined, EventBody, Frame, Instance, Message, Offer, TaskId, Verb, Wanted, rule,
 };
 
-/// What is known of a worker whose link has ended.
+/// The reason why a worker's link ended, as far as the control node knows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum LinkEnd {
-    /// Nothing: it may live, and come back.
+    /// The cause is unknown. The worker may be alive and may reconnect.
     Lost,
-    /// It has said that it stops.
+    /// The worker announced that it is stopping.
     Left,
-    /// Its process has ended without a word.
+    /// The worker's process exited without leaving gracefully.
     Gone,
-    /// This node has closed the link so that the worker makes it anew: it is back in a moment.
+    /// This node closed the link to make the worker reconnect, so the worker will be back shortly.
     Renewed,
 }
 
-/// A call for a worker, as it enters its owner.
+/// A call to a worker, as submitted to the worker's proxy.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ProxyCall {
-    /// Which call.
+    /// The call's ID.
     pub id: CallId,
-    /// The boot of the worker that it is meant for.
+    /// The generation of the worker boot that the call is addressed to.
     pub generation: Generation,
-    /// When its caller stops waiting.
+    /// The time at which the caller stops waiting.
     pub deadline: Instant,
-    /// What is asked for.
+    /// The operation that the call requests.
     pub verb: Verb,
 }
 
-/// What the driver is to do.
+/// An action or notification that a [`ShardCore`] passes to its I/O driver.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ControlEvent {
-    /// Open the lane on which the worker tells its events.
+    /// Open the lane on which the worker sends its events.
     OpenEventLane(LinkNumber),
-    /// Tell the caller how its call has ended.
+    /// Deliver a call's outcome to its caller.
     Reply(CallId, Outcome),
-    /// Let the handler of a class have these, in order, and then call `handle_handled`.
+    /// Pass this batch to the class's event handler in order, then call `handle_handled`.
     Handle(Handle),
-    /// How a worker is now. `NotConnected` when its link is lost.
+    /// A worker's status has changed. The status is `NotConnected` if its link is lost.
     Status {
-        /// Which worker.
+        /// The worker whose status changed.
         worker: NodeId,
-        /// How it is.
+        /// The worker's current status.
         status: NodeStatus,
-        /// Under which fence this node hosts its proxy, if it does.
+        /// The fence under which this node hosts the worker, or `None` if it does not.
         hosted: Option<Fence>,
     },
     /// A worker has new labels.
     Labelled(NodeId),
-    /// A worker has a task: told once, by the first sign of it that this node gets.
+    /// A task has started on a worker. Emitted once, when this node first learns of the task.
     TaskStarted {
-        /// Which worker.
+        /// The worker that runs the task.
         worker: NodeId,
-        /// Which task.
+        /// The task that started.
         task: TaskId,
-        /// Its class.
+        /// The task's job class.
         class: ClassId,
-        /// Which attempt of which instance of a job it is, if it is one.
+        /// The job instance and attempt that the task runs, if it belongs to a job.
         instance: Option<Instance>,
     },
-    /// A task has ended that was told to have started.
+    /// A task whose start was reported has ended.
     TaskEnded {
-        /// Which worker.
+        /// The worker that ran the task.
         worker: NodeId,
-        /// Which task.
+        /// The task that ended.
         task: TaskId,
-        /// Its class.
+        /// The task's job class.
         class: ClassId,
-        /// Which attempt of which instance of a job it was, if it was one.
+        /// The job instance and attempt that the task ran, if it belonged to a job.
         instance: Option<Instance>,
-        /// How.
+        /// A summary of how the task ended.
         end: EndSummary,
     },
-    /// The events of a worker are not followed any more: drop the states of its tasks.
+    /// This node no longer follows the worker's events. Drop the event handler states of its tasks.
     Forgotten(NodeId),
-    /// Entries that came twice and were dropped by their number.
+    /// This many duplicate events were detected by their sequence numbers and dropped.
     Redelivered(u64),
-    /// Ask the worker's present owner to offer it to this node.
+    /// Ask the worker's current owner to offer the worker to this node.
     Want {
-        /// The present owner, as the worker names it.
+        /// The current owner, according to the worker.
         from: NodeId,
-        /// What to ask.
+        /// The handover request to send.
         wanted: Wanted,
     },
     /// Offer a worker to another control node.
     Offer {
-        /// Who shall have it.
+        /// The control node that should take over the worker.
         to: NodeId,
-        /// The offer.
+        /// The handover offer to send.
         offer: Offer,
-        /// Whose states are to be added to it: the worker does not keep them, since they are too large.
+        /// The tasks whose handler states must be added to the offer, because they are too large for the
+        /// worker to store.
         states_of: Vec<TaskId>,
     },
-    /// Tell the owner that offers a worker to go on as before.
+    /// Decline a handover offer, so that the current owner keeps hosting the worker.
     Decline {
-        /// Who offers.
+        /// The control node that made the offer.
         to: NodeId,
-        /// What to say.
+        /// The decline message to send.
         declined: Declined,
     },
-    /// Close a link: its peer broke the rules, or was silent.
+    /// Close a link because its peer violated the protocol or timed out.
     CloseLink(LinkNumber, &'static str),
 }
 
-/// Entries of one task's log for its handler.
+/// A batch of entries from one task's event log, to be passed to the event handler.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Handle {
-    /// Of which worker.
+    /// The worker that runs the task.
     pub worker: NodeId,
-    /// The worker's boot.
+    /// The generation of the worker's boot.
     pub generation: Generation,
-    /// Of which task.
+    /// The task that emitted the events.
     pub task: TaskId,
-    /// Its class.
+    /// The task's job class.
     pub class: ClassId,
-    /// Forget the state and begin with this checkpoint: another node has handled events since.
+    /// If set, the handler must discard its state and restart from this checkpoint, because another node has
+    /// handled events in the meantime.
     pub restore: Option<Option<Bytes>>,
-    /// Each entry with its first number.
+    /// The entries, each with its first sequence number.
     pub entries: Vec<(u64, EventBody)>,
 }
 
-/// The classes whose events are handled here; all of them unless that is said.
+/// The classes whose events this node handles. `None` means all classes.
 #[derive(Debug, Clone, Default)]
 struct HandledClasses(Option<Arc<BTreeSet<ClassId>>>);
 
@@ -183,25 +187,26 @@ impl HandledClasses {
     }
 }
 
-/// How many endings wait to be taken, and the traces of how many batches: a driver of an earlier version does not ask for them.
+/// The maximum numbers of queued exit statuses and traced batches. The queues are bounded because an I/O
+/// driver written for an older version never polls them.
 const ENDINGS_MAX: usize = 1_024;
 const TRACED_BATCHES_MAX: usize = 1_024;
 
-/// The traces of the events in a batch, by their numbers.
+/// The traces of the events in a batch, by sequence number.
 pub(crate) type EventTraces = Vec<(u64, TraceParent)>;
 
-/// What proxies have decided and the driver has not done yet. It is emptied after each call.
+/// The output of the proxies that the I/O driver has not yet acted on. The driver drains it after each call.
 #[derive(Debug, Default)]
 pub(crate) struct Effects {
     transmits: VecDeque<Transmit>,
     events: VecDeque<ControlEvent>,
-    /// What workers say of the ends of tasks, each before the event that tells the end.
+    /// The exit statuses that workers reported, each queued before its task's end event.
     endings: VecDeque<(NodeId, TaskId, TaskEnding)>,
-    /// The trace that what is being handled belongs to.
+    /// The trace of the message or call that is being processed.
     trace: Option<TraceParent>,
-    /// The traces of events that handlers are to be given.
+    /// The traces of the event batches queued for handlers.
     traces: VecDeque<(NodeId, TaskId, EventTraces)>,
-    /// What has become of the workers that were to be given away. This stays.
+    /// Cumulative counts of handover outcomes. Unlike the queues, these are never drained.
     handovers: HandoverCounts,
 }
 
@@ -212,7 +217,7 @@ impl Effects {
 
     #[inline]
     fn transmit(&mut self, link: LinkNumber, frame: Frame) {
-        let lane = rule(frame.kind).expect("each message has its rule in the table").lane;
+        let lane = rule(frame.kind).expect("every message kind has a rule in the wire table").lane;
         self.transmits.push_back(Transmit { link, lane, frame });
     }
 
@@ -227,7 +232,7 @@ impl Effects {
         self.endings.push_back((worker, task, ending));
     }
 
-    /// The next batch that a handler is given has events that belong to these traces.
+    /// Queues the traces of the events in the next batch passed to a handler.
     fn traces(&mut self, worker: NodeId, task: TaskId, traces: EventTraces) {
         if self.traces.len() == TRACED_BATCHES_MAX {
             self.traces.pop_front();

@@ -1,4 +1,4 @@
-//! What holds up one worker that shall go: it follows from the state of its proxy.
+//! Derives from a proxy's state why its worker's handover is blocked.
 
 use std::time::{Duration, Instant};
 
@@ -7,12 +7,12 @@ use super::claim::Claim;
 use super::{BlockReason, Blocked, Proxy};
 use crate::ownership::{GIVING_STEP_MAX, Handover, Owners, Stage};
 
-/// How long a worker may take to link to its next owner before that is called a failure: several times what a dial over the
-/// widest network takes.
+/// How long a worker may take to connect to its next owner before it is reported as having no link. This is
+/// several times the duration of a dial over the slowest network.
 const LINK_LATE: Duration = Duration::from_secs(5);
 
 impl Proxy {
-    /// What keeps the worker here that shall go; `since` is when that was decided.
+    /// Returns why the worker has not been handed over yet. `since` is when the drain began.
     pub(super) fn blocked(&self, now: Instant, since: Instant, owners: &dyn Owners) -> Option<Blocked> {
         let Obstacle { reason, since } = self.obstacle(now, since, owners)?;
         let waited = Duration::from_secs(now.saturating_duration_since(since).as_secs());
@@ -35,7 +35,7 @@ impl Proxy {
         }
     }
 
-    /// Why the last try to give the worker away has failed, as long as that still holds.
+    /// Returns why the last handover failed, if the reason still applies.
     fn last_failure(&self) -> Option<Obstacle> {
         match self.giver.failure() {
             Some(Obstacle { reason: BlockReason::Handler { .. } | BlockReason::Resuming, .. }) => {
@@ -51,9 +51,9 @@ impl Proxy {
         Some(Obstacle { reason, since })
     }
 
-    /// What the present step of a handover waits for.
+    /// Returns what the current stage of `handover` is waiting for.
     pub(super) fn step_obstacle(&self, now: Instant, handover: &Handover) -> Obstacle {
-        // Each step has the same time, and says when that is over.
+        // All stages have the same timeout, so the stage's start follows from its deadline.
         let since = handover.until().checked_sub(GIVING_STEP_MAX).unwrap_or(now);
         let is_late = now.saturating_duration_since(since) >= LINK_LATE;
         let receiver = handover.to().clone();

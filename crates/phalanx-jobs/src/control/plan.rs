@@ -1,4 +1,5 @@
-//! The proxy's part in the plan of who owns which worker: it claims the worker, sends it on, or keeps it; and what the worker answers.
+//! Applies placement to one worker: the proxy claims, redirects or keeps the worker, and handles its
+//! responses.
 
 use std::time::Instant;
 
@@ -15,18 +16,18 @@ use crate::session::Violation;
 use crate::wire::{Attach, Attached, Kind, Nack, Redirect};
 
 impl Proxy {
-    /// Whether another control node should have the worker.
+    /// Returns whether the worker's acting owner is another control node.
     pub(super) fn is_elsewhere(&self, owners: &dyn Owners) -> bool {
         self.acting.as_ref().is_some_and(|acting| !owners.is_me(&acting.node))
     }
 
-    /// Does what the plan asks for: claim, redirect, release, or nothing.
+    /// Takes the step that the current placement requires: claim, redirect, keep, or nothing.
     pub(crate) fn follow_plan(&mut self, now: Instant, owners: &dyn Owners, fx: &mut Effects) {
         let acting = owners.acting(&self.worker);
         if acting.as_ref().map(|acting| &acting.node) != self.acting.as_ref().map(|acting| &acting.node) {
             self.giver.forget_failure();
             if self.claim == Claim::SentOn && self.linger_until.is_none() {
-                // To one that is not the owner any more.
+                // The worker was redirected to a node that is no longer its owner.
                 self.claim = Claim::None;
             }
         }
@@ -47,7 +48,7 @@ impl Proxy {
                     fx.send(link.link, Redirect { owner: acting.as_standby(), roster: owners.roster() });
                 }
             }
-            // The shard starts it, at its pace.
+            // The shard starts the handover, subject to its rate limit.
             Step::Give => {}
             Step::Keep => self.keep(now, fx),
         }
@@ -88,7 +89,7 @@ impl Proxy {
         fx.send(link.link, attach);
     }
 
-    /// The worker accepts this node.
+    /// Handles the worker's acceptance of this node as its host.
     pub(super) fn handle_attached(
         &mut self,
         now: Instant,
@@ -123,12 +124,13 @@ impl Proxy {
         self.said = Said { tasks, labels, classes, usage: Usage::default() };
         self.set_status(attached.status, fx);
         self.welcome_events(now, attached.fence, owners, fx);
-        // The plan may have changed while the claim was under way.
+        // Placement may have changed while the claim was in flight.
         self.follow_plan(now, owners, fx);
         Ok(())
     }
 
-    /// The worker has another live owner: that one is asked for it, unless it has offered it already.
+    /// Handles a refusal by a worker that has another live owner. Asks that owner for a handover, unless it
+    /// has already made an offer.
     pub(super) fn handle_nack(&mut self, now: Instant, nack: Nack, owners: &dyn Owners, fx: &mut Effects) {
         let Nack { present, fence } = nack;
         if !matches!(self.claim, Claim::Attaching { .. }) {
@@ -138,7 +140,7 @@ impl Proxy {
         let stood_in_for = self.stands_in_for.take();
         if stood_in_for.is_some() && stood_in_for.as_ref() == self.acting.as_ref().map(|acting| &acting.node)
         {
-            // The worker needs no stand-in any more.
+            // The worker no longer needs a fallback host.
             return self.claim = Claim::SentOn;
         }
         let offered = self.receiver.offer(now).is_some_and(|offer| offer.fence == fence);
@@ -151,7 +153,7 @@ impl Proxy {
         self.claim = Claim::Attaching { retry_at: Some(now + retry) };
     }
 
-    /// The worker has accepted another control node.
+    /// Handles the worker's notice that it has accepted another control node.
     pub(super) fn stand_down(&mut self, now: Instant, owners: &dyn Owners, fx: &mut Effects) {
         let given = matches!(self.claim, Claim::Giving(..));
         if given {
@@ -169,7 +171,7 @@ impl Proxy {
         self.follow_plan(now, owners, fx);
     }
 
-    /// The session only carries replies from now on.
+    /// Retires the session, which then only delivers outstanding replies.
     pub(super) fn retire(&mut self, now: Instant) {
         self.linger_until = Some(now + LINGER);
         if let Some(session) = &mut self.session {

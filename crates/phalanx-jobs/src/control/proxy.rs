@@ -1,14 +1,14 @@
-//! The control-side end of one worker's session: its link, and what comes over it.
+//! The control node's end of one worker's session: the link and the frames that arrive on it.
 //!
-//! | subject | where |
+//! | subject | modules |
 //! |---|---|
-//! | who should host the worker: claims, and what the worker answers | `plan`, and how far it is: `claim` |
-//! | the worker changes hands | `handover`; what this node remembers of it as `giver` and as `receiver` |
-//! | an owner that the worker does not reach | `stand_in` |
-//! | calls | `calls`, and those without an answer: `in_flight` |
-//! | event logs | `events`, and the logs of each boot: `boots`, `followed` |
-//! | signs of life | `heartbeat` |
-//! | what others are told of the worker | `hosting`, `missed`, `obstacles` |
+//! | claims and the worker's responses | `placement`, with the state in `claim` |
+//! | handovers | `handover`, with the state in `outgoing_handover` and `incoming_handover` |
+//! | a worker that cannot reach its owner | `failover` |
+//! | calls | `calls`, `in_flight` |
+//! | event logs | `events`, with the logs of each boot in `boots` and `event_logs` |
+//! | heartbeats | `heartbeat` |
+//! | reports about the worker | `hosting`, `missing`, `blockers` |
 
 use std::time::Instant;
 
@@ -27,18 +27,18 @@ use crate::ownership::{Acting, Owners};
 use crate::session::{Admitted, LinkNumber, Session, SessionLink, Side, Violation};
 use crate::wire::{ClassId, Frame, Message, Report, TRACES_SINCE};
 
-/// A link to a worker: either its own dial, or that of another control node, which works too.
+/// A link to a worker, or to another control node in its role as a worker.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WorkerLink {
-    /// The link.
+    /// The link's number.
     pub link: LinkNumber,
     /// The worker's boot.
     pub boot: Boot,
-    /// What the worker is besides.
+    /// The role of the node at the other end.
     pub role: Role,
 }
 
-/// What a worker has said of itself.
+/// The details that a worker last reported about itself.
 #[derive(Debug, Default)]
 pub(super) struct Said {
     pub(super) tasks: u32,
@@ -47,29 +47,31 @@ pub(super) struct Said {
     pub(super) usage: Usage,
 }
 
-/// One worker's proxy. See the module's page.
+/// The control node's end of one worker's session. It claims the worker, forwards calls to it and follows its
+/// events.
 #[derive(Debug)]
 pub struct Proxy {
     pub(super) worker: NodeId,
     pub(super) link: Option<WorkerLink>,
     pub(super) session: Option<Session>,
-    /// What the worker was besides when it had a link last.
+    /// The role of the worker's node on its most recent link.
     role: Role,
     pub(super) loss: Option<Loss>,
-    /// How the worker stood to this node when its shard counted it last.
+    /// The state under which the shard last counted the worker.
     pub(super) counted: Standing,
 
-    /// Who should host the worker, as the plan said last.
+    /// The worker's acting owner, according to the latest placement.
     pub(super) acting: Option<Acting>,
     pub(super) claim: Claim,
     pub(super) last_fence: Fence,
-    /// The present owner that the worker named when it refused.
+    /// The owner that the worker named when it refused this node's claim.
     pub(super) refused_for: Option<NodeId>,
-    /// The acting owner that the worker cannot reach, while this node claims it in that one's place.
+    /// The acting owner that the worker cannot reach, while this node claims the worker in its place.
     pub(super) stands_in_for: Option<NodeId>,
-    /// This node's own worker has no owner here, as far as is known: then it is claimed.
+    /// When this node claims its own worker, which has no known owner.
     pub(super) own_until: Option<Instant>,
-    /// The worker has another owner: until then outcomes of what was sent before may come over this link.
+    /// The time until which outcomes of earlier calls may still arrive on this link, after the worker has
+    /// moved to another owner.
     pub(super) linger_until: Option<Instant>,
     pub(super) giver: Giver,
     pub(super) receiver: Receiver,
@@ -78,11 +80,11 @@ pub struct Proxy {
     pub(super) boots: Boots,
 
     pub(super) status: NodeStatus,
-    /// What the worker said of itself last.
+    /// The worker's most recently reported details.
     pub(super) said: Said,
-    /// What was said last of how the worker is.
+    /// The status and fence in the last [`ControlEvent::Status`].
     told_status: Option<(NodeStatus, Option<Fence>)>,
-    /// Whether the worker knows whom to dial if it loses its owner.
+    /// Whether the worker has been sent the standbys to dial if it loses its owner.
     pub(super) knows_standbys: bool,
 }
 
@@ -113,12 +115,12 @@ impl Proxy {
         }
     }
 
-    /// Whether what is known here comes from the worker's half of a control node.
+    /// Returns whether the worker is a control node in its role as a worker.
     pub(crate) fn is_of_control(&self) -> bool {
         self.role == Role::Control
     }
 
-    /// The present fence, while this node holds it.
+    /// Returns the current fence if this node holds it.
     pub(super) fn fence(&self) -> Option<Fence> {
         self.claim.fence()
     }
@@ -127,18 +129,18 @@ impl Proxy {
         self.link.as_ref().map(|link| link.link)
     }
 
-    /// How the worker is.
+    /// Returns the worker's status.
     #[must_use]
     pub fn status(&self) -> NodeStatus {
         self.status
     }
 
-    /// The boot of the worker whose events are followed.
+    /// Returns the generation of the worker boot whose events are followed.
     pub(crate) fn generation(&self) -> Option<Generation> {
         self.boots.generation()
     }
 
-    /// A link to the worker is up. Of two the newer one counts.
+    /// Handles a new link to the worker, which replaces any existing one.
     pub(crate) fn handle_link(
         &mut self,
         now: Instant,
@@ -147,7 +149,7 @@ impl Proxy {
         owners: &dyn Owners,
         fx: &mut Effects,
     ) {
-        // A link of an earlier boot that arrives late must not take the place of the worker that lives.
+        // A late link from an earlier boot must not displace the live worker.
         if let Some(known) = self.generation()
             && known > link.boot.generation
         {
@@ -170,31 +172,31 @@ impl Proxy {
         (self.refused_for, self.stands_in_for) = (None, None);
         self.follow_plan(now, owners, fx);
         if !matches!(self.claim, Claim::Attaching { .. }) {
-            // It tells another control node what of its earlier boots goes on.
+            // The worker reports its surviving tasks to another control node, not to this one.
             self.boots.tell_lost(now, fx);
         }
     }
 
-    /// The worker speaks this version of the wire.
+    /// Sets the wire version negotiated with the worker.
     pub(crate) fn set_wire(&mut self, wire: u16) {
         if let Some(session) = &mut self.session {
             session.set_wire(wire);
         }
     }
 
-    /// So many acknowledgements of the worker's process have come over its link.
+    /// Records the number of acknowledgements that the worker's process has sent over its link.
     pub(crate) fn handle_acknowledged(&mut self, now: Instant, count: u64) {
         if let Some(session) = &mut self.session {
             session.handle_acknowledged(now, count);
         }
     }
 
-    /// Whether the worker can be told which trace a call belongs to.
+    /// Returns whether the worker's wire version supports traced calls.
     pub(super) fn knows_traces(&self) -> bool {
         self.session.as_ref().is_some_and(|session| session.wire() >= TRACES_SINCE)
     }
 
-    /// The link is lost. In-flight calls are answered now, and the worker is `NotConnected`.
+    /// Handles the end of a link. Fails the calls in flight and marks the worker as `NotConnected`.
     pub(crate) fn handle_link_ended(
         &mut self,
         now: Instant,
@@ -210,7 +212,7 @@ impl Proxy {
     pub(super) fn lose(&mut self, now: Instant, end: LinkEnd, fx: &mut Effects) {
         let (hosted, left) = (self.fence().is_some(), end == LinkEnd::Left);
         self.session = None;
-        assert!(!planted!("panic-on-loss") || self.in_flight.is_empty(), "calls are under way");
+        assert!(!planted!("panic-on-loss") || self.in_flight.is_empty(), "calls are still in flight");
         self.in_flight.lose_all(end, fx);
         self.boots.lose();
         self.boots.tell_lost(now, fx);
@@ -226,10 +228,11 @@ impl Proxy {
         }
     }
 
-    /// A frame has come from the worker.
+    /// Handles a frame from the worker.
     ///
     /// # Errors
-    /// A [`Violation`]: the frame had no effect; close the link.
+    /// Returns a [`Violation`] if the frame breaks the protocol. The frame then has no effect, and the caller
+    /// must close the link.
     pub(crate) fn handle_frame(
         &mut self,
         now: Instant,
@@ -244,8 +247,8 @@ impl Proxy {
             Admitted::Stale(_) => return Ok(()),
         };
         match message {
-            // Also after the claim was given up: the worker grants a refused one when its owner goes. The plan says what
-            // becomes of it.
+            // Accepted even after the claim was abandoned, because the worker grants a refused claim when its
+            // owner goes away. Placement then decides whether to keep the worker.
             Message::Attached(attached) if self.fence().is_none() => {
                 return self.handle_attached(now, attached, owners, fx);
             }
@@ -281,12 +284,13 @@ impl Proxy {
         fx.event(ControlEvent::Status { worker: self.worker.clone(), status, hosted });
     }
 
-    /// Whether the worker has no link here, and had one.
+    /// Returns whether the worker's link to this node has been lost.
     pub(crate) fn is_lost(&self) -> bool {
         self.loss.is_some()
     }
 
-    /// When to call [`Proxy::handle_timeout`], but for what [`poll_session`](Self::poll_session) says.
+    /// Returns when to call [`Proxy::handle_timeout`], excluding the heartbeat timer from
+    /// [`poll_session`](Self::poll_session).
     pub(crate) fn poll_timeout(&self) -> Option<Instant> {
         let step = match &self.claim {
             Claim::Attaching { retry_at } => *retry_at,
@@ -298,7 +302,7 @@ impl Proxy {
         times.into_iter().flatten().min()
     }
 
-    /// Does what the time asks for. Says whether the proxy is done with and can be dropped.
+    /// Handles expired timers. Returns whether the proxy has expired and can be dropped.
     pub(crate) fn handle_timeout(&mut self, now: Instant, owners: &dyn Owners, fx: &mut Effects) -> bool {
         self.in_flight.handle_timeout(now, fx);
         if let Claim::Attaching { retry_at: Some(at) } = self.claim
@@ -312,7 +316,7 @@ impl Proxy {
             loss.returns = loss.returns_until().is_some_and(|until| now < until);
         }
         self.claim_own_worker(now, owners, fx);
-        // A caller that waits longer asks the next owner, with the same id.
+        // A caller with a later deadline retries at the next owner, with the same call ID.
         if self.linger_until.take_if(|until| *until <= now).is_some() {
             self.in_flight.lose_all(LinkEnd::Lost, fx);
         }
@@ -321,10 +325,10 @@ impl Proxy {
         self.loss.is_some_and(|loss| loss.kept_until() <= now)
     }
 
-    /// Whether nothing is to be kept of a worker whose link is lost: it was only sent on. What became of an offer is kept, since
-    /// copies of it may still come.
+    /// Returns whether the proxy can be dropped because its link is lost and it only ever redirected the
+    /// worker. A proxy that has seen an offer is kept, because duplicates of the offer may still arrive.
     pub(crate) fn is_blank(&self) -> bool {
-        // Without a fence nothing of the present boot was followed here.
+        // Without a fence, no events of the current boot were followed here.
         self.is_lost()
             && self.last_fence == Fence::default()
             && !self.boots.are_closing()

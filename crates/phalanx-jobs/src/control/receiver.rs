@@ -1,4 +1,4 @@
-//! This node as the receiver of a worker: what it keeps of the offers that it gets.
+//! The receiving side of a handover: the offers that this node has received for a worker.
 
 use std::time::{Duration, Instant};
 
@@ -7,12 +7,12 @@ use phalanx_base::{Fence, Generation};
 use crate::ownership::GIVING_STEP_MAX;
 use crate::wire::{Declined, Offer};
 
-/// Which offer. Of two the later one is greater.
+/// The identity of a handover offer. Later offers compare greater.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct OfferId {
-    /// The boot of the worker.
+    /// The generation of the worker's boot.
     generation: Generation,
-    /// The giver's fence.
+    /// The fence of the node that made the offer.
     fence: Fence,
     number: u64,
 }
@@ -23,35 +23,39 @@ impl From<&Offer> for OfferId {
     }
 }
 
-/// The receiver's memory. Copies of an offer may come late, and after later offers.
+/// The handover offers received for one worker. Duplicates of an offer may arrive late, even after newer
+/// offers.
 #[derive(Debug, Default)]
 pub(super) struct Receiver {
-    /// What the present owner has offered, and how long that is worth something.
+    /// The accepted offer and its expiry time.
     offer: Option<(Offer, Instant)>,
-    /// The last offer that was declined: a copy of it that comes late is not taken either, since its giver goes on.
+    /// The last declined offer. A late duplicate must not be accepted, because its sender has resumed hosting
+    /// the worker.
     declined: Option<OfferId>,
-    /// The last offer that was taken: a copy of it is not declined, since its giver must not go on.
+    /// The last accepted offer. A duplicate must not be declined, because its sender must not resume hosting
+    /// the worker.
     taken: Option<OfferId>,
 }
 
 impl Receiver {
-    /// Whether an offer comes after it was declined, or after a later one.
+    /// Returns whether `offer` was already declined or is older than another offer.
     pub(super) fn is_late(&self, offer: &Offer) -> bool {
         let id = Some(OfferId::from(offer));
         id <= self.declined || id < self.taken
     }
 
-    /// Takes an offer: its token is for the next claim.
+    /// Accepts an offer and stores its token for the next claim.
     pub(super) fn take(&mut self, now: Instant, offer: Offer) {
         let valid = Duration::from_millis(offer.valid_ms).min(GIVING_STEP_MAX);
         self.taken = Some(OfferId::from(&offer));
         self.offer = Some((offer, now + valid));
     }
 
-    /// Does not take an offer. Returns what its giver is to be told, if anything.
+    /// Declines an offer. Returns the message for its sender, or `None` if the offer was already accepted.
     pub(super) fn decline(&mut self, offer: Offer) -> Option<Declined> {
         let id = Some(OfferId::from(&offer));
-        // Its token may be with the worker: who declined it now would let the giver go on beside the next owner.
+        // The worker may already have the token. Declining now would let the sender keep running alongside
+        // the new owner.
         if self.taken == id {
             return None;
         }
@@ -59,17 +63,17 @@ impl Receiver {
         Some(Declined { worker: offer.worker, fence: offer.fence, number: offer.number })
     }
 
-    /// The offer that was taken, while it is worth something.
+    /// Returns the accepted offer if it has not expired.
     pub(super) fn offer(&self, now: Instant) -> Option<&Offer> {
         self.offer.as_ref().filter(|(_, until)| now < *until).map(|(offer, _)| offer)
     }
 
-    /// The offer is used up, or comes from one that is not the owner any more.
+    /// Discards the offer because it was used or its sender is no longer the owner.
     pub(super) fn drop_offer(&mut self) {
         self.offer = None;
     }
 
-    /// Whether no offer has come, so that no copy of one can.
+    /// Returns whether no offer was ever received, so that no duplicate can arrive.
     pub(super) fn is_blank(&self) -> bool {
         self.offer.is_none() && self.declined.is_none() && self.taken.is_none()
     }

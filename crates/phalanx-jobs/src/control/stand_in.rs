@@ -1,4 +1,4 @@
-//! A control node that hosts a worker in the place of an owner that lives, and that the worker does not reach.
+//! Failover for a stranded worker: this node hosts a worker that cannot reach its live owner.
 
 use std::time::{Duration, Instant};
 
@@ -9,13 +9,14 @@ use super::claim::Claim;
 use super::proxy::Proxy;
 use crate::ownership::Owners;
 
-/// How long a control node waits for the owner of its own worker. That one may be alive and have no link to this node: other workers
-/// say so, but a control node's looks for none.
+/// How long a control node waits for its own worker's owner before hosting the worker itself. The owner may
+/// be alive but have no link to this node. Other workers report being stranded, but a control node's own
+/// worker does not dial owners.
 const OWN_WORKER_PATIENCE: Duration = Duration::from_secs(10);
 
 impl Proxy {
-    /// The worker cannot reach its acting owner, which lives: this node claims it, and gives it to that one once the two have a
-    /// link. Of several that stand in the worker takes the first.
+    /// Handles a worker's report that it cannot reach its live acting owner. This node claims the worker and
+    /// hands it over once the two have a link. If several nodes claim it, the worker accepts the first.
     pub(super) fn handle_stranded(
         &mut self,
         now: Instant,
@@ -25,7 +26,7 @@ impl Proxy {
     ) {
         let named = self.acting.as_ref().is_some_and(|acting| acting.node == owner);
         if named && self.may_stand_in(&owner, owners) {
-            tracing::info!(worker = %self.worker, %owner, "the worker cannot reach its owner: this node stands in");
+            tracing::info!(worker = %self.worker, %owner, "worker cannot reach its owner: this node hosts it instead");
             self.stand_in(now, owner, owners, fx);
         }
     }
@@ -34,20 +35,22 @@ impl Proxy {
         self.fence().is_none() && !owners.is_me(owner) && !owners.is_leaving()
     }
 
-    /// Claims the worker in the place of its acting owner, unless it has a present one.
+    /// Claims the worker in place of its acting owner. The claim fails if the worker already has a host.
     fn stand_in(&mut self, now: Instant, owner: NodeId, owners: &dyn Owners, fx: &mut Effects) {
         self.stands_in_for = Some(owner);
         self.follow_plan(now, owners, fx);
     }
 
-    /// After each look at the plan: from when on this node's own worker has no owner.
+    /// Starts or clears the timer for claiming this node's own worker, depending on whether it has a host.
+    /// Runs after each placement step.
     pub(super) fn watch_own_worker(&mut self, now: Instant, owners: &dyn Owners) {
         let is_idle = matches!(self.claim, Claim::None | Claim::SentOn) && self.link.is_some();
         let is_own = owners.is_me(&self.worker) && self.acting.is_some();
         self.own_until = (is_idle && is_own).then(|| self.own_until.unwrap_or(now + OWN_WORKER_PATIENCE));
     }
 
-    /// Claims this node's own worker, once it has had no owner for long. It refuses where it has an owner after all.
+    /// Claims this node's own worker once the timer has expired. The worker refuses if it has an owner after
+    /// all.
     pub(super) fn claim_own_worker(&mut self, now: Instant, owners: &dyn Owners, fx: &mut Effects) {
         if self.own_until.take_if(|until| *until <= now).is_some()
             && let Some(owner) = self.acting.as_ref().map(|acting| acting.node.clone())

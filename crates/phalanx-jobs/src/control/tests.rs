@@ -1,4 +1,4 @@
-//! What a proxy's parts bear from a worker that is not honest, and how little they keep of one that is.
+//! Tests of a proxy's defenses against misbehaving workers, and of its memory limits.
 
 use super::allowance::{EVENTS_BYTES_MAX, InHand, STATES_BYTES_MAX, TASKS_MAX};
 use super::followed::Followed;
@@ -71,7 +71,11 @@ fn a_flood_and_a_hole_are_violations() {
     followed.open(task(2), class(), None);
     let hole = followed.receive(event(&task(2), 2, emitted()));
     assert_eq!(hole, Err(Violation::OutOfOrder(Kind::Event)));
-    assert_eq!(followed.receive(event(&task(9), 1, emitted())), Ok(true), "nobody follows it");
+    assert_eq!(
+        followed.receive(event(&task(9), 1, emitted())),
+        Ok(true),
+        "events of an unknown task are ignored"
+    );
     followed.dispatch_all(now(), &mut hand, &mut fx);
     assert_eq!(batches(&mut fx).len(), 1);
 }
@@ -82,7 +86,7 @@ fn a_gap_to_the_end_of_all_numbers_is_only_a_gap() {
     followed.open(task(1), class(), None);
     assert_eq!(followed.receive(event(&task(1), 1, EventBody::Gap { through: u64::MAX })), Ok(false));
     let after = event(&task(1), u64::MAX, EventBody::Emitted(Bytes::new()));
-    assert_eq!(followed.receive(after), Ok(true), "nothing can follow it");
+    assert_eq!(followed.receive(after), Ok(true), "no entry can follow the gap");
     followed.close(now(), |_| false, &mut hand, &mut fx);
 }
 
@@ -96,7 +100,7 @@ fn one_batch_at_a_time_and_only_its_own_return_counts() {
     }
     assert_eq!(batches(&mut fx).len(), 1);
     assert!(!followed.is_quiet());
-    assert_eq!(followed.handled(&task(1), 3, None), None, "another life's batch");
+    assert_eq!(followed.handled(&task(1), 3, None), None, "the result of another batch is ignored");
     assert!(followed.handled(&task(1), 1, None).is_some());
     assert_eq!(followed.handled(&task(1), 1, None), None);
     followed.dispatch(now(), &task(1), &mut hand, &mut fx);
@@ -114,16 +118,16 @@ fn ended_tasks_are_remembered_as_long_as_their_acknowledgement_may_be_lost() {
         followed.dispatch(now(), &task(number), &mut hand, &mut fx);
         hand.end(Generation::from_u64(1), &task(number));
         assert!(followed.handled(&task(number), 1, Some(Bytes::from_static(b"state"))).is_some());
-        assert!(!followed.contains(&task(number)), "it is not followed any more");
+        assert!(!followed.contains(&task(number)), "the ended task's log is removed");
     }
     followed.lose();
     followed.begin(2).unwrap();
     let again = followed.resume(snapshot(&task(last), 0)).unwrap().unwrap();
     assert_eq!((again.task, again.through, again.checkpoint), (task(last), 1, None));
-    assert_eq!(followed.resume(snapshot(&task(1), 0)), Ok(None), "long acknowledged, so this is another log");
+    assert_eq!(followed.resume(snapshot(&task(1), 0)), Ok(None), "an evicted task is treated as a new log");
 }
 
-/// Owners who own nothing, for a shard that only has to keep its links apart.
+/// A placement that assigns no owners, for testing only a shard's link handling.
 struct Nobody;
 
 impl crate::ownership::Owners for Nobody {
@@ -172,7 +176,7 @@ fn of_a_boot_that_is_over_only_those_are_lost_that_do_not_go_on() {
         followed.open(task(number), class(), None);
         followed.receive(event(&task(number), 1, EventBody::Emitted(Bytes::new()))).unwrap();
     }
-    assert!(!followed.is_done(), "it is not over");
+    assert!(!followed.is_done(), "the boot has not been closed yet");
     followed.close(now(), |goes_on| *goes_on == task(2), &mut hand, &mut fx);
     let told = std::mem::take(&mut fx.events).into_iter().filter_map(|event| match event {
         ControlEvent::Handle(batch) => Some((batch.task, batch.entries)),
@@ -184,22 +188,22 @@ fn of_a_boot_that_is_over_only_those_are_lost_that_do_not_go_on() {
     ];
     assert_eq!(told.collect::<Vec<_>>(), [(task(1), lost)]);
     followed.close(now(), |_| false, &mut hand, &mut fx);
-    assert!(batches(&mut fx).is_empty(), "it is told once");
+    assert!(batches(&mut fx).is_empty(), "the loss is reported only once");
     assert!(followed.handled(&task(1), u64::MAX, None).is_some());
     assert!(followed.is_done());
 }
 
-/// Logs of so many tasks, each with the largest state, which costs this test nothing.
+/// Resumes `count` logs, each with a state of maximum size. The states share one buffer, so this is cheap.
 fn name_tasks(followed: &mut Followed, count: usize) {
     let state = Bytes::from(vec![0; CHECKPOINT_BYTES_MAX]);
     followed.begin(u32::try_from(count).unwrap()).unwrap();
     for number in 1..=count as u64 {
         let snapshot = TaskSnapshot { checkpoint: Some(state.clone()), ..snapshot(&task(number), 1) };
-        assert_eq!(followed.resume(snapshot), Ok(None), "it keeps its link");
+        assert_eq!(followed.resume(snapshot), Ok(None), "exceeding the state limit is not a violation");
     }
 }
 
-/// What the handler of a task begins with.
+/// Returns the state that a task's handler is restored with.
 fn restored(followed: &mut Followed, number: u64) -> Option<Bytes> {
     let (mut hand, mut fx) = (InHand::default(), Effects::default());
     followed.receive(event(&task(number), 2, EventBody::Emitted(Bytes::new()))).unwrap();
@@ -223,7 +227,7 @@ fn all_states_of_a_usual_worker_are_kept_and_of_a_greedy_one_no_more() {
         assert_eq!(greedy.states_bytes(), STATES_BYTES_MAX);
     }
     assert!(restored(&mut greedy, 1).is_some());
-    assert_eq!(restored(&mut greedy, LOGS_MAX as u64), None, "its handler begins anew");
+    assert_eq!(restored(&mut greedy, LOGS_MAX as u64), None, "the handler starts without a state");
 
     let other = HandledClasses(Some(std::sync::Arc::default()));
     let mut unhandled = Followed::new(NodeId::new("w").unwrap(), Generation::from_u64(1), other);
@@ -231,7 +235,7 @@ fn all_states_of_a_usual_worker_are_kept_and_of_a_greedy_one_no_more() {
     assert_eq!(
         (unhandled.states_bytes(), unhandled.states_to_offer().0.len()),
         (0, 0),
-        "the worker has them"
+        "the worker stores the states of unhandled classes"
     );
 }
 
@@ -248,7 +252,7 @@ fn sessions_that_break_off_leave_no_more_tasks_than_there_can_be() {
     }
 }
 
-/// Events of one megabyte for handlers that do not return: of as many tasks as there can be, and in boot after boot.
+/// Sends 1 MiB events for many tasks, over several boots, to handlers that never return.
 #[test]
 fn handlers_have_no_more_in_hand_than_a_workers_window_whatever_it_starts() {
     let (mut hand, mut fx, megabyte) = (InHand::default(), Effects::default(), Bytes::from(vec![0; 1 << 20]));
@@ -268,7 +272,7 @@ fn handlers_have_no_more_in_hand_than_a_workers_window_whatever_it_starts() {
         assert_eq!(flood, Some(Violation::Flood));
         in_hand.push(batches(&mut fx).len());
         if boot == 3 {
-            // One returns, of the first boot, and another one begins.
+            // When a handler of the first boot returns, one deferred batch is dispatched.
             hand.end(Generation::from_u64(1), &task(1));
             followed.dispatch_held_back(now(), &mut hand, &mut fx);
             assert_eq!(batches(&mut fx).len(), 1);

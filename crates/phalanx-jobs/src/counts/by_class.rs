@@ -1,21 +1,22 @@
-//! A value for each job class, and a bound on how many there are.
+//! A bounded map from job class names to metric values.
 
 use std::collections::BTreeMap;
 
-/// How many classes are told apart. All others share one value: each has some dozen series, which a server of metrics keeps for weeks.
+/// The number of classes that get their own value. All others share one, because each class adds dozens of
+/// time series that a metrics server keeps for weeks.
 const CLASSES_MAX: usize = 64;
 
-/// The name that the rest has.
+/// The name shared by all classes beyond [`CLASSES_MAX`].
 const OTHER: &str = "other";
 
-/// A value for each job class.
+/// A metric value for each job class, with stable indexes.
 #[derive(Debug)]
 pub(crate) struct ByClass<T> {
     places: BTreeMap<String, usize>,
     values: Vec<(String, T)>,
-    /// The place that was looked up last: mostly the next call is to the same class.
+    /// The index of the last lookup, cached because consecutive calls usually have the same class.
     last: usize,
-    /// The same of [`place_static`](Self::place_static).
+    /// The name and index of the last [`index_of_static`](Self::index_of_static) lookup.
     last_static: Option<(&'static str, usize)>,
 }
 
@@ -26,7 +27,7 @@ impl<T> Default for ByClass<T> {
 }
 
 impl<T: Default> ByClass<T> {
-    /// Where the value of a class is. It stays there.
+    /// Returns the stable index of a class's value, inserting the value if necessary.
     pub(crate) fn place(&mut self, class: &str) -> usize {
         if self.values.get(self.last).is_none_or(|(name, _)| name != class) {
             self.last = self.find(class);
@@ -34,7 +35,7 @@ impl<T: Default> ByClass<T> {
         self.last
     }
 
-    /// The same for a name that this program has, which is known by its address: no text is compared.
+    /// Returns the index for a static class name. A repeated lookup compares only pointers, not strings.
     pub(crate) fn place_static(&mut self, class: &'static str) -> usize {
         match self.last_static {
             Some((last, place)) if std::ptr::eq(last, class) => place,
@@ -57,18 +58,18 @@ impl<T: Default> ByClass<T> {
         })
     }
 
-    /// The value at a place.
+    /// Returns the value at `index`.
     pub(crate) fn at(&mut self, place: usize) -> Option<&mut T> {
         self.values.get_mut(place).map(|(_, value)| value)
     }
 
-    /// The value of a class.
+    /// Returns the value of a class, inserting it if necessary.
     pub(crate) fn of(&mut self, class: &str) -> &mut T {
         let place = self.place(class);
         &mut self.values[place].1
     }
 
-    /// Each class with its value.
+    /// Iterates over the classes and their values.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&str, &T)> {
         self.values.iter().map(|(class, value)| (class.as_str(), value))
     }

@@ -1,4 +1,4 @@
-//! The calls that a shard carries to its workers: how many, how they ended, and how long they took.
+//! Metrics for the calls that a shard forwards to its workers: counts, outcomes and durations.
 
 use std::borrow::Cow;
 use std::time::Instant;
@@ -8,14 +8,15 @@ use super::{ByClass, ControlCounts};
 use crate::outcome::Outcome;
 use crate::wire::Verb;
 
-/// What calls ask for, in the order of [`Verb`]. All but the first two name a task, and no class.
+/// The metric labels of the call kinds, in the order of [`Verb`]. Only the first two have a class. The others
+/// address a task.
 const KINDS: [&str; 6] = ["request", "start", "command", "output", "stop", "kill"];
 
-/// The calls of one shard.
+/// The call metrics of one shard, by kind and class.
 #[derive(Debug)]
 pub(crate) struct CallTally([ByClass<CallCounts>; KINDS.len()]);
 
-/// A call that is under way: where it will be counted, and since when it is.
+/// An in-flight call's start time and the counter that it will be added to.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Timed {
     kind: u32,
@@ -24,7 +25,7 @@ pub(crate) struct Timed {
 }
 
 impl Default for CallTally {
-    /// What is known beforehand is there from the start, so that the first call is seen as a change.
+    /// Creates the classless counters up front, so that monitoring sees the first call as an increase.
     fn default() -> Self {
         let mut kinds: [ByClass<CallCounts>; KINDS.len()] = Default::default();
         for kind in &mut kinds[2..] {
@@ -35,7 +36,7 @@ impl Default for CallTally {
 }
 
 impl CallTally {
-    /// A call begins.
+    /// Starts timing a call.
     pub(crate) fn begin(&mut self, now: Instant, verb: &Verb) -> Timed {
         const NO_CLASS: &Cow<'static, str> = &Cow::Borrowed("");
         let (kind, class) = match verb {
@@ -54,7 +55,7 @@ impl CallTally {
         Timed { kind, place: place as u32, since: now }
     }
 
-    /// A call has ended.
+    /// Records a finished call's outcome and duration.
     pub(crate) fn end(&mut self, now: Instant, call: Timed, outcome: &Outcome) {
         let Some(counts) = self.0[call.kind as usize].at(call.place as usize) else { return };
         match outcome {
@@ -67,7 +68,7 @@ impl CallTally {
         counts.durations.note(now.saturating_duration_since(call.since));
     }
 
-    /// Adds them to what is told.
+    /// Adds this shard's call metrics to `counts`.
     pub(crate) fn tell(&self, counts: &mut ControlCounts) {
         for (kind, classes) in KINDS.into_iter().zip(&self.0) {
             for (class, calls) in classes.iter() {
@@ -109,7 +110,7 @@ mod tests {
         assert_eq!(
             kinds,
             ["command", "kill", "output", "request", "request", "stop"],
-            "before any other call"
+            "classless kinds are present before their first call"
         );
         let of = |class: &str| &told.calls[&("request", class.to_owned())];
         assert_eq!((of("a").done, of("a").unknown, of("b").done, of("b").unknown), (2, 0, 0, 1));

@@ -1,10 +1,10 @@
-//! How long things took, sorted into steps of time.
+//! A histogram of durations.
 
 use std::time::Duration;
 
 const SECOND: u64 = 1_000_000_000;
 
-/// The steps of calls, in nanoseconds: from what a call takes on one machine to the usual deadline.
+/// The bucket bounds for calls in nanoseconds, from the latency of a local call to the default deadline.
 const CALL_STEPS: &[u64] = &[
     100_000,
     250_000,
@@ -25,7 +25,7 @@ const CALL_STEPS: &[u64] = &[
     30 * SECOND,
 ];
 
-/// The steps of tasks, in nanoseconds: from a tenth of a second to a day.
+/// The bucket bounds for tasks in nanoseconds, from 100 ms to one day.
 const TASK_STEPS: &[u64] = &[
     SECOND / 10,
     SECOND,
@@ -38,14 +38,14 @@ const TASK_STEPS: &[u64] = &[
     86_400 * SECOND,
 ];
 
-/// How long things took, sorted into steps of time.
+/// A histogram of durations with fixed buckets.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Durations {
-    /// In nanoseconds.
+    /// The upper bounds of the buckets, in nanoseconds.
     steps: &'static [u64],
-    /// How many ended within each step and not within the one before; the last one has those that took longer than all steps.
+    /// The non-cumulative count of each bucket, followed by the count of durations above the highest bound.
     counts: [u64; CALL_STEPS.len() + 1],
-    /// In nanoseconds.
+    /// The sum of all durations, in nanoseconds.
     sum: u128,
 }
 
@@ -56,38 +56,38 @@ impl Default for Durations {
 }
 
 impl Durations {
-    /// None yet, in steps from a tenth of a millisecond to half a minute.
+    /// Creates an empty histogram with buckets from 100 µs to 30 s.
     #[must_use]
     pub fn of_calls() -> Self {
         Self { steps: CALL_STEPS, counts: [0; CALL_STEPS.len() + 1], sum: 0 }
     }
 
-    /// None yet, in steps from a tenth of a second to a day.
+    /// Creates an empty histogram with buckets from 100 ms to one day.
     #[must_use]
     pub fn of_tasks() -> Self {
         Self { steps: TASK_STEPS, ..Self::of_calls() }
     }
 
-    /// Counts one more.
+    /// Records one duration.
     pub fn note(&mut self, took: Duration) {
-        // In 64 bits, since this is done for each call: 584 years.
+        // This runs for every call, so use 64-bit arithmetic, which covers 584 years.
         let nanoseconds = took.as_secs().saturating_mul(SECOND).saturating_add(took.subsec_nanos().into());
-        // Most are short.
+        // A linear search is fast because most durations are short.
         let within = self.steps.iter().position(|step| nanoseconds <= *step);
         self.counts[within.unwrap_or(self.steps.len())] += 1;
         self.sum += u128::from(nanoseconds);
     }
 
-    /// Adds what others have counted in the same steps.
+    /// Adds the counts of another histogram, which must have the same buckets.
     pub fn add(&mut self, other: &Self) {
-        debug_assert_eq!(self.steps, other.steps, "the steps differ");
+        debug_assert_eq!(self.steps, other.steps, "the histograms have different buckets");
         for (count, more) in self.counts.iter_mut().zip(other.counts) {
             *count += more;
         }
         self.sum += other.sum;
     }
 
-    /// Each step, and how many took so long at most.
+    /// Iterates over the buckets, yielding each upper bound with its cumulative count.
     pub fn steps(&self) -> impl Iterator<Item = (Duration, u64)> {
         let mut sum = 0;
         self.steps.iter().zip(self.counts).map(move |(step, count)| {
@@ -96,13 +96,13 @@ impl Durations {
         })
     }
 
-    /// How many there were.
+    /// Returns the number of recorded durations.
     #[must_use]
     pub fn count(&self) -> u64 {
         self.counts.iter().sum()
     }
 
-    /// How long all of them took together.
+    /// Returns the sum of all recorded durations.
     #[must_use]
     pub fn sum(&self) -> Duration {
         let second = u128::from(SECOND);

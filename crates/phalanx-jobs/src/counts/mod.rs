@@ -1,6 +1,7 @@
-//! What a node counts of its work, for people and for programs that watch it.
+//! Counters and histograms of a node's work, for operators and monitoring systems.
 //!
-//! Each number belongs to the task that does the work, which adds to it without a lock or an atomic. A reader asks that task.
+//! Each counter is owned by the async task that does the work, which updates it without locks or atomics.
+//! Readers query that task.
 
 mod by_class;
 mod calls;

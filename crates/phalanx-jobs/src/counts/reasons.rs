@@ -1,8 +1,8 @@
-//! The words for why a call has no answer, as metrics have them.
+//! Metric labels for the reasons why a call fails.
 
 use crate::outcome::{Cap, Reason};
 
-/// All of them.
+/// All values of the failure reason label.
 pub(crate) const REASONS: &[&str] = &[
     "not_found",
     "not_connected",
@@ -37,7 +37,7 @@ pub(crate) const REASONS: &[&str] = &[
     "task_starting",
 ];
 
-/// The word for a reason: one of [`REASONS`].
+/// Returns the metric label for `reason`, which is one of [`REASONS`].
 pub(crate) fn reason_word(reason: &Reason) -> &'static str {
     match reason {
         Reason::NotFound => "not_found",

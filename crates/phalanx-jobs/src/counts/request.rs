@@ -1,4 +1,5 @@
-//! What is counted of a request at both ends, as one step: `benches/cores` holds it against the request itself.
+//! The metric updates for one request in a single step, so that `benches/cores` can compare their cost with
+//! that of the request.
 
 use std::borrow::Cow;
 use std::time::Instant;
@@ -7,7 +8,7 @@ use super::{ByClass, CallTally, Durations};
 use crate::outcome::Outcome;
 use crate::wire::{ClassId, Verb};
 
-/// The counts of one control node and one worker.
+/// The request metrics of one control node and one worker, for benchmarks.
 #[derive(Debug, Default)]
 pub struct RequestCounts {
     calls: CallTally,
@@ -15,7 +16,7 @@ pub struct RequestCounts {
 }
 
 impl RequestCounts {
-    /// Counts a request as the drivers do: when it comes and when it has ended, at the control node and at the worker.
+    /// Records a request's start and end on both the control node and the worker, as the I/O drivers do.
     pub fn count(&mut self, begin: Instant, end: Instant, verb: &Verb, outcome: &Outcome) {
         let timed = self.calls.begin(begin, verb);
         if let Verb::Request { class: ClassId { name: Cow::Borrowed(name), .. }, .. } = verb {

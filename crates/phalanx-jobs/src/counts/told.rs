@@ -1,4 +1,4 @@
-//! What is told of the counts to a reader.
+//! The metric snapshots that readers get.
 
 use std::collections::BTreeMap;
 
@@ -7,21 +7,21 @@ use phalanx_base::{NodeStatus, Usage};
 use super::Durations;
 use crate::lifecycle::TaskState;
 
-/// Calls of one kind: how they ended, and how long they took.
+/// The outcomes and durations of the calls of one kind.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct CallCounts {
-    /// With an answer.
+    /// The number of calls that succeeded.
     pub done: u64,
-    /// With the class's own error.
+    /// The number of calls that failed with the class's own error.
     pub failed: u64,
-    /// They began, and were ended without an answer.
+    /// The number of calls that started but were aborted without a reply.
     pub aborted: u64,
-    /// They never began.
+    /// The number of calls that never started.
     pub not_executed: u64,
-    /// They may have begun.
+    /// The number of calls whose outcome is unknown and that may have started.
     pub unknown: u64,
-    /// How long they took, from when they came to the worker's control node.
+    /// The call durations, measured from arrival at the worker's control node.
     pub durations: Durations,
 }
 
@@ -36,17 +36,17 @@ impl CallCounts {
     }
 }
 
-/// Workers that this control node has given to others, or tried to.
+/// Metrics for this control node's handovers of workers to other nodes.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct HandoverCounts {
-    /// How many others have taken.
+    /// The number of completed handovers.
     pub given: u64,
-    /// How many tries have failed: the worker stayed, and is tried again.
+    /// The number of failed handover attempts. After each, the worker stays and the handover is retried.
     pub failed: u64,
-    /// How many workers wait to be given away.
+    /// The number of workers queued for a handover.
     pub waiting: u64,
-    /// How long those took that were given.
+    /// The durations of completed handovers.
     pub durations: Durations,
 }
 
@@ -59,31 +59,31 @@ impl HandoverCounts {
     }
 }
 
-/// What a control node has counted since its start, and how it is now.
+/// A control node's counters since it started, and its current gauges.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ControlCounts {
-    /// The calls to workers that are hosted here, by their kind (`request`, `start`, `command`, `output`, `stop`, `kill`) and class. Only
-    /// the first two kinds name a class; 64 classes are told apart, and the rest is `other`.
+    /// The calls to workers hosted here, by kind (`request`, `start`, `command`, `output`, `stop`, `kill`)
+    /// and class. Only the first two kinds have a class. Classes beyond the first 64 are counted as `other`.
     pub calls: BTreeMap<(&'static str, String), CallCounts>,
-    /// How many of them are under way.
+    /// The number of calls in flight to workers hosted here.
     pub calls_in_flight: u64,
-    /// The calls that were made at this node and got no answer, by the reason.
+    /// The number of calls made on this node that got no reply, by reason.
     pub failures: BTreeMap<&'static str, u64>,
-    /// How often a call of this node was asked again.
+    /// The number of times that this node retried a call.
     pub repeats: u64,
-    /// How often this node has asked another one whether it hosts a worker.
+    /// The number of times that this node asked another control node whether it hosts a worker.
     pub lookups: u64,
-    /// How long handlers of events took, by class.
+    /// The durations of event handlers, by class.
     pub event_handlers: BTreeMap<String, Durations>,
-    /// The workers that are hosted here, by their status.
+    /// The number of workers hosted here, by status.
     pub workers: BTreeMap<NodeStatus, u64>,
-    /// Workers that change hands.
+    /// The metrics of this node's worker handovers.
     pub handovers: HandoverCounts,
 }
 
 impl ControlCounts {
-    /// Adds what another shard has counted.
+    /// Adds the counts of another shard.
     pub(crate) fn add(&mut self, other: Self) {
         for (key, calls) in other.calls {
             self.calls.entry(key).or_default().add(&calls);
@@ -99,20 +99,20 @@ impl ControlCounts {
     }
 }
 
-/// Transfers in one direction.
+/// Metrics for the transfers in one direction.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct TransferCounts {
-    /// How many have arrived whole.
+    /// The number of completed transfers.
     pub done: u64,
-    /// How many have not.
+    /// The number of failed transfers.
     pub failed: u64,
-    /// The bytes of those that have.
+    /// The total size of the completed transfers in bytes.
     pub bytes: u64,
 }
 
 impl TransferCounts {
-    /// One has ended: with so many bytes, if it has arrived.
+    /// Records a finished transfer. `bytes` is its size, or `None` if it failed.
     pub(crate) fn note(&mut self, bytes: Option<u64>) {
         match bytes {
             Some(bytes) => (self.done, self.bytes) = (self.done + 1, self.bytes + bytes),
@@ -121,7 +121,7 @@ impl TransferCounts {
     }
 }
 
-/// How long the tasks of a class ran, by the state that they ended in.
+/// The run times of one class's tasks, by final state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct TaskDurations(BTreeMap<TaskState, Durations>);
 
@@ -142,36 +142,37 @@ impl TaskDurations {
     }
 }
 
-/// What a worker has counted since its start, and how it is now.
+/// A worker's counters since it started, and its current gauges.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct WorkerCounts {
-    /// How long its handlers of requests took, by class; 64 classes are told apart, and the rest is `other`.
+    /// The durations of request handlers, by class. Classes beyond the first 64 are counted as `other`.
     pub handlers: BTreeMap<String, Durations>,
-    /// The tasks that have not ended, by their state.
+    /// The number of unfinished tasks, by state.
     pub tasks: BTreeMap<TaskState, u64>,
-    /// How long tasks ran that have ended, by class and by the state that they ended in.
+    /// The run times of finished tasks, by class and final state.
     pub ended_tasks: BTreeMap<(String, TaskState), Durations>,
-    /// Events that its tasks have told.
+    /// The number of events that the worker's tasks have emitted.
     pub events_emitted: u64,
-    /// Those of them that no control node will have, since they found no room.
+    /// The number of events dropped because the outbox was full.
     pub events_lost: u64,
-    /// What events take that no control node has acknowledged yet.
+    /// The total size in bytes of the events that no control node has acknowledged yet.
     pub outbox_bytes: u64,
-    /// Transfers into tasks.
+    /// The metrics of transfers into tasks.
     pub transfers_in: TransferCounts,
-    /// Transfers from tasks.
+    /// The metrics of transfers out of tasks.
     pub transfers_out: TransferCounts,
-    /// How full its machine is.
+    /// The resource utilization of the worker's machine.
     pub usage: Usage,
-    /// Whether its data store cannot answer: the index is being checked or rebuilt, or the disk fails.
+    /// Whether the worker's replica store is unavailable because its index is being checked or rebuilt, or
+    /// its disk is failing.
     pub data_store_unavailable: bool,
-    /// Whether its data store has lost an index, and no operator has acknowledged that.
+    /// Whether the worker's replica store has lost an index and no operator has acknowledged the loss.
     pub data_index_lost: bool,
-    /// Whether its data store has less than 5% of its capacity left.
+    /// Whether the worker's replica store has less than 5% of its capacity left.
     pub data_store_full: bool,
-    /// Damaged objects in its data store that wait for repair.
+    /// The number of damaged objects in the worker's replica store that await repair.
     pub data_quarantined: u64,
-    /// Damaged objects that its data store has found.
+    /// The number of damaged objects that the worker's replica store has found.
     pub data_damage_found: u64,
 }

@@ -1,4 +1,4 @@
-//! When a driver is woken next.
+//! The wake-up timer of an I/O driver.
 
 use std::future::pending;
 use std::pin::Pin;
@@ -6,19 +6,19 @@ use std::time::Instant;
 
 use tokio::time::{Sleep, sleep_until};
 
-/// Wakes a driver when its cores want that, or sooner.
+/// A timer that wakes an I/O driver no later than its cores request.
 ///
-/// Cores want to be woken at the deadline of each call, and hardly any passes. So a time that is set stays, though the core does
-/// not want it any more, until it has passed or an earlier one is wanted; a driver that is woken without need sets it anew.
+/// Cores ask to be woken at every call's deadline, but few deadlines expire. The timer is therefore only
+/// moved earlier and never cancelled. A driver that is woken needlessly sets it again.
 #[derive(Default)]
 pub(super) struct Alarm {
-    /// Made when it is needed first.
+    /// The tokio timer, created on first use.
     sleep: Option<Pin<Box<Sleep>>>,
     at: Option<Instant>,
 }
 
 impl Alarm {
-    /// The cores want to be woken then.
+    /// Moves the timer to `wanted` if that is earlier than the current setting.
     pub(super) fn set(&mut self, wanted: Option<Instant>) {
         let Some(wanted) = wanted.filter(|wanted| self.at.is_none_or(|at| *wanted < at)) else { return };
         self.at = Some(wanted);
@@ -28,7 +28,7 @@ impl Alarm {
         }
     }
 
-    /// Waits until the time has come; for ever if there is none. Cancellation safe.
+    /// Waits until the timer expires, or forever if it is not set. Cancellation safe.
     pub(super) async fn wait(&mut self) {
         match &mut self.sleep {
             Some(sleep) if self.at.is_some() => sleep.as_mut().await,
@@ -52,17 +52,17 @@ mod tests {
     async fn it_rings_at_the_earliest_time_and_again_when_it_is_set_anew() {
         let (start, seconds) = (now(), Duration::from_secs);
         let mut alarm = Alarm::default();
-        assert!(alarm.wait().now_or_never().is_none(), "nothing is wanted");
+        assert!(alarm.wait().now_or_never().is_none(), "an unset alarm does not fire");
         alarm.set(Some(start + seconds(9)));
         alarm.set(Some(start + seconds(3)));
         alarm.set(Some(start + seconds(5)));
         alarm.wait().await;
         assert_eq!(now(), start + seconds(3));
-        assert!(alarm.wait().now_or_never().is_none(), "it has rung, and only once");
+        assert!(alarm.wait().now_or_never().is_none(), "the alarm fires only once");
         alarm.set(Some(start + seconds(5)));
         advance(seconds(1)).await;
         assert!(alarm.wait().now_or_never().is_none());
-        // What is not wanted any more rings all the same.
+        // Setting `None` does not cancel the alarm.
         alarm.set(None);
         alarm.wait().await;
         assert_eq!(now(), start + seconds(5));

@@ -1,5 +1,5 @@
-//! One call to any worker: where it enters the cluster, and its attempts. Each finds the control node that hosts the worker, and gives
-//! the call to the worker's proxy there.
+//! A call to any worker: its entry point into the cluster, and its retry loop. Each attempt finds the control
+//! node that hosts the worker and passes the call to the worker's proxy there.
 
 use std::time::{Duration, Instant};
 
@@ -23,19 +23,19 @@ use crate::outcome::{Outcome, Reason};
 use crate::transfer::TransferError;
 use crate::wire::{CallId, Forward, ForwardCancel, Receipt, TaskId, Verb};
 
-/// Where the calls of a handle enter.
+/// The point at which a handle's calls enter the cluster.
 #[derive(Clone)]
 pub(super) enum Entrance {
-    /// Here.
+    /// Calls enter at this control node.
     Control(ControlService),
-    /// At a control node, since this program is none.
+    /// Calls enter through a gateway, because this process is not a control node.
     Gateway(Gateway),
-    /// At one of them, and each call belongs to this trace.
+    /// Calls enter at the inner entry point and belong to this trace.
     InTrace(Box<(TraceParent, Entrance)>),
 }
 
 impl Entrance {
-    /// Whether no call enters here any more.
+    /// Returns whether the entry point is disconnected and accepts no more calls.
     pub(super) fn is_lost(&self) -> bool {
         match self {
             Self::Control(_) => false,
@@ -52,7 +52,7 @@ impl Entrance {
         }
     }
 
-    /// The same, for calls that belong to this trace.
+    /// Returns this entry point with its calls assigned to `trace`.
     pub(super) fn in_trace(self, trace: TraceParent) -> Self {
         match self {
             Self::InTrace(traced) => Self::InTrace(Box::new((trace, traced.1))),
@@ -72,7 +72,7 @@ impl Entrance {
         self.call_in(worker, verb, bound, &mut attempts).await
     }
 
-    /// As [`ControlService::call_in`].
+    /// Makes a call with existing retry state, like [`ControlService::call_in`].
     pub(super) async fn call_in(
         &self,
         worker: &NodeId,
@@ -82,7 +82,7 @@ impl Entrance {
     ) -> Called {
         match self {
             Self::Control(service) => service.call_in(worker, verb, bound, attempts).await,
-            // On the heap, so that the future of a node's own call is small.
+            // Boxed to keep the future small for calls made directly on a control node.
             Self::Gateway(gateway) => {
                 attempts.trace.begin(None, worker, verb);
                 let trace = attempts.trace.get();
@@ -95,7 +95,7 @@ impl Entrance {
         }
     }
 
-    /// As [`ControlService::send`].
+    /// Sends a transfer to a task, like [`ControlService::send`].
     pub(super) async fn send<E: std::fmt::Display>(
         &self,
         worker: &NodeId,
@@ -106,13 +106,13 @@ impl Entrance {
     ) -> Result<Receipt, TransferError> {
         match self {
             Self::Control(service) => service.send(worker, generation, task, options, chunks).await,
-            // The control node at the other end has a patience of its own.
+            // The gateway's control node applies its own retry timeout.
             Self::Gateway(gateway) => gateway.send(worker, generation, task, chunks).await,
             Self::InTrace(traced) => Box::pin(traced.1.send(worker, generation, task, options, chunks)).await,
         }
     }
 
-    /// As [`ControlService::fetch`].
+    /// Fetches a transfer from a task, like [`ControlService::fetch`].
     pub(super) async fn fetch(
         &self,
         worker: &NodeId,
@@ -129,12 +129,12 @@ impl Entrance {
     }
 }
 
-/// Whether no control node hosts the worker of a call.
+/// Returns whether `outcome` means that no control node hosts the worker.
 fn is_absent(outcome: &Outcome) -> bool {
     matches!(outcome, Outcome::NotExecuted(Reason::NotConnected | Reason::NotFound))
 }
 
-/// Cancels a call whose caller goes away before its outcome is there.
+/// A guard that cancels a call if its caller is dropped before the outcome arrives.
 struct CancelOnDrop<'a> {
     service: &'a ControlService,
     owner: &'a NodeId,
@@ -149,22 +149,22 @@ impl Drop for CancelOnDrop<'_> {
             self.service.0.local.cancel(worker, id);
         } else {
             let cancel = peers::Input::Cancel(self.owner.clone(), ForwardCancel { worker, id });
-            // One that finds the inbox full is left to the deadline.
+            // If the inbox is full, the call ends at its deadline instead.
             let _ = self.service.0.peers.try_send(cancel);
         }
     }
 }
 
-/// A place in the inbox of what gives calls to proxies. Most of the time there is one at once. The error is the outcome of a call that
-/// has got none by then.
+/// Reserves a slot in a driver's inbox, which usually succeeds immediately. The error is the outcome for a
+/// call that gets no slot by `until`.
 async fn place<T>(inbox: &mpsc::Sender<T>, until: Instant) -> Result<mpsc::Permit<'_, T>, Outcome> {
-    // Made where it is needed: what is kept here is moved about with each call.
+    // Build the outcome lazily, to keep it out of every call's future.
     let shutting_down = |_| Outcome::NotExecuted(Reason::ShuttingDown);
     match inbox.try_reserve() {
         Ok(place) => Ok(place),
         Err(TrySendError::Closed(())) => Err(shutting_down(SendError(()))),
         Err(TrySendError::Full(())) => {
-            // On the heap, since most calls need none of this.
+            // Boxed because most calls never wait here.
             match Box::pin(timeout_at(until.into(), inbox.reserve())).await {
                 Ok(place) => place.map_err(shutting_down),
                 Err(_) => Err(Outcome::Unknown(Reason::DeadlineExceeded)),
@@ -173,7 +173,7 @@ async fn place<T>(inbox: &mpsc::Sender<T>, until: Instant) -> Result<mpsc::Permi
     }
 }
 
-/// A call as another control node is given it.
+/// Converts a call into the message that forwards it to another control node.
 fn forward(worker: &NodeId, call: ProxyCall) -> Forward {
     let ProxyCall { id, generation, deadline, verb } = call;
     let remaining = deadline.saturating_duration_since(now());
@@ -182,8 +182,8 @@ fn forward(worker: &NodeId, call: ProxyCall) -> Forward {
 }
 
 impl ControlService {
-    /// Makes a call that goes on from what earlier ones have learnt. `bound` is the boot of the worker that it is bound to, as a
-    /// command to a task is. Dropping the future cancels the call.
+    /// Makes a call, continuing with the retry state in `attempts`. `bound` restricts the call to one boot of
+    /// the worker, as for a command to a task. Dropping the future cancels the call.
     pub(super) async fn call_in(
         &self,
         worker: &NodeId,
@@ -193,10 +193,10 @@ impl ControlService {
     ) -> Called {
         let (mut id, mut stamped) = (self.new_id(), bound);
         attempts.trace.begin(self.0.tracer.as_ref(), worker, verb);
-        // The control node that was asked last, and the one where the directory said that the worker was.
+        // The control node that was tried last, and the worker's last known location in the directory.
         let (mut tried, mut known) = (None, None);
         let mut looked_again = false;
-        // When the worker was there last, as far as is known.
+        // When the worker was last known to be connected.
         let mut there_at = attempts.last();
         loop {
             let until = attempts.deadline() + DEADLINE_GRACE;
@@ -212,7 +212,7 @@ impl ControlService {
                     let outcome = self.attempt(worker, &owner, &id, generation, verb, attempts).await;
                     tried = Some(owner);
                     if outcome == Outcome::NotExecuted(Reason::NotConnected) && !looked_again {
-                        // It has lost a worker that it was known to host: another one may have it by now.
+                        // The cached host has lost the worker, which another node may host by now.
                         looked_again = true;
                         self.cache_location(worker, None);
                         continue;
@@ -221,7 +221,7 @@ impl ControlService {
                 }
             };
             let ended_at = now();
-            // What is in doubt was with the worker.
+            // An unknown outcome means that the call reached the worker.
             there_at = if matches!(outcome, Outcome::Unknown(_)) { ended_at } else { there_at };
             if is_absent(&outcome) && self.note_absence(worker, there_at, tried.as_ref(), attempts) {
                 return self.given_up(id, verb, attempts);
@@ -234,7 +234,7 @@ impl ControlService {
                     attempts.trace.end(&outcome);
                     return Called { id, generation: stamped, outcome };
                 }
-                // On the heap, as most calls do not wait for their worker.
+                // Boxed because most calls never wait for their worker.
                 Next::Again { pause } => {
                     known = Some(Box::pin(self.wait_for_worker(worker, known, ended_at, pause)).await);
                 }
@@ -243,10 +243,10 @@ impl ControlService {
         }
     }
 
-    /// How a call ends whose worker will not come back, as an operator says.
+    /// Returns the result of a call to a worker that an operator has declared dead.
     fn given_up(&self, id: CallId, verb: &Verb, attempts: &mut Attempts) -> Called {
         let outcome = match verb {
-            // As a later boot would say it of a task that it does not have.
+            // Respond as a later boot of the worker would for an unknown task.
             Verb::Output { .. } => Outcome::NotExecuted(Reason::NoSuchTask),
             _ if attempts.is_in_doubt() => Outcome::Unknown(Reason::NotFound),
             _ => Outcome::NotExecuted(Reason::NotFound),
@@ -256,15 +256,15 @@ impl ControlService {
         Called { id, generation: None, outcome }
     }
 
-    /// A worker that has not answered may be elsewhere.
+    /// Invalidates the worker's cached location unless the worker responded.
     fn note_answer(&self, worker: &NodeId, next: &Next) {
         if !matches!(next, Next::Finish(Outcome::Done(_) | Outcome::Failed(_) | Outcome::Aborted(_))) {
             self.cache_location(worker, None);
         }
     }
 
-    /// No control node hosts a worker that was there then: notes whether the one that was `tried` is alive. Says whether an operator
-    /// has given the worker up since.
+    /// Records whether the `tried` control node is alive after the worker was not found. Returns whether an
+    /// operator has declared the worker dead since `last_seen`.
     fn note_absence(
         &self,
         worker: &NodeId,
@@ -278,8 +278,8 @@ impl ControlService {
         self.0.given_up.has(worker, there_at)
     }
 
-    /// Waits until a worker is said to be elsewhere than was `known`, or is given up, for so long at most; returns where it is said
-    /// to be.
+    /// Waits up to `backoff` for the directory to show a location other than `known`, or for the worker to be
+    /// declared dead. Returns the directory's current location.
     async fn wait_for_worker(
         &self,
         worker: &NodeId,
@@ -289,7 +289,7 @@ impl ControlService {
     ) -> Option<NodeId> {
         let directory = &self.0.directory;
         let known = known.unwrap_or_else(|| directory.location(worker));
-        // Whatever has come, it is looked for again.
+        // The caller looks up the worker again in every case.
         let _ = timeout(pause, async {
             tokio::select! {
                 biased;
@@ -301,8 +301,8 @@ impl ControlService {
         directory.location(worker)
     }
 
-    /// Gives a call to the proxy of its worker, at this node or through the part that asks other ones, and waits for the outcome. Both
-    /// answer in time, whatever the worker does: there is no need to watch the clock here too.
+    /// Passes a call to its worker's proxy, either locally or through the peer driver, and waits for the
+    /// outcome. Both paths enforce the deadline themselves, so no timeout is needed here.
     async fn attempt(
         &self,
         worker: &NodeId,
@@ -314,7 +314,7 @@ impl ControlService {
     ) -> Outcome {
         let deadline = attempts.deadline();
         let until = deadline + DEADLINE_GRACE;
-        // Made once it has a place, so that it is not moved about with this future.
+        // Build the call only after a slot is reserved, to keep this future small.
         let call = || ProxyCall { id: id.clone(), generation, deadline, verb: verb.clone() };
         let (reply, answer) = oneshot::channel();
         if *owner == self.0.boot.node {

@@ -1,11 +1,11 @@
-//! What a call leaves, wherever it has entered the cluster.
+//! The result of a call, independent of where it entered the cluster.
 
 use phalanx_base::Generation;
 
 use crate::outcome::Outcome;
 use crate::wire::CallId;
 
-/// How a call ended, and as what it was made.
+/// A call's outcome, with the call ID and worker generation that were used.
 pub(super) struct Called {
     pub(super) id: CallId,
     pub(super) generation: Option<Generation>,

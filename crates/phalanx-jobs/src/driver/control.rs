@@ -1,4 +1,5 @@
-//! A control node's service: shards of proxies, calls between control nodes, and the calls of this node's users.
+//! The control node's service, which runs the proxy shards, calls between control nodes, and the
+//! application's calls on this node.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -28,28 +29,29 @@ use crate::session::LinkNumber;
 use crate::spans::{Tracer, current_trace};
 use crate::wire::{CallId, TaskId};
 
-/// How many changes a slow subscriber may be behind before it is told that it has missed some.
+/// The number of changes that a subscriber may lag behind before it misses some and is notified of that.
 const CHANGES_MAX: usize = 4_096;
 
-/// How long a roster is new: less than the patience of a call, so that a worker which no control node knows is said to be so in
-/// the end.
+/// How long a roster counts as recently changed. This is shorter than a call's default retry timeout, so that
+/// a call to an unknown worker eventually fails as not found.
 const NEW_ROSTER: Duration = Duration::from_secs(3);
 
-/// What a control node's service runs with.
+/// The settings and dependencies of a [`ControlService`].
 pub struct ControlConfig {
-    /// This node and its boot: the callers' half of every id that it makes.
+    /// This node's boot, which is the caller part of every call ID that it creates.
     pub boot: Boot,
-    /// Timing and caps.
+    /// Session timing and limits.
     pub config: Config,
-    /// How many shards the proxies are spread over; one a core is right.
+    /// The number of shards to spread the proxies over. Use one per CPU core.
     pub shards: usize,
-    /// What becomes of events.
+    /// The handlers for task events.
     pub handlers: EventHandlers,
-    /// Who owns whom, to begin with.
+    /// The initial assignment of workers to control nodes.
     pub owners: Arc<dyn Owners>,
-    /// Which control node is said to host which worker; [`NoDirectory`](crate::NoDirectory) if there is no such record.
+    /// The record of which control node hosts each worker, or [`NoDirectory`](crate::NoDirectory) if there is
+    /// none.
     pub directory: Arc<dyn Directory>,
-    /// How it starts work.
+    /// The spawner for the service's background work.
     pub spawn: Arc<dyn Spawn>,
 }
 
@@ -60,23 +62,23 @@ pub(super) struct Inner {
     pub(super) relayed_links: LinkNumbers,
     spawn: Arc<dyn Spawn>,
     owners: watch::Sender<Arc<dyn Owners>>,
-    /// When this node learnt of the present roster.
+    /// When this node learned of the current roster.
     roster_since: Mutex<Instant>,
     mass_failure: watch::Receiver<bool>,
     changes: broadcast::Sender<WorkerChange>,
     endings: Arc<Endings>,
     sequence: AtomicU64,
-    /// A cache and nothing more: no decision rests on it, since the owner checks what it is asked.
+    /// A cache of worker locations. Stale entries are harmless, because the owner validates every call.
     pub(super) locations: Mutex<Locations>,
     pub(super) directory: Arc<dyn Directory>,
     pub(super) given_up: GivenUp,
-    /// How often another control node was asked whether it hosts a worker.
+    /// The number of times that another control node was asked whether it hosts a worker.
     pub(super) locations_asked: AtomicU64,
     pub(super) callers: CallerCounts,
     pub(super) tracer: Option<Arc<dyn Tracer>>,
 }
 
-/// A handle to a control node's service: cheap to clone. It stops when the last one is dropped.
+/// A cheaply cloneable handle to a control node's service. The service stops when the last handle is dropped.
 #[derive(Clone)]
 pub struct ControlService(pub(super) Arc<Inner>);
 
@@ -87,7 +89,7 @@ impl ControlService {
         Self::start_traced(settings, None)
     }
 
-    /// Starts the service of a node that records spans, if it has a tracer.
+    /// Starts the service, recording spans with `tracer` if one is given.
     #[must_use]
     pub fn start_traced(settings: ControlConfig, tracer: Option<Arc<dyn Tracer>>) -> Self {
         let ControlConfig { boot, config, shards, handlers, owners, directory, spawn } = settings;
@@ -143,34 +145,35 @@ impl ControlService {
         }))
     }
 
-    /// A link is up: to a worker, to another control node, or to this node's own worker.
+    /// Registers a new link to a worker, to another control node, or to this node's own worker.
     pub async fn link_up(&self, carrier: Arc<dyn Carrier>) {
         if carrier.role() == Role::Control && carrier.peer().node != self.0.boot.node {
             let _ = self.0.peers.send(peers::Input::Link(carrier.clone())).await;
         }
-        // A service that has stopped wants to know nothing.
+        // Ignore the error: a stopped service has no use for the link.
         let shard = self.0.local.shard(&carrier.peer().node);
         let _ = shard.send(shard::Input::Link(carrier)).await;
     }
 
-    /// A link is lost. `left`: the peer has closed it because it stops, so that no node has to look for it.
+    /// Reports a lost link. `left` means that the peer closed it because it is stopping, so no node needs to
+    /// look for it.
     pub async fn link_lost(&self, peer: &NodeId, link: LinkNumber, left: bool) {
         self.link_ended(peer, link, if left { LinkEnd::Left } else { LinkEnd::Lost }).await;
     }
 
-    /// A link has ended, and this much is known of its peer. Callers that wait for an answer hear at once that none will come
-    /// when the peer's process has ended.
+    /// Reports that a link has ended, with the reason as far as it is known. If the peer's process has
+    /// exited, waiting callers fail immediately.
     pub async fn link_ended(&self, peer: &NodeId, link: LinkNumber, end: LinkEnd) {
         let _ = self.0.peers.send(peers::Input::LinkLost(link)).await;
         let _ = self.0.local.shard(peer).send(shard::Input::LinkEnded(link, end)).await;
     }
 
-    /// Waits until nothing is hosted here that has another owner, and no call is under way: then this node may go. For a
-    /// node whose [`Owners`] say that it leaves. Cancellation safe.
+    /// Waits until this node has no calls in flight and hosts no worker that belongs to another owner, so
+    /// that it can leave. Use this once its [`Owners`] report that it is leaving. Cancellation safe.
     pub async fn handed_over(&self) {
         let asked = self.0.local.shards().map(|shard| async move {
             let (reply, answer) = oneshot::channel();
-            // A shard that has stopped has nothing left.
+            // A stopped shard has nothing left to hand over.
             if shard.send(shard::Input::WhenEmptyHanded(reply)).await.is_ok() {
                 let _ = answer.await;
             }
@@ -178,15 +181,15 @@ impl ControlService {
         join_all(asked).await;
     }
 
-    /// Gives up at once every worker that has another owner: this node must go. What handlers have in hand comes again
-    /// at the next owner, and callers ask again there.
+    /// Immediately releases every worker that has another owner, because this node must leave. Events that
+    /// handlers are still processing are redelivered to the next owner, and callers retry there.
     pub async fn release_all(&self) {
         for shard in self.0.local.shards() {
             let _ = shard.send(shard::Input::ReleaseAll).await;
         }
     }
 
-    /// Placement or membership has changed.
+    /// Applies a change of placement or membership.
     pub async fn set_owners(&self, owners: Arc<dyn Owners>) {
         let before = self.0.owners.send_replace(owners.clone());
         if before.roster() != owners.roster() {
@@ -197,7 +200,7 @@ impl ControlService {
         }
     }
 
-    /// The workers that this node knows: those whose proxies it hosts, and those it has lately met.
+    /// Returns the workers that this node hosts or was recently connected to, sorted by name.
     pub async fn workers(&self) -> Vec<WorkerInfo> {
         let asked = self.0.local.shards.iter().map(|shard| async move {
             let (reply, answer) = oneshot::channel();
@@ -215,12 +218,12 @@ impl ControlService {
         workers
     }
 
-    /// Drops what this node keeps for a worker that is lost and will not come back. Callers at this node learn at once that no
-    /// control node hosts it, also those that wait for it. It does not count as missing any more. Other control nodes keep what
-    /// they know.
+    /// Drops this node's state for a lost worker that will not return. Calls on this node, including those
+    /// waiting for the worker, fail immediately, and the worker no longer counts as missing. Other control
+    /// nodes are not affected.
     pub async fn forget(&self, worker: &NodeId) -> crate::Forgotten {
         let (reply, answer) = oneshot::channel();
-        // A service that has stopped knows no worker.
+        // A stopped service reports the worker as unknown.
         let _ = self.0.local.shard(worker).send(shard::Input::Forget(worker.clone(), reply)).await;
         let forgotten = answer.await.unwrap_or(crate::Forgotten::Unknown);
         if forgotten != crate::Forgotten::Connected {
@@ -230,40 +233,45 @@ impl ControlService {
         forgotten
     }
 
-    /// How many questions this node has put to other control nodes since its start, whether they host a worker: one for each
-    /// worker that it has not called lately, as long as placement or the [`Directory`] is right.
+    /// Returns how many times this node has asked another control node whether it hosts a worker. While
+    /// placement or the [`Directory`] is correct, there is one lookup per worker that was not called
+    /// recently.
     #[must_use]
     pub fn locations_asked(&self) -> u64 {
         self.0.locations_asked.load(Ordering::Relaxed)
     }
 
-    /// What changes about the workers whose proxies this node hosts, from now on. A reader that is too slow is told how
-    /// many changes were missed.
+    /// Subscribes to changes of the workers that this node hosts. A subscriber that lags is notified of how
+    /// many changes it missed.
     #[must_use]
     pub fn subscribe(&self) -> broadcast::Receiver<WorkerChange> {
         self.0.changes.subscribe()
     }
 
-    /// Whether work of workers that are lost may be started elsewhere now. A caller that replaces anything must ask right before
-    /// each replacement, and ask again later where the answer is no: not while most workers are lost at one time
-    /// ([`WorkerChange::MassFailure`]), since those are likely to run on out of sight; not while this node sees
-    /// at most half of the control nodes, since the others may replace the same; and not while it leaves, since its
-    /// workers are the next owner's.
+    /// Returns whether the tasks of lost workers may be replaced elsewhere now. Check this immediately before
+    /// each replacement, and check again later if it returns `false`. Replacement is not allowed:
+    ///
+    /// - during a [`WorkerChange::MassFailure`], because the lost workers are probably still running;
+    /// - while this node sees at most half of the control nodes, because the others may replace the same
+    ///   tasks;
+    /// - while this node is leaving, because its workers belong to the next owner.
     #[must_use]
     pub fn may_replace(&self) -> bool {
         let (owners, has_mass_failure) = (self.owners(), *self.0.mass_failure.borrow());
         !has_mass_failure && owners.may_give() && !owners.is_leaving()
     }
 
-    /// How a task has ended, for people, after [`WorkerChange::TaskEnded`] has told that it has: as its worker has said to this
-    /// node, which remembers the last 16,384. `None` also of a worker of a version before 0.1.2.
+    /// Returns a task's human-readable exit status after [`WorkerChange::TaskEnded`] has reported its end.
+    /// The node keeps about the last 16,384. Returns `None` if the status was evicted or the worker is older
+    /// than version 0.1.2.
     #[must_use]
     pub fn task_ending(&self, worker: &NodeId, task: &TaskId) -> Option<TaskEnding> {
         self.0.endings.find(worker, task)
     }
 
-    /// The trace that the code which asks is in, as a call from there would find it. For what makes its calls beside its caller:
-    /// [`WorkerHandle::in_trace`](crate::WorkerHandle::in_trace) lets them go on in it.
+    /// Returns the caller's current trace, which a call made from here would join. Pass it to
+    /// [`WorkerHandle::in_trace`](crate::WorkerHandle::in_trace) to continue the trace in calls made from
+    /// another async task.
     #[must_use]
     pub fn trace_here(&self) -> Option<TraceParent> {
         self.0.tracer.as_ref().and_then(|tracer| tracer.current()).or_else(current_trace)
@@ -281,14 +289,14 @@ impl ControlService {
         self.0.owners.borrow().clone()
     }
 
-    /// Whether this node has lately learnt of control nodes that it did not know, or is new itself: then a worker that
-    /// no control node is known to host may be hosted by one that it has not met.
+    /// Returns whether this node has just started or its roster has just changed. A worker with no known host
+    /// may then be hosted by a control node that this one has not contacted yet.
     pub(super) fn knows_little(&self) -> bool {
         let since = *self.0.roster_since.lock().unwrap_or_else(PoisonError::into_inner);
         now().saturating_duration_since(since) < NEW_ROSTER
     }
 
-    /// A new id, never used before in this boot.
+    /// Returns a call ID that is unique within this boot.
     pub(super) fn new_id(&self) -> CallId {
         CallId { caller: self.0.boot.clone(), sequence: self.0.sequence.fetch_add(1, Ordering::Relaxed) }
     }

@@ -1,4 +1,4 @@
-//! What a node is asked of its counts, and what its callers count.
+//! Collection of a control node's metrics, and the counters of its callers.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,7 +13,8 @@ use crate::attempts::Next;
 use crate::counts::{ControlCounts, REASONS, reason_word};
 use crate::outcome::Outcome;
 
-/// What became of the calls that are made at a node. A call that is answered at once costs nothing here.
+/// The failure and retry counts of the calls made on a node. A call that succeeds on its first attempt
+/// updates nothing.
 #[derive(Debug, Default)]
 pub(super) struct CallerCounts {
     failures: Mutex<BTreeMap<&'static str, u64>>,
@@ -21,7 +22,7 @@ pub(super) struct CallerCounts {
 }
 
 impl CallerCounts {
-    /// An attempt has ended.
+    /// Records the decision taken after an attempt.
     pub(super) fn note(&self, next: &Next) {
         match next {
             Next::Finish(outcome) => self.note_end(outcome),
@@ -31,7 +32,7 @@ impl CallerCounts {
         }
     }
 
-    /// A call has ended so for its caller.
+    /// Records a call's final outcome.
     pub(super) fn note_end(&self, outcome: &Outcome) {
         if let Outcome::NotExecuted(reason) | Outcome::Unknown(reason) = outcome {
             let mut failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
@@ -41,7 +42,7 @@ impl CallerCounts {
 }
 
 impl ControlService {
-    /// What this node has counted since its start, and how it is now. Cancellation safe.
+    /// Returns this node's counters since it started, and its current gauges. Cancellation safe.
     pub async fn counts(&self) -> ControlCounts {
         let asked = self.0.local.shards().map(|shard| async move {
             let (reply, answer) = oneshot::channel();

@@ -1,4 +1,4 @@
-//! How a worker reaches control nodes, and what it keeps of them.
+//! A worker's dialing of control nodes in search of its owner.
 
 use std::sync::Arc;
 
@@ -13,37 +13,38 @@ use crate::ownership::{Dialled, Finder, FinderConfig, Target};
 use crate::wire::Standby;
 use crate::worker::WorkerEvent;
 
-/// How a worker that looks for its owner dials.
+/// The interface through which a worker dials control nodes and remembers its last owner.
 pub trait Dial: Send + Sync + 'static {
-    /// Dials a target and hands the link over. `answered` is true while a control node is known to be there, which may have much to do:
-    /// no other one is dialled for as long as that takes. It must come to an end.
+    /// Dials `target` and hands the link to the worker. Set `answered` to true while the control node is
+    /// known to be alive, even if it is slow: no other node is dialed during that time. The future must
+    /// eventually complete.
     fn dial(&self, target: Target, answered: watch::Sender<bool>) -> BoxFuture<'static, Dialled>;
 
-    /// Who hosted the worker when its process ended last, if that is known: it is dialled first. Most likely it still owns the
-    /// worker, and any other one only says so.
+    /// Returns the control node that hosted the worker before its last restart, if known. That node is dialed
+    /// first, because it probably still owns the worker and any other would only redirect to it.
     fn last_owner(&self) -> Option<Standby>;
 
-    /// The worker has this owner now, for the next time that it starts.
+    /// Persists the worker's current owner for its next start.
     fn keep_owner(&self, owner: &Standby);
 }
 
-/// A worker's search for its owner: who decides, and the dials that are under way.
+/// A worker's search for its owner: the [`Finder`] that chooses targets, and the dials in flight.
 pub(super) struct Search {
     pub(super) finder: Finder,
     dial: Arc<dyn Dial>,
     under_way: FuturesUnordered<BoxFuture<'static, News>>,
 }
 
-/// A dial that is under way.
+/// A dial in flight.
 struct Attempt {
     target: Target,
     dialling: BoxFuture<'static, Dialled>,
     answered: watch::Receiver<bool>,
 }
 
-/// What a dial tells.
+/// A progress report from a dial.
 enum News {
-    /// Whether a control node is there. It goes on.
+    /// The dial's `answered` flag has changed, and the dial continues.
     Answered(Attempt),
     Ended(Target, Dialled),
 }
@@ -64,7 +65,7 @@ impl Search {
         Self { finder, dial, under_way: FuturesUnordered::new() }
     }
 
-    /// Begins the next dial, if there is one.
+    /// Starts the next dial that the finder requests. Returns whether there was one.
     pub(super) fn begin(&mut self) -> bool {
         let Some(target) = self.finder.poll_dial(now()) else { return false };
         let (told, answered) = watch::channel(false);
@@ -73,12 +74,13 @@ impl Search {
         true
     }
 
-    /// The worker has decided something about its owner.
+    /// Passes a change of the worker's ownership to the finder.
     pub(super) fn handle_event(&mut self, worker: &NodeId, event: WorkerEvent) {
         match event {
             WorkerEvent::Owned { owner, standbys, .. } => {
                 tracing::info!(%worker, owner = %owner.node, "attached");
-                // A control node that stands in for an owner out of reach names that one first.
+                // A control node that hosts the worker in place of an unreachable owner lists that owner
+                // first.
                 let named = standbys.iter().find(|standby| standby.node == owner.node);
                 named.into_iter().for_each(|owner| self.dial.keep_owner(owner));
                 self.finder.handle_owned(standbys);
@@ -94,7 +96,8 @@ impl Search {
     }
 }
 
-/// Waits for news of the dials and tells the finder; for ever where there is none. Cancellation safe.
+/// Waits for the next dial event and passes it to the finder. Never completes if no dial is in flight.
+/// Cancellation safe.
 pub(super) async fn follow(search: &mut Option<Search>) {
     let Some(Search { finder, under_way, .. }) = search else { return std::future::pending().await };
     match under_way.next().await {

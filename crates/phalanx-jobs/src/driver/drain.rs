@@ -1,4 +1,4 @@
-//! Gives all workers of a control node away by a deadline, and says all the while what is left and why.
+//! Draining a control node: handing over all its workers by a deadline while reporting what remains and why.
 
 use std::time::{Duration, Instant};
 
@@ -12,42 +12,44 @@ use super::{now, shard};
 use crate::config::LINGER;
 use crate::control::DrainProgress;
 
-/// How a control node gives its workers away.
+/// Options for draining a control node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DrainOptions {
-    /// How long it may take. Workers that are left then are released: they look for their owner by themselves, and what
-    /// handlers of their events have in hand comes again there.
+    /// The time allowed for the drain. Workers that remain afterward are released: they find their owner on
+    /// their own, and their unacknowledged events are redelivered there.
     pub deadline: Duration,
 }
 
 impl Default for DrainOptions {
-    /// A minute: six thousand workers at a hundred a second, and time for a worker that is slow to link to its next owner.
+    /// Allows one minute, enough to move 6,000 workers at 100 per second and to wait for a worker that is
+    /// slow to connect to its next owner.
     fn default() -> Self {
         Self { deadline: Duration::from_secs(60) }
     }
 }
 
-/// A drain that is under way. It goes on when this value is dropped.
+/// A handle to a drain in progress. Dropping it does not stop the drain.
 #[derive(Debug, Clone)]
 pub struct Drain {
     progress: watch::Receiver<DrainProgress>,
 }
 
 impl Drain {
-    /// How it goes now: a fifth of a second old at most.
+    /// Returns the drain's progress, which is at most 200 ms old.
     #[must_use]
     pub fn progress(&self) -> DrainProgress {
         self.progress.borrow().clone()
     }
 
-    /// How it goes, with notice of every change; the times of what is blocked change each second.
+    /// Returns a channel that is notified whenever the progress changes. The waiting times of blocked workers
+    /// change every second.
     #[must_use]
     pub fn watch(&self) -> watch::Receiver<DrainProgress> {
         self.progress.clone()
     }
 
-    /// Waits until it has ended, and returns how; at the latest ten seconds after its deadline. Where the node stops before
-    /// that, how it was last. Cancellation safe.
+    /// Waits for the drain to finish, at most ten seconds after its deadline, and returns the final progress.
+    /// If the node stops first, returns the last known progress. Cancellation safe.
     pub async fn finished(&self) -> DrainProgress {
         let mut progress = self.progress.clone();
         match progress.wait_for(|progress| progress.done).await {
@@ -57,16 +59,18 @@ impl Drain {
     }
 }
 
-/// How often the shards are asked how far they are.
+/// The interval at which the shards are polled for their drain progress.
 const ASKED_INTERVAL: Duration = Duration::from_millis(200);
 
-/// How often a drain that is under way is told to the log: often enough for an operator who looks at a node that does not go.
+/// The interval at which a drain's progress is logged, for an operator who wonders why a node has not left.
 const LOGGED_INTERVAL: Duration = Duration::from_secs(5);
 
 impl ControlService {
-    /// Gives all workers away; what is left at the deadline is released. For a node whose [`Owners`](crate::Owners) say that
-    /// it leaves: the counts begin when they say so. It runs until it has ended or the service stops, whether the caller holds
-    /// the [`Drain`] or not. A second drain beside the first one counts the same workers; the earlier deadline counts.
+    /// Starts handing over all workers, and releases those that remain at the deadline. Use this on a node
+    /// whose [`Owners`](crate::Owners) report that it is leaving, which is when counting starts.
+    ///
+    /// The drain runs until it finishes or the service stops, even if the [`Drain`] is dropped. Concurrent
+    /// drains count the same workers, and the earliest deadline applies.
     #[must_use]
     pub fn drain(&self, options: DrainOptions) -> Drain {
         let (sender, progress) = watch::channel(DrainProgress::default());
@@ -76,11 +80,11 @@ impl ControlService {
     }
 
     async fn run_drain(self, options: DrainOptions, progress: watch::Sender<DrainProgress>) {
-        // An instant beyond the clock's end never comes.
+        // A deadline that overflows the clock means no deadline.
         let deadline = now().checked_add(options.deadline);
         if !self.watch_drain(deadline, &progress).await {
             self.release_all().await;
-            // Answers to calls that are under way still come over the former links.
+            // Replies to in-flight calls still arrive over the old links.
             let _ = timeout(LINGER, self.handed_over()).await;
         }
         let last = DrainProgress { done: true, ..self.drain_progress().await };
@@ -91,7 +95,8 @@ impl ControlService {
         progress.send_replace(last);
     }
 
-    /// Says how it goes until everything is given away or the time is up. Returns whether everything is.
+    /// Publishes the progress until all workers are handed over or the deadline passes. Returns whether all
+    /// were handed over.
     async fn watch_drain(&self, deadline: Option<Instant>, progress: &watch::Sender<DrainProgress>) -> bool {
         let handed_over = self.handed_over();
         tokio::pin!(handed_over);
@@ -121,11 +126,11 @@ impl ControlService {
         }
     }
 
-    /// How far this node is with giving its workers away. Of a node that does not leave nothing is counted.
+    /// Returns the progress of this node's drain. All counts are zero unless the node is leaving.
     pub async fn drain_progress(&self) -> DrainProgress {
         let asked = self.0.local.shards().map(|shard| async move {
             let (reply, answer) = oneshot::channel();
-            // A shard that has stopped has nothing left.
+            // A stopped shard has nothing left to hand over.
             shard.send(shard::Input::DrainProgress(reply)).await.ok()?;
             answer.await.ok()
         });

@@ -1,4 +1,5 @@
-//! What workers have said of the ends of their tasks lately: the events of this node tell the ends, and bear no words.
+//! A bounded cache of the exit statuses that workers recently reported. This node's events report task ends
+//! without their text.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Mutex, PoisonError};
@@ -8,21 +9,21 @@ use phalanx_base::NodeId;
 use crate::ending::TaskEnding;
 use crate::wire::TaskId;
 
-/// What they take in all: as many as a node has events (16,384), with half a line of words each.
+/// The cache's total size: one entry with 256 bytes of text for each of the 16,384 events that a node keeps.
 const BYTES_MAX: usize = 16_384 * (ENTRY_BYTES + 256);
 
-/// What one takes beside its words.
+/// The size of an entry, excluding its text.
 const ENTRY_BYTES: usize = 256;
 
 fn cost(ending: &TaskEnding) -> usize {
     ending.words.len() + ENTRY_BYTES
 }
 
-/// What one worker has said.
+/// The exit statuses that one worker has reported.
 #[derive(Default)]
 struct Said {
     endings: BTreeMap<TaskId, TaskEnding>,
-    /// Each once, the oldest first.
+    /// The tasks in insertion order, without duplicates.
     order: VecDeque<TaskId>,
     bytes: usize,
 }
@@ -31,7 +32,7 @@ impl Said {
     fn note(&mut self, task: TaskId, ending: TaskEnding) {
         self.bytes += cost(&ending);
         match self.endings.insert(task.clone(), ending) {
-            // An end that is told again, as after a lost link.
+            // The status was reported again, for example after a lost link.
             Some(before) => self.bytes -= cost(&before),
             None => self.order.push_back(task),
         }
@@ -46,7 +47,7 @@ impl Said {
 #[derive(Default)]
 struct Table {
     workers: BTreeMap<NodeId, Said>,
-    /// How much each has said.
+    /// The workers, ordered by the total size of their entries.
     sizes: BTreeSet<(usize, NodeId)>,
     bytes: usize,
 }
@@ -65,7 +66,8 @@ impl Table {
     }
 }
 
-/// The ends that were told last. Where there is no room for all of them, the worker that has said most loses its oldest one.
+/// The most recently reported exit statuses. When the cache is full, the worker that uses the most space
+/// loses its oldest entry.
 #[derive(Default)]
 pub(super) struct Endings(Mutex<Table>);
 
@@ -105,7 +107,7 @@ mod tests {
             endings.note(&quiet, task(0), said("first"));
         }
         assert_eq!(endings.find(&quiet, &task(0)), Some(said("first")));
-        assert_eq!(endings.find(&loud, &task(0)), None, "each worker speaks of its own tasks");
+        assert_eq!(endings.find(&loud, &task(0)), None, "entries are separate per worker");
         let (long, count) = ("x".repeat(1_000), 2 * BYTES_MAX as u64 / 1_000);
         for sequence in 1..=count {
             endings.note(&loud, task(sequence), said(&long));

@@ -1,6 +1,6 @@
-//! A transfer from a task as its reader sees it: chunks in order, an end that was verified, or an error.
+//! The receiving end of a transfer from a task: ordered chunks, followed by a verified end or an error.
 //!
-//! Nothing waits here: what is not read stays on the stream, whose window slows the task.
+//! Nothing is buffered here. Unread data stays on the stream, whose flow control slows the task.
 
 use bytes::Bytes;
 
@@ -9,16 +9,16 @@ use crate::outcome::Reason;
 use crate::transfer::TransferError;
 use crate::wire::{Frame, Kind, Receipt, TransferEnd, TransferId, TransferReply};
 
-/// Bytes that come from a task. Dropped before its end, it is over for the task too.
+/// A stream of bytes fetched from a task. Dropping it early also aborts the transfer for the task.
 pub struct Fetch {
     id: TransferId,
     stream: Stream,
     hasher: blake3::Hasher,
-    /// What came first, until it is taken.
+    /// The first frame, which was read while opening the transfer and has not been returned yet.
     first: Option<Frame>,
-    /// The worker's word is here, and nothing follows.
+    /// Whether the transfer has ended, so that no more frames follow.
     over: bool,
-    /// What the worker is still to be told.
+    /// The reply that has yet to be sent to the worker.
     owed: Option<Frame>,
     error: Option<TransferError>,
     receipt: Option<Receipt>,
@@ -30,16 +30,18 @@ impl Fetch {
         Self { id, stream, hasher, first, over: false, owed: None, error: None, receipt: None }
     }
 
-    /// Its number, unique for this control node and the task.
+    /// Returns the transfer's ID, which is unique for this control node and task.
     #[must_use]
     pub fn id(&self) -> TransferId {
         self.id
     }
 
-    /// The next chunk; `None` after the last one, when length and hash were found right. Cancellation safe.
+    /// Returns the next chunk, or `None` after the last one once the length and hash are verified.
+    /// Cancellation safe.
     ///
     /// # Errors
-    /// [`TransferError`], once; what came before it is not the whole.
+    /// Returns a [`TransferError`] once if the transfer fails. The chunks received so far are then
+    /// incomplete.
     pub async fn next(&mut self) -> Option<Result<Bytes, TransferError>> {
         if !self.over {
             let came = match self.first.take() {
@@ -56,8 +58,8 @@ impl Fetch {
             }
         }
         if let Some(owed) = &self.owed {
-            // A worker that is gone needs no word. A future that is dropped here says it again, which does no harm: only
-            // one word is read.
+            // A disconnected worker needs no reply. If the future is dropped here, the reply is sent again,
+            // which is harmless because only one is read.
             let _ = self.stream.sink.send(std::slice::from_ref(owed)).await;
             self.owed = None;
             self.stream.sink.finish();
@@ -65,7 +67,7 @@ impl Fetch {
         self.error.take().map(Err)
     }
 
-    /// Length and hash of the whole, after [`Fetch::next`] has said `None`.
+    /// Returns the length and hash of the complete transfer, once [`Fetch::next`] has returned `None`.
     #[must_use]
     pub fn receipt(&self) -> Option<&Receipt> {
         self.receipt.as_ref()
@@ -74,12 +76,12 @@ impl Fetch {
     fn end(&mut self, error: TransferError) {
         (self.over, self.error) = (true, Some(error));
         if self.owed.is_none() {
-            // Who is in between need not wait for a word.
+            // Close the stream so that a relaying node does not wait for a reply.
             self.stream.sink.finish();
         }
     }
 
-    /// The end, or why there is none.
+    /// Handles the worker's final frame: either the end of the transfer or the reason why it failed.
     fn handle_word(&mut self, frame: &Frame) {
         let receipt = Receipt { bytes: self.hasher.count(), blake3: *self.hasher.finalize().as_bytes() };
         if let Ok(TransferEnd { bytes, blake3 }) = TransferEnd::from_frame(frame) {

@@ -1,6 +1,7 @@
-//! The program's end of a gateway: its calls enter the cluster at a control node, since the program is no node.
+//! The client side of a gateway, through which a process that is not a node makes calls via a control node.
 //!
-//! Handles do not care: the program has the same typed workers and tasks as a control node. The other end is `gateway_server`.
+//! The client gets the same typed worker and task handles as a control node. The server side is in
+//! `gateway_server`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,13 +28,14 @@ use crate::wire::{
     TransferId, Verb,
 };
 
-/// How long after the deadline the control node's own word about it is waited for: a little longer than that waits for the
-/// owner.
+/// How long after a call's deadline to wait for the control node's own outcome. This is slightly longer than
+/// the control node waits for the worker's owner.
 const DEADLINE_GRACE: Duration = Duration::from_millis(1_600);
 
-/// The calls of a program that is no node: each enters the cluster at the control node at the other end of a link, which
-/// serves it by [`ControlService::serve_gateway`](crate::ControlService::serve_gateway). Cheap to clone. Once the link is lost every
-/// call fails; make another.
+/// A client for making calls from a process that is not a node. Each call enters the cluster at the control
+/// node on the other end of a link, which serves it with
+/// [`ControlService::serve_gateway`](crate::ControlService::serve_gateway). Cheap to clone. Once the link is
+/// lost, every call fails and a new gateway is needed.
 #[derive(Clone)]
 pub struct Gateway(Arc<Inner>);
 
@@ -49,14 +51,14 @@ enum Input {
     Cancel(u64),
 }
 
-/// A call, and the trace that it belongs to where the control node knows traces.
+/// A call and its trace. The trace is omitted if the control node does not support tracing.
 struct Asked {
     call: GatewayCall,
     trace: Option<TraceParent>,
 }
 
 impl Gateway {
-    /// Calls over a link to a control node. `me` is a name that no other caller has.
+    /// Starts a gateway client on a link to a control node. `me` must be unique among callers.
     #[must_use]
     pub fn start(me: Boot, carrier: Arc<dyn Carrier>, spawn: &dyn Spawn) -> Self {
         let (sender, inbox) = mpsc::channel(INBOX_MAX);
@@ -64,7 +66,7 @@ impl Gateway {
         Self(Arc::new(Inner { me, carrier, inbox: sender, last: AtomicU64::new(0) }))
     }
 
-    /// Whether the link is lost, so that every call fails from now on.
+    /// Returns whether the link is lost, after which every call fails.
     #[must_use]
     pub fn is_lost(&self) -> bool {
         self.0.inbox.is_closed()
@@ -100,7 +102,7 @@ impl Gateway {
             return failed(Outcome::NotExecuted(Reason::LinkLost));
         }
         let mut cancel = CancelOnDrop { gateway: self, number: Some(id.sequence) };
-        // A deadline beyond the clock's end never passes; a day is what the other end takes.
+        // Cap the deadline at one day, as the server does, to avoid clock overflow.
         let until = now() + options.deadline.min(Duration::from_secs(24 * 60 * 60)) + DEADLINE_GRACE;
         let answered = timeout_at(until.into(), answer).await;
         if answered.is_ok() {
@@ -135,7 +137,8 @@ impl Gateway {
         Ok(Fetch::new(transfer, stream, Some(first)))
     }
 
-    /// The control node asks elsewhere where that is of any use, so that what comes is its last word.
+    /// Opens a transfer and returns its first frame. The control node does any retrying, so its response is
+    /// final.
     async fn begin(
         &self,
         worker: &NodeId,
@@ -152,7 +155,7 @@ impl Gateway {
     }
 }
 
-/// Cancels a call whose caller goes away before its outcome is there.
+/// A guard that cancels a call if its caller is dropped before the outcome arrives.
 struct CancelOnDrop<'a> {
     gateway: &'a Gateway,
     number: Option<u64>,
@@ -161,13 +164,14 @@ struct CancelOnDrop<'a> {
 impl Drop for CancelOnDrop<'_> {
     fn drop(&mut self) {
         if let Some(number) = self.number {
-            // One that finds the inbox full is left to the deadline.
+            // If the inbox is full, the call ends at its deadline instead.
             let _ = self.gateway.0.inbox.try_send(Input::Cancel(number));
         }
     }
 }
 
-/// Asks over one stream, until the link is lost or the last caller is gone.
+/// The async task that multiplexes a gateway's calls over one stream, until the link is lost or the last
+/// handle is dropped.
 struct Asking {
     carrier: Arc<dyn Carrier>,
     inbox: mpsc::Receiver<Input>,
@@ -179,7 +183,8 @@ impl Asking {
     fn new(carrier: Arc<dyn Carrier>, inbox: mpsc::Receiver<Input>) -> Self {
         let mut streams = Streams::new(Some(Opening::Gateway));
         streams.add_link(carrier.clone());
-        // At once, since the other end waits for the word what it is for: the first call may come much later.
+        // Open the stream now: the server times out waiting for its opening frame, and the first call may
+        // come much later.
         streams.open(carrier.id(), Lane::Request);
         Self { carrier, inbox, streams, waiting: BTreeMap::new() }
     }
@@ -198,7 +203,7 @@ impl Asking {
                 },
             };
             if !goes_on {
-                // A caller that waits learns by its closed channel that the link is lost.
+                // Waiting callers see the lost link as a closed reply channel.
                 return self.carrier.close("the gateway has ended");
             }
         }
@@ -227,7 +232,7 @@ impl Asking {
         }
         let Ok(outcome) = GatewayOutcome::from_frame(frame) else { return false };
         if let Some(reply) = self.waiting.remove(&outcome.number) {
-            // A caller that does not wait any more has said so.
+            // A caller that has stopped waiting has already sent a cancellation.
             let _ = reply.send(outcome);
         }
         true

@@ -1,5 +1,5 @@
-//! Who may ask for what through a gateway: the part of the program that knows its callers decides about each call, and hears how it
-//! has ended.
+//! Authorization of gateway calls. The application supplies a guard that approves each call and is notified
+//! of its result.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -12,73 +12,75 @@ use super::control::ControlService;
 use crate::outcome::{Outcome, Reason};
 use crate::wire::{TaskId, Verb};
 
-/// How many tasks of one program are remembered with their class. What is forgotten is asked for again.
+/// The number of task classes cached per client. An evicted class is looked up again.
 const TASKS_MAX: usize = 1_024;
 
-/// What a program does with a task that runs.
+/// An operation that a gateway client performs on an existing task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum TaskUse {
-    /// It tells the task something.
+    /// The client sends the task a command.
     Command,
-    /// It waits for the task's end, and gets its output.
+    /// The client waits for the task to end and reads its output.
     Output,
-    /// It lets the task stop.
+    /// The client asks the task to stop gracefully.
     Stop,
-    /// It ends the task.
+    /// The client kills the task.
     Kill,
-    /// It sends bytes into the task.
+    /// The client transfers data to the task.
     Send,
-    /// It gets bytes out of the task.
+    /// The client fetches data from the task.
     Fetch,
 }
 
-/// What a program asks for through a gateway.
+/// An operation that a gateway client requests, as presented to a [`GatewayGuard`].
 #[derive(Debug, Clone, Copy)]
 #[non_exhaustive]
 pub enum GatewayUse<'a> {
-    /// A short question to a job class of a worker.
+    /// A request to a job class on a worker.
     #[non_exhaustive]
     Request {
-        /// The class.
+        /// The name of the job class.
         class: &'a str,
-        /// The question, in the words of that class.
+        /// The request, in that class's encoding.
         body: &'a Bytes,
     },
-    /// A new task.
+    /// The start of a new task.
     #[non_exhaustive]
     Start {
-        /// Its class.
+        /// The name of the task's job class.
         class: &'a str,
     },
-    /// Something with a task that runs, or has ended.
+    /// An operation on a running or finished task.
     #[non_exhaustive]
     Task {
-        /// Which one.
+        /// The task that the operation targets.
         task: &'a TaskId,
-        /// Its class, where the guard [wants it](GatewayGuard::wants_classes).
+        /// The name of the task's job class, if the guard [asks for it](GatewayGuard::wants_classes).
         class: Option<&'a str>,
-        /// What.
+        /// The operation to perform on the task.
         how: TaskUse,
     },
 }
 
-/// Hears whether a call was done. A call whose caller goes away, or whose outcome is not known, is dropped without a word.
+/// A callback that receives whether a call succeeded. It is dropped without being called if the caller goes
+/// away or the outcome is unknown.
 pub type Ended = Box<dyn FnOnce(bool) + Send>;
 
-/// Decides about each call of one program.
+/// An authorization check for the calls of one gateway client.
 pub trait GatewayGuard: Send + Sync + 'static {
-    /// Whether [`begin`](Self::begin) has to know the class of a task that runs: a worker is asked for it, once for each task.
+    /// Returns whether [`begin`](Self::begin) needs the class of an existing task. If so, the worker is
+    /// queried for it once per task.
     fn wants_classes(&self) -> bool;
 
-    /// A call is about to begin. What is returned hears how it ends.
+    /// Authorizes a call before it starts. Returns a callback for the call's result.
     ///
     /// # Errors
-    /// Why it must not, and what to do, in the words that the program is told.
+    /// Returns a message for the client that says why the call is denied and what to do.
     fn begin(&self, worker: &NodeId, asked: &GatewayUse<'_>) -> Result<Ended, String>;
 }
 
-/// For programs that may do anything.
+/// A guard that allows every call.
 pub(super) struct AllowAll;
 
 impl GatewayGuard for AllowAll {
@@ -91,7 +93,7 @@ impl GatewayGuard for AllowAll {
     }
 }
 
-/// A guard, and what is known of the tasks that its program has to do with.
+/// A guard with a cache of the classes of its client's tasks.
 pub(super) struct Guarded {
     guard: Arc<dyn GatewayGuard>,
     classes: Mutex<BTreeMap<TaskId, Arc<OnceCell<String>>>>,
@@ -102,7 +104,7 @@ impl Guarded {
         Self { guard, classes: Mutex::default() }
     }
 
-    /// Whether a call may begin. Commands to one task pass in the order in which they have come.
+    /// Authorizes a call. Commands to one task are authorized in arrival order.
     pub(super) async fn begin(
         &self,
         service: &ControlService,
@@ -122,7 +124,7 @@ impl Guarded {
         self.begin_with(service, worker, task, how).await
     }
 
-    /// Whether something may be done with a task.
+    /// Authorizes an operation on an existing task.
     pub(super) async fn begin_with(
         &self,
         service: &ControlService,
@@ -134,7 +136,7 @@ impl Guarded {
             return self.ask(worker, &GatewayUse::Task { task, class: None, how });
         }
         let class = self.class_cell(task);
-        // Those who wait for the answer go on in the order in which they have asked.
+        // Callers that wait for the class lookup resume in arrival order.
         let class = class.get_or_try_init(|| class_of(service, worker, task)).await?;
         self.ask(worker, &GatewayUse::Task { task, class: Some(class), how })
     }
@@ -152,7 +154,7 @@ impl Guarded {
     }
 }
 
-/// The class of a task, as its worker says.
+/// Queries a worker for the class of a task.
 async fn class_of(service: &ControlService, worker: &NodeId, task: &TaskId) -> Result<String, Reason> {
     match service.worker(worker.clone()).task_details(task).await {
         Ok(Some(details)) => Ok(details.class.name.into_owned()),
@@ -161,7 +163,7 @@ async fn class_of(service: &ControlService, worker: &NodeId, task: &TaskId) -> R
     }
 }
 
-/// Tells how a call has ended, where that is known.
+/// Passes a call's result to the guard's callback, unless the outcome is unknown.
 pub(super) fn tell(ended: Ended, outcome: &Outcome) {
     match outcome {
         Outcome::Done(_) => ended(true),

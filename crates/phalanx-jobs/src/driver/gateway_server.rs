@@ -1,7 +1,8 @@
-//! The control node's end of a gateway: calls of programs that are no nodes enter the cluster here. The other end is `gateway`.
+//! The server side of a gateway, where calls from clients that are not nodes enter the cluster. The client
+//! side is in `gateway`.
 //!
-//! A program's call becomes one of this node's own, with its id and its attempts; so a worker remembers this node and not
-//! every program that ever asked. One task serves one stream, and keeps reading while it writes.
+//! The control node makes each call on the client's behalf, with its own call ID and retries, so workers need
+//! to track only control nodes. One async task serves each stream, reading and writing concurrently.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,27 +28,27 @@ use crate::wire::{
     Frame, GatewayCall, GatewayCancel, GatewayOutcome, Kind, Opening, TracedFrame, Verb, rule,
 };
 
-/// How many calls of one program are under way at one time: a person's tool, or a script with many workers.
+/// The maximum number of in-flight calls per client, enough for a script that addresses many workers.
 const CALLS_MAX: usize = 1_024;
 
-/// The longest deadline that is taken over: as for any call of a worker.
+/// The maximum deadline accepted from a client, the same as for any other call.
 const REMAINING_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// How long a stream may take to say what it is for.
+/// How long a new stream may take to send its opening frame.
 const OPENING_TIMEOUT: Duration = Duration::from_secs(5);
 
 type Ended = (u64, Option<Frame>);
 type Written = (Box<dyn FrameSink>, Result<(), CarrierLost>);
 
 impl ControlService {
-    /// Serves one stream that a program which is no node has opened: its calls, or a transfer. The caller that hands the stream over
-    /// has made sure that the program may do anything. Returns when the stream has ended; dropping the future cancels the
-    /// calls on it.
+    /// Serves one stream opened by a client that is not a node, carrying either calls or a transfer. No
+    /// authorization is done, so the caller must have verified that the client has full access. Returns when
+    /// the stream ends. Dropping the future cancels the stream's calls.
     pub async fn serve_gateway(&self, stream: Stream) {
         self.serve_gateway_guarded(stream, Arc::new(AllowAll)).await;
     }
 
-    /// As [`serve_gateway`](Self::serve_gateway), for a program that may do what the guard lets it do.
+    /// Serves a stream like [`serve_gateway`](Self::serve_gateway), allowing only what `guard` authorizes.
     pub async fn serve_gateway_guarded(&self, mut stream: Stream, guard: Arc<dyn GatewayGuard>) {
         let guarded = Guarded::new(guard);
         let opening = match tokio::time::timeout(OPENING_TIMEOUT, stream.source.next()).await {
@@ -66,11 +67,11 @@ impl ControlService {
                 let route = Route { worker, generation, task, transfer, way: Way::From(note) };
                 self.relay_guarded(stream, route, &guarded, TaskUse::Fetch).await;
             }
-            _ => tracing::debug!("a gateway's stream is for nothing that is known"),
+            _ => tracing::debug!("closing a gateway stream with an unknown opening frame"),
         }
     }
 
-    /// Carries a transfer that the guard allows.
+    /// Relays a transfer if the guard authorizes it.
     async fn relay_guarded(&self, stream: Stream, route: Route, guarded: &Guarded, how: TaskUse) {
         match guarded.begin_with(self, &route.worker, &route.task, how).await {
             Ok(ended) => ended(self.relay_anywhere(stream, route).await),
@@ -79,16 +80,16 @@ impl ControlService {
     }
 }
 
-/// The calls of one program.
+/// The in-flight calls of one gateway client.
 struct Calls {
     service: ControlService,
     guarded: Arc<Guarded>,
     under_way: FuturesUnordered<BoxFuture<'static, Ended>>,
     cancels: BTreeMap<u64, AbortHandle>,
-    /// Here while nothing is being written.
+    /// The stream's sending half, or `None` while a write is in progress.
     sink: Option<Box<dyn FrameSink>>,
     writing: FuturesUnordered<BoxFuture<'static, Written>>,
-    /// As many as calls, since each call has one.
+    /// The outcome frames queued for writing, at most one per call.
     waiting: Vec<Frame>,
 }
 
@@ -107,7 +108,7 @@ impl Calls {
 
     async fn serve(mut self, mut source: Box<dyn crate::carrier::FrameSource>) {
         loop {
-            // One that does not read its answers is not read either.
+            // Apply backpressure: stop reading from a client that does not read its replies.
             let reads = self.under_way.len() + self.waiting.len() < 2 * CALLS_MAX;
             tokio::select! {
                 biased;
@@ -142,7 +143,7 @@ impl Calls {
         }));
     }
 
-    /// A frame has come. Says whether it is one that may.
+    /// Handles a frame from the client. Returns `false` if the frame violates the protocol.
     fn handle(&mut self, frame: &Frame) -> bool {
         if frame.kind == Kind::GatewayCancel as u8 {
             let Ok(GatewayCancel { number }) = GatewayCancel::from_frame(frame) else { return false };
@@ -206,8 +207,8 @@ async fn run(
     answer(GatewayOutcome { number, id: called.id, generation: called.generation, outcome: called.outcome })
 }
 
-/// Asks for the end of a task. Half of the time is for the worker, so that as much is left to wait for one that is away: the program
-/// would ask anew, and what was learnt here would be forgotten.
+/// Queries a task's end. The first round uses half of the deadline, which leaves the other half for waiting
+/// on a disconnected worker. Otherwise the client would start a new query and the retry state would be lost.
 async fn ask_for_end(
     service: &ControlService,
     worker: &NodeId,
@@ -231,8 +232,9 @@ async fn ask_for_end(
     }
 }
 
-/// The frame of an answer. One as long as a worker may make it is too long with what is added here, and would end the stream with all
-/// other calls.
+/// Encodes an outcome for the client. A worker's largest reply exceeds the frame limit once the gateway's
+/// fields are added. Such a reply becomes an error, because an oversized frame would close the stream and
+/// fail all other calls.
 fn answer(outcome: GatewayOutcome) -> Frame {
     let frame = outcome.to_frame();
     if rule(frame.kind).is_some_and(|rule| frame.body.len() <= rule.bytes_max) {

@@ -1,4 +1,4 @@
-//! The workers that operators have lately given up, for the calls that wait for them.
+//! The workers that operators recently declared dead, so that calls waiting for them can fail.
 
 use std::collections::VecDeque;
 use std::time::Instant;
@@ -6,10 +6,10 @@ use std::time::Instant;
 use phalanx_base::NodeId;
 use tokio::sync::watch;
 
-/// How many are remembered: a call that waits looks at them each two seconds at the latest.
+/// The number of forgotten workers to remember. A waiting call checks the list at least every two seconds.
 const GIVEN_UP_MAX: usize = 1_024;
 
-/// Who was given up, and when; the latest last.
+/// The workers that operators have declared dead, with the times, oldest first.
 pub(super) struct GivenUp(watch::Sender<VecDeque<(Instant, NodeId)>>);
 
 impl Default for GivenUp {
@@ -28,14 +28,14 @@ impl GivenUp {
         });
     }
 
-    /// Whether a worker was given up since then.
+    /// Returns whether `worker` was declared dead at or after `since`.
     pub(super) fn has(&self, worker: &NodeId, since: Instant) -> bool {
         is_among(&self.0.borrow(), worker, since)
     }
 
-    /// Waits until a worker is given up, or was since then.
+    /// Waits until `worker` has been declared dead at or after `since`.
     pub(super) async fn wait(&self, worker: &NodeId, since: Instant) {
-        // It cannot fail, since the sender is here.
+        // This cannot fail, because `self` holds the sender.
         let _ = self.0.subscribe().wait_for(|workers| is_among(workers, worker, since)).await;
     }
 }

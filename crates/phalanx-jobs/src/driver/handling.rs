@@ -1,4 +1,4 @@
-//! Hands events to the control node's handlers, and keeps their states between batches.
+//! Runs the control node's event handlers and stores their states between batches.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,22 +17,23 @@ use crate::registry::{AnyState, EventHandlers};
 use crate::spans::{EventScopes, Tracer};
 use crate::wire::{ClassId, EventBody, OFFER_STATES_BYTES_MAX, Offer, TaskId, TaskState};
 
-/// A batch that has come back from its handler.
+/// The result of an event handler for one batch.
 pub(super) struct Handled {
     pub(super) worker: NodeId,
     pub(super) generation: Generation,
     pub(super) task: TaskId,
     pub(super) through: u64,
     pub(super) checkpoint: Option<Bytes>,
-    /// The state, unless the task has ended with this batch.
+    /// The handler's state, or `None` if the task ended with this batch.
     pub(super) state: Option<Kept>,
-    /// Which batch of all it was.
+    /// The batch's sequence number within the shard.
     number: u64,
-    /// Where its time is counted, and when its handler got it; `None` without a handler.
+    /// The index of the class's duration histogram and the dispatch time, or `None` if the class has no
+    /// handler.
     timed: Option<(usize, Instant)>,
 }
 
-/// The states of the tasks whose events this shard follows, while no handler has them.
+/// The event handler states of a shard's tasks, stored between batches.
 pub(super) struct States {
     handlers: EventHandlers,
     states: BTreeMap<(NodeId, TaskId), Kept>,
@@ -41,8 +42,8 @@ pub(super) struct States {
     tracer: Option<Arc<dyn Tracer>>,
 }
 
-/// The last batch of each task that a handler has. What an earlier one leaves behind, of a life of the worker's proxy that was
-/// forgotten, is out of date.
+/// The latest batch dispatched for each task. The state from any earlier batch belongs to a forgotten
+/// incarnation of the worker's proxy and is stale.
 #[derive(Debug, Default)]
 struct InHand {
     batches: BTreeMap<(NodeId, TaskId), (Generation, u64)>,
@@ -56,7 +57,7 @@ impl InHand {
         self.count
     }
 
-    /// A handler has returned; whether it had the last batch.
+    /// Records that a handler has returned. Returns whether its batch was the task's latest.
     fn end(&mut self, worker: &NodeId, task: &TaskId, number: u64) -> bool {
         let key = (worker.clone(), task.clone());
         let is_last = self.batches.get(&key).is_some_and(|(_, last)| *last == number);
@@ -66,13 +67,14 @@ impl InHand {
         is_last
     }
 
-    /// Forgets what is in hand of a worker, but for what is followed yet, as the tasks of an earlier boot are until their end.
+    /// Forgets a worker's batches, except for tasks that are still followed, such as those of an earlier boot
+    /// that have not ended yet.
     fn forget(&mut self, worker: &NodeId, follows: impl Fn(Generation, &TaskId) -> bool) {
         self.batches.retain(|(of, task), (generation, _)| of != worker || follows(*generation, task));
     }
 }
 
-/// The state of one task, and whose it is.
+/// The event handler state of one task, with the class that it belongs to.
 pub(super) struct Kept {
     pub(super) class: ClassId,
     pub(super) state: AnyState,
@@ -87,14 +89,14 @@ impl States {
         Self { handlers, states: BTreeMap::new(), in_hand: InHand::default(), durations, tracer }
     }
 
-    /// Adds how long the handlers took.
+    /// Adds the event handlers' durations to `counts`.
     pub(super) fn tell_counts(&self, counts: &mut ControlCounts) {
         for (class, durations) in self.durations.iter() {
             counts.event_handlers.insert(class.to_owned(), durations.clone());
         }
     }
 
-    /// Starts the handler of a batch. Without a handler for its class the batch counts as handled, and is returned.
+    /// Spawns the handler for a batch. If the class has no handler, returns the batch as already handled.
     pub(super) fn handle(
         &mut self,
         batch: Handle,
@@ -139,13 +141,13 @@ impl States {
             let (state, checkpoint) = handler.handle(cx, state, entries, scopes).await;
             let state = (!ended).then_some(Kept { class, state });
             let handled = Handled { checkpoint, state, ..handled };
-            // A shard that has stopped has forgotten its tasks.
+            // A stopped shard no longer tracks its tasks.
             let _ = inbox.send(Input::Handled(handled)).await;
         }));
         None
     }
 
-    /// Keeps the state that a handler has left, for the next one; not where the task is followed no more.
+    /// Stores the state that a handler returned for the next batch, unless the task is no longer followed.
     pub(super) fn take_back(&mut self, handled: &mut Handled, follows: bool) {
         let Handled { worker, task, state, number, timed, .. } = handled;
         if let Some((place, since)) = timed.take()
@@ -159,7 +161,8 @@ impl States {
         }
     }
 
-    /// Adds the states of tasks to an offer, as far as they fit. One that does not begins anew at the next owner.
+    /// Adds the states of `tasks` to a handover offer as far as they fit. The handler of a state that does
+    /// not fit restarts without it at the next owner.
     pub(super) fn add(&self, offer: &mut Offer, tasks: &[TaskId]) {
         let mut room = room_for_states(offer);
         for task in tasks {
@@ -172,7 +175,7 @@ impl States {
                 }
                 _ => tracing::warn!(
                     worker = %offer.worker, %task, class = %kept.class.name,
-                    "the state of an event handler is too large to move: it begins anew at the next owner"
+                    "the state of an event handler is too large to move: the next owner starts without it"
                 ),
             }
         }
@@ -185,7 +188,8 @@ impl States {
     }
 }
 
-/// How many more bytes of states an offer may have. Some that no handler had yet are in it already.
+/// Returns how many more bytes of states fit in `offer`, which may already hold states that no handler has
+/// seen.
 fn room_for_states(offer: &Offer) -> usize {
     let taken = offer.states.iter().map(|state| state.state.len()).sum();
     OFFER_STATES_BYTES_MAX.saturating_sub(taken)

@@ -1,4 +1,4 @@
-//! Asks the handlers of a worker that starts which tasks of its earlier boots go on.
+//! Collects from a starting worker's handlers the tasks that survived from its earlier boots.
 
 use std::time::Duration;
 
@@ -8,13 +8,16 @@ use tokio::time::timeout;
 
 use crate::registry::{AnyKept, JobHandlers};
 
-/// How long a handler may take to name the tasks that it has kept: it looks at a disk. The worker has no owner meanwhile.
+/// How long a handler may take to report its kept tasks, which may require reading the disk. The worker has
+/// no owner during this time.
 pub const KEPT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How much longer all of them may take together: one that blocks its thread stops the clock of the others.
+/// The extra time allowed for all handlers together, because one that blocks its thread also stalls the
+/// others' timeouts.
 const MARGIN: Duration = Duration::from_secs(1);
 
-/// What all handlers have kept. One that does not answer in time keeps none; if one blocks its thread, none does.
+/// Returns the kept tasks of all handlers. A handler that times out keeps no tasks. If one blocks its thread,
+/// no handler keeps any.
 pub(super) async fn kept(jobs: &JobHandlers, spawn: &dyn Spawn) -> Vec<AnyKept> {
     let (answer, answered) = async_channel::bounded(1);
     let asked: Vec<_> = jobs
@@ -23,20 +26,20 @@ pub(super) async fn kept(jobs: &JobHandlers, spawn: &dyn Spawn) -> Vec<AnyKept> 
             let named = timeout(KEPT_TIMEOUT, job.kept()).await;
             named.unwrap_or_else(|_| {
                 let class = job.name().name;
-                tracing::error!(%class, "a handler did not name its kept tasks in time: they are lost");
+                tracing::error!(%class, "a handler did not report its kept tasks in time: they are lost");
                 Vec::new()
             })
         })
         .collect();
     spawn.spawn_user(Box::pin(async move {
         let named: Vec<AnyKept> = join_all(asked).await.into_iter().flatten().collect();
-        // A worker that has given up does not listen.
+        // The worker may have timed out and dropped the receiver.
         let _ = answer.send(named).await;
     }));
     match timeout(KEPT_TIMEOUT + MARGIN, answered.recv()).await {
         Ok(Ok(named)) => named,
         Ok(Err(_)) | Err(_) => {
-            tracing::error!("the handlers did not say which tasks they have kept: those are lost");
+            tracing::error!("the handlers did not report their kept tasks: the tasks are lost");
             Vec::new()
         }
     }

@@ -1,4 +1,4 @@
-//! All workers of a cluster, asked for on any control node: each control node names those that it hosts.
+//! Cluster-wide listing of workers and tasks, which queries each control node for the workers that it hosts.
 
 use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
@@ -12,56 +12,58 @@ use crate::control::MissedWorker;
 use crate::operations::TaskInfo;
 use crate::wire::{ClassId, HostedWorker, Hosting, List, Listed};
 
-/// How long another control node may take for one page.
+/// How long another control node may take to return one page.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How many workers are asked for their tasks at one time.
+/// The number of workers queried for their tasks concurrently.
 const ASKED_AT_ONCE_MAX: usize = 32;
 
-/// One worker of the cluster, as its owner knows it.
+/// A summary of one worker, as reported by its owner.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeSummary {
-    /// Which worker; a control node works too.
+    /// The worker's name. Control nodes are listed as workers too.
     pub node: NodeId,
-    /// Its boot.
+    /// The generation of the worker's current boot.
     pub generation: Generation,
-    /// The control node that hosts its proxy.
+    /// The control node that hosts the worker's proxy.
     pub owner: NodeId,
-    /// Under which fence.
+    /// The fence under which the owner hosts the worker.
     pub fence: Fence,
-    /// How it is.
+    /// The worker's status.
     pub status: NodeStatus,
-    /// How many tasks it runs, as it said up to one heartbeat ago, with those that have started since.
+    /// The number of running tasks in the worker's last report, at most one heartbeat old, plus those started
+    /// since.
     pub tasks: u32,
-    /// What it is labelled with.
+    /// The worker's labels.
     pub labels: Labels,
-    /// The job classes that it runs.
+    /// The job classes that the worker supports.
     pub classes: Vec<ClassId>,
-    /// How full it is, as it said last.
+    /// The worker's most recently reported resource utilization.
     pub usage: Usage,
 }
 
 /// The workers of a cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Nodes {
-    /// Those that a control node hosts, in the order of their names.
+    /// The workers that some control node hosts, sorted by name.
     pub nodes: Vec<NodeSummary>,
-    /// The control nodes that did not answer: what they host is missing.
+    /// The control nodes that did not respond. Their workers are missing from the list.
     pub silent: Vec<NodeId>,
 }
 
 /// The tasks of a cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Tasks {
-    /// Each task that runs, with its worker, in the order of the workers' names and the tasks' ids.
+    /// Each running task with its worker, sorted by worker name and task ID.
     pub tasks: Vec<(NodeId, TaskInfo)>,
-    /// The control nodes and workers that did not answer: what they run is missing.
+    /// The control nodes and workers that did not respond. Their tasks are missing from the list.
     pub silent: Vec<NodeId>,
 }
 
 impl ControlService {
-    /// Every worker that any control node hosts. Control nodes are asked at the same time, each page by page, so that a
-    /// worker which moves meanwhile may be missing; of two that claim to host it the greater fence is right.
+    /// Lists the workers hosted by all control nodes. The nodes are queried concurrently and page by page, so
+    /// a worker that moves meanwhile may be missing. If two nodes claim a worker, the newer boot and then the
+    /// higher fence wins.
     pub async fn nodes(&self) -> Nodes {
         let asked = self.owners().controls().into_iter().map(|control| async move {
             let hosted = self.hosted_by(&control).await;
@@ -80,24 +82,24 @@ impl ControlService {
         Nodes { nodes, silent }
     }
 
-    /// What this node knows of a worker, while it hosts its proxy.
+    /// Returns a worker's summary if this node hosts it.
     pub async fn hosted(&self, worker: &NodeId) -> Option<NodeSummary> {
         let hosted = self.0.local.hosted(worker).await?;
         Some(summary(hosted, self.0.boot.node.clone()))
     }
 
-    /// What this node knows of a worker that it hosted, whose link is lost, and that had not said that it would stop; for as long
-    /// as its proxy is kept, and the worker is not back here.
+    /// Returns the details of a worker that this node hosted and that disconnected without leaving
+    /// gracefully. Returns `None` once the worker reconnects here or its proxy expires.
     pub async fn missed(&self, worker: &NodeId) -> Option<MissedWorker> {
         self.0.local.missed(worker).await
     }
 
-    /// Whether this node has a link to a worker, be it to serve it or to send it on.
+    /// Returns whether this node has a link to `worker`, either to host it or to redirect it.
     pub async fn is_linked(&self, worker: &NodeId) -> bool {
         matches!(self.0.local.hosting(worker).await, Hosting::Hosted { .. } | Hosting::Between)
     }
 
-    /// Every task that runs on a worker which any control node hosts.
+    /// Lists the running tasks of all hosted workers in the cluster.
     pub async fn tasks(&self) -> Tasks {
         let Nodes { nodes, mut silent } = self.nodes().await;
         let asked = nodes.into_iter().map(|node| async move {
@@ -140,9 +142,9 @@ impl ControlService {
     }
 }
 
-/// Each worker once, as the control node knows it that is right, and in the order of their names.
+/// Sorts the workers by name and keeps only the newest entry for each.
 fn keep_newest(nodes: &mut Vec<NodeSummary>) {
-    // What each control node has told is in order, which this finds out: thousands of them are merged, not sorted.
+    // Each control node's list is already sorted, so the stable sort merely merges them.
     nodes.sort_by(|one, other| {
         let newest_first = || (other.generation, other.fence).cmp(&(one.generation, one.fence));
         one.node.cmp(&other.node).then_with(newest_first)

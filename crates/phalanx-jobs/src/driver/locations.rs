@@ -1,13 +1,13 @@
-//! Where a control node has last found the workers that it calls.
+//! A control node's cache of the locations of the workers that it calls.
 
 use std::collections::BTreeMap;
 
 use phalanx_base::{Generation, NodeId};
 
-/// How many locations a node remembers. Beyond it the cache starts anew: a miss costs one question.
+/// The maximum number of cached locations. A full cache is cleared, since a miss costs only one lookup.
 const LOCATIONS_MAX: usize = 65_536;
 
-/// Who was last seen to host a worker, and the worker's boot then.
+/// A cache of each worker's last known host and generation.
 #[derive(Debug, Default)]
 pub(super) struct Locations(BTreeMap<NodeId, (NodeId, Generation)>);
 

@@ -1,4 +1,5 @@
-//! Which control node hosts a worker: the last one that did, else the ones that the directory and placement name, else all are asked.
+//! Finds the control node that hosts a worker: first in the cache, then through the directory and placement,
+//! and finally by querying all control nodes.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -13,16 +14,16 @@ use super::peers;
 use crate::outcome::Reason;
 use crate::wire::Hosting;
 
-/// How long another control node may take to say whether it hosts a worker.
+/// How long another control node may take to report whether it hosts a worker.
 const LOCATE_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl ControlService {
-    /// What [`locate`](Self::locate) would say at once, as it does most of the time.
+    /// Returns the worker's cached location: the fast path of [`locate`](Self::locate).
     pub(super) fn known_location(&self, worker: &NodeId) -> Option<(NodeId, Generation)> {
         self.cached_location(worker).filter(|_| !self.0.peers.is_closed())
     }
 
-    /// As [`locate`](Self::locate), until then.
+    /// Runs [`locate`](Self::locate) with the deadline `until`.
     pub(super) async fn locate_by(
         &self,
         until: Instant,
@@ -33,9 +34,9 @@ impl ControlService {
         located.unwrap_or(Err(Reason::DeadlineExceeded))
     }
 
-    /// Who hosts the proxy of a worker, and the worker's boot. Whom the directory names is asked first, unless it is the one
-    /// that was `tried` and could not serve; then the one that placement names; then all of them: a proxy may be on its way, or where
-    /// a standby took it.
+    /// Returns the control node that hosts a worker, and the worker's generation. Queries the node in the
+    /// directory first, unless it was `tried` and failed, then the acting owner, and then all others, because
+    /// the worker may be moving or may have failed over to a standby.
     pub(super) async fn locate(
         &self,
         worker: &NodeId,
@@ -50,7 +51,7 @@ impl ControlService {
         let owners = self.owners();
         let Some(acting) = owners.acting(worker) else { return Err(Reason::NotHosted) };
         let named = self.0.directory.location(worker).filter(|named| {
-            // One that is down would not answer, and the time that takes is the caller's.
+            // Skip a node that is down, because waiting for it would use up the caller's time.
             Some(named) != tried && *named != acting.node && !owners.is_down(named)
         });
         let mut answers = Vec::new();
@@ -65,14 +66,14 @@ impl ControlService {
         self.locate_anywhere(worker, &owners.controls(), answers).await
     }
 
-    /// Asks all that are not among those that have `answered`, the last of which is the acting owner.
+    /// Queries all control nodes that are not in `queried`, whose last entry is the acting owner.
     async fn locate_anywhere(
         &self,
         worker: &NodeId,
         controls: &[NodeId],
         answered: Vec<(Option<Hosting>, NodeId)>,
     ) -> Result<(NodeId, Generation), Reason> {
-        // The node that should host it and has lost it says enough.
+        // If the acting owner has lost the worker, unreachable nodes do not matter.
         let lost = answered.last().is_some_and(|(answer, _)| *answer == Some(Hosting::NotConnected));
         let others = controls.iter().filter(|control| answered.iter().all(|(_, asked)| asked != *control));
         let asked =
@@ -87,7 +88,7 @@ impl ControlService {
             Some((Some(Hosting::Between), _)) => return Err(Reason::NotHosted),
             _ => {}
         }
-        // While a node is silent, it is not known where the worker is not; the acting owner is named first.
+        // An unreachable node might host the worker. Report the acting owner in preference to others.
         if let Some((_, silent)) = answers.iter().rev().find(|(answer, _)| answer.is_none() && !lost) {
             return Err(Reason::OwnerUnreachable(silent.clone()));
         }
@@ -98,17 +99,19 @@ impl ControlService {
         }
     }
 
-    /// Which control node hosts the proxy of a worker now. All are asked where neither the directory nor placement is right.
+    /// Returns the control node that currently hosts a worker, bypassing the cache. Queries all control nodes
+    /// if both the directory and placement are wrong.
     ///
     /// # Errors
-    /// [`Reason::NotConnected`] where one of them has lost the worker, [`Reason::NotFound`] where none knows it. Any other reason
-    /// says that it cannot be known, as while one of them does not answer, or the worker moves.
+    /// Returns [`Reason::NotConnected`] if a control node has lost the worker, or [`Reason::NotFound`] if
+    /// none knows it. Any other reason means that the host cannot be determined, for example because a node
+    /// is unreachable or the worker is moving.
     pub async fn host_of(&self, worker: &NodeId) -> Result<NodeId, Reason> {
         self.cache_location(worker, None);
         self.locate(worker, None).await.map(|(host, _)| host)
     }
 
-    /// What a control node knows of a worker; `None` when it does not answer.
+    /// Queries whether `control` hosts a worker. Returns `None` if it does not respond.
     async fn hosting(&self, control: &NodeId, worker: &NodeId) -> Option<Hosting> {
         if *control == self.0.boot.node {
             return Some(self.0.local.hosting(worker).await);

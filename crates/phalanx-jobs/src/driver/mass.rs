@@ -1,14 +1,15 @@
-//! Adds up what the shards have lost, and tells the subscribers when it is a mass failure.
+//! Sums the shards' loss counts and notifies subscribers of a mass failure.
 
 use tokio::sync::{broadcast, watch};
 
 use super::worker_change::WorkerChange;
 use crate::control::{LossCounts, MassChange, MassFailure};
 
-/// The counts of each shard: the last ones only, so that none is too slow for another.
+/// The latest loss counts of each shard. A watch channel keeps only the newest values, so no shard waits for
+/// the reader.
 pub(super) type ShardLosses = watch::Sender<Vec<LossCounts>>;
 
-/// Follows the counts for as long as a shard runs.
+/// Watches the loss counts for mass failures until all shards have stopped.
 pub(super) async fn follow(
     mut losses: watch::Receiver<Vec<LossCounts>>,
     changes: broadcast::WeakSender<WorkerChange>,
@@ -34,7 +35,7 @@ pub(super) async fn follow(
             }
         };
         if let Some(changes) = changes.upgrade() {
-            // There may be no listener.
+            // There may be no subscribers.
             let _ = changes.send(change);
         }
     }

@@ -1,7 +1,8 @@
-//! The drivers: thin async shells around the cores, on tokio.
+//! The I/O drivers: thin tokio wrappers around the cores.
 //!
-//! [`WorkerService`] runs a [`WorkerCore`](crate::WorkerCore), [`ControlService`] runs shards of proxies, the calls between
-//! control nodes, and the calls of this node's users. One task owns each core; all others have a bounded inbox.
+//! [`WorkerService`] runs a [`WorkerCore`](crate::WorkerCore). [`ControlService`] runs the shards of proxies,
+//! the calls between control nodes, and the application's calls on this node. Each core is owned by one async
+//! task, which others reach through a bounded inbox.
 
 mod alarm;
 mod builtin_classes;
@@ -67,14 +68,14 @@ pub use worker_info::WorkerInfo;
 
 use std::time::Instant;
 
-/// The clock of all drivers: tokio's, so that a test can pause it.
+/// Returns the current time from tokio's clock, which tests can pause.
 fn now() -> Instant {
     tokio::time::Instant::now().into_std()
 }
 
-/// How many messages wait in the inbox of a driver: as many as it handles in a few milliseconds.
+/// The capacity of an I/O driver's inbox: about as many messages as it handles in a few milliseconds.
 const INBOX_MAX: usize = 1_024;
 
-/// How many messages a driver takes from each source before others have their turn: so many small ones share a packet or two,
-/// and while the next ones are taken, the other end is at work on these.
+/// The number of messages that an I/O driver takes from one source before serving the others. This many small
+/// messages fit in a packet or two, and the peer processes them while the next burst is collected.
 const BURST_MAX: usize = 32;

@@ -1,4 +1,4 @@
-//! What a worker's driver tells its observer of what the core decides.
+//! Translation of a worker core's events into observations for its [`Observer`].
 
 use phalanx_base::Boot;
 
@@ -6,7 +6,7 @@ use crate::observe::{Observation, Observer};
 use crate::wire::TaskId;
 use crate::worker::WorkerEvent;
 
-/// Tells it, where there is something to tell.
+/// Reports `event` to the observer if it corresponds to an [`Observation`].
 pub(super) fn observe(observer: &dyn Observer, worker: &Boot, event: &WorkerEvent) {
     observer.observe(match event {
         WorkerEvent::Owned { owner: control, fence, given, .. } => {

@@ -1,10 +1,10 @@
-//! What is said of a built-in operation that has failed.
+//! The error type of built-in operations.
 
 use crate::class::Nothing;
 use crate::outcome::{CallError, Reason};
 
-/// Why a built-in operation has no answer.
+/// An error from a built-in operation on a worker.
 pub type OperationError = CallError<Nothing>;
 
-/// An answer of the wrong kind comes from a worker that does not speak this version.
+/// The error for a reply of the wrong kind, which indicates a worker of an incompatible version.
 pub(super) const UNEXPECTED: OperationError = CallError::Unknown(Reason::Malformed);

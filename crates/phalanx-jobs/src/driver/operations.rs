@@ -1,4 +1,4 @@
-//! The worker's half of the built-in operations, and the methods of a worker's handle that ask for them.
+//! The worker's implementation of the built-in operations, and the [`WorkerHandle`] methods that call them.
 
 use std::time::Duration;
 
@@ -25,17 +25,17 @@ use crate::wire::{CallId, TaskId};
 use crate::worker::WorkerCore;
 use crate::worker_drain::DrainKind;
 
-/// What the driver is asked for.
+/// A built-in operation sent to the worker's I/O driver.
 pub(super) struct Asked {
     pub(super) operation: Operation,
-    /// The call that it came with; `None` where this node asks itself.
+    /// The call that requested the operation, or `None` if this node requested it itself.
     pub(super) call: Option<CallId>,
     pub(super) reply: oneshot::Sender<OperationReply>,
 }
 
-/// Hands operations to the driver, which alone has the worker's state.
+/// A handler that passes operations to the I/O driver, which owns the worker's state.
 pub(super) struct OperationsHandler {
-    /// Weak, since the driver holds the handlers.
+    /// The driver's inbox. The reference is weak because the driver owns the handlers.
     pub(super) inbox: mpsc::WeakSender<Input>,
 }
 
@@ -43,7 +43,7 @@ impl JobHandler<Operations> for OperationsHandler {
     async fn request(&self, cx: RequestContext, operation: Operation) -> Result<OperationReply, Nothing> {
         let (reply, answer) = oneshot::channel();
         if let Some(inbox) = self.inbox.upgrade() {
-            // One that has stopped drops the question, and so the answer.
+            // A stopped driver drops the request, which closes the reply channel.
             let call = Some(cx.call.clone());
             let _ = inbox.send(Input::Operation(Asked { operation, call, reply })).await;
         }
@@ -54,10 +54,11 @@ impl JobHandler<Operations> for OperationsHandler {
     }
 }
 
-/// The longest time that a stopping worker may give its tasks: bounds what a caller can pin.
+/// The maximum grace period that a stopping worker gives its tasks, which bounds how long a caller can tie it
+/// up.
 pub(super) const STOP_GRACE_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// Does what an operation asks for.
+/// Applies an operation to the worker's core and returns the reply.
 pub(super) fn operate(core: &mut WorkerCore, operation: Operation) -> OperationReply {
     match operation {
         Operation::Info => OperationReply::Info(NodeInfo {
@@ -105,10 +106,11 @@ fn is_after(task: &TaskId, after: Option<&TaskId>) -> bool {
     after.is_none_or(|after| task > after)
 }
 
-/// What one worker can list: as many tasks as it has logs of, each with the longest program and what else is said of it.
+/// The maximum size in bytes of one worker's task list: one entry per event log, each with the longest
+/// program and texts.
 const LISTED_BYTES_MAX: usize = LOGS_MAX * (PROGRAM_BYTES_MAX + 2 * REASON_TEXT_BYTES_MAX);
 
-/// A list of a worker's that is asked for page by page.
+/// An accumulator for a worker's paginated list, with limits on its size.
 pub(super) struct Pages<T> {
     pub(super) all: Vec<T>,
     bytes: usize,
@@ -121,15 +123,15 @@ impl<T> Default for Pages<T> {
 }
 
 impl<T: Serialize> Pages<T> {
-    /// Adds a page, and says whether another one is to be asked for. A worker cannot have more tasks than logs of them: one that goes on with
-    /// its pages has something else in mind.
+    /// Appends a page and returns whether to request another. Fails if the list outgrows what a worker can
+    /// have, which indicates a misbehaving worker.
     pub(super) fn take(&mut self, page: Vec<T>, more: bool) -> Result<bool, OperationError> {
         self.bytes += encoded_bytes(&page);
         if self.all.len() + page.len() > 2 * LOGS_MAX || self.bytes > LISTED_BYTES_MAX {
             tracing::warn!(
                 tasks = self.all.len(),
                 bytes = self.bytes,
-                "a worker lists more than it can have: it is asked no further"
+                "a worker lists more tasks than it can have: no further pages are requested"
             );
             return Err(UNEXPECTED);
         }
@@ -158,10 +160,11 @@ impl WorkerHandle {
         }
     }
 
-    /// Who the worker is, how it is, and what it runs. Dropping the future cancels the question.
+    /// Returns the worker's identity, status, labels, job classes and version. Dropping the future cancels
+    /// the request.
     ///
     /// # Errors
-    /// [`CallError`] says why there is no answer; nothing has changed.
+    /// Returns a [`CallError`] if the request gets no reply. The request has no side effects.
     pub async fn info(&self) -> Result<NodeInfo, OperationError> {
         match self.operate(Operation::Info).await? {
             OperationReply::Info(info) => Ok(info),
@@ -169,19 +172,19 @@ impl WorkerHandle {
         }
     }
 
-    /// How the worker is, as it says itself. Dropping the future cancels the question.
+    /// Queries the worker for its current status. Dropping the future cancels the request.
     ///
     /// # Errors
-    /// As [`info`](Self::info).
+    /// Fails like [`info`](Self::info).
     pub async fn status(&self) -> Result<NodeStatus, OperationError> {
         self.status_after(Operation::Status).await
     }
 
-    /// The tasks of the worker that have not ended, in the order of their ids; asked page by page, so that a task which
-    /// starts or ends meanwhile may be missing or named.
+    /// Lists the worker's unfinished tasks, sorted by ID. The list is fetched page by page, so a task that
+    /// starts or ends meanwhile may or may not be included.
     ///
     /// # Errors
-    /// As [`info`](Self::info).
+    /// Fails like [`info`](Self::info).
     pub async fn tasks(&self) -> Result<Vec<TaskInfo>, OperationError> {
         let mut pages = Pages::<TaskInfo>::default();
         loop {
@@ -197,11 +200,11 @@ impl WorkerHandle {
         }
     }
 
-    /// The ended tasks that the worker keeps, in the order of their ids: how each ended, and when. Asked page by page, as
-    /// [`tasks`](Self::tasks) is.
+    /// Lists the finished tasks that the worker still remembers, sorted by ID, with how and when each ended.
+    /// The list is paginated like that of [`tasks`](Self::tasks).
     ///
     /// # Errors
-    /// As [`info`](Self::info).
+    /// Fails like [`info`](Self::info).
     pub async fn ended_tasks(&self) -> Result<Vec<EndedTask>, OperationError> {
         let mut pages = Pages::<EndedTask>::default();
         loop {
@@ -217,11 +220,11 @@ impl WorkerHandle {
         }
     }
 
-    /// All that the worker knows of a task, the last lines that it has logged among it; also of one that has ended, while
-    /// the worker keeps it. `None` where it has no such task (any more).
+    /// Returns the details of a running or finished task, including its last log lines. Returns `None` if the
+    /// worker does not know the task or no longer remembers it.
     ///
     /// # Errors
-    /// As [`info`](Self::info).
+    /// Fails like [`info`](Self::info).
     pub async fn task_details(&self, task: &TaskId) -> Result<Option<TaskDetails>, OperationError> {
         match self.operate(Operation::Task { task: task.clone() }).await? {
             OperationReply::Task(details) => Ok(details),
@@ -229,65 +232,68 @@ impl WorkerHandle {
         }
     }
 
-    /// What the worker is labelled with.
+    /// Returns the worker's labels.
     ///
     /// # Errors
-    /// As [`info`](Self::info).
+    /// Fails like [`info`](Self::info).
     pub async fn labels(&self) -> Result<Labels, OperationError> {
         self.labels_after(Operation::Labels).await
     }
 
-    /// Labels the worker anew, until it starts again. Its owner learns of it at once.
+    /// Replaces the worker's labels until it restarts. Its owner is notified immediately.
     ///
     /// # Errors
-    /// [`CallError`] says whether it may have happened.
+    /// Returns a [`CallError`] that indicates whether the change may have been applied.
     pub async fn set_labels(&self, labels: Labels) -> Result<(), OperationError> {
         self.labels_after(Operation::SetLabels(labels)).await.map(drop)
     }
 
-    /// Lets the worker take tasks again, whatever it was before. Returns how it is then.
+    /// Makes the worker accept tasks again, regardless of its previous state. Returns its new status.
     ///
     /// # Errors
-    /// [`CallError`] says whether it may have happened.
+    /// Returns a [`CallError`] that indicates whether the change may have been applied.
     pub async fn take_tasks(&self) -> Result<NodeStatus, OperationError> {
         self.status_after(Operation::Ready).await
     }
 
-    /// The former name of [`take_tasks`](Self::take_tasks).
+    /// A deprecated alias of [`take_tasks`](Self::take_tasks).
     ///
     /// # Errors
-    /// As [`take_tasks`](Self::take_tasks).
+    /// Fails like [`take_tasks`](Self::take_tasks).
     #[deprecated(
         since = "0.1.3",
-        note = "it does not wait until the worker is ready: it is called `take_tasks`"
+        note = "renamed to `take_tasks`, because it does not wait until the worker is ready"
     )]
     pub async fn ready(&self) -> Result<NodeStatus, OperationError> {
         self.take_tasks().await
     }
 
-    /// Lets the worker take no new task; those that run go on, and requests are answered. Returns how it is then.
+    /// Makes the worker stop accepting new tasks. Running tasks continue and requests are still served.
+    /// Returns the worker's new status.
     ///
     /// # Errors
-    /// [`CallError`] says whether it may have happened.
+    /// Returns a [`CallError`] that indicates whether the change may have been applied.
     pub async fn standby(&self) -> Result<NodeStatus, OperationError> {
         self.status_after(Operation::Standby).await
     }
 
-    /// Empties the worker: it takes no new task, and the label [`Labels::DRAINING`] tells supervisors to start its tasks of jobs
-    /// elsewhere. Those end here once the new ones run; other tasks go on. [`take_tasks`](Self::take_tasks) removes the label, and lets the
-    /// worker take tasks again. Returns how it is then.
+    /// Drains the worker and returns its new status. The worker accepts no new tasks, and the
+    /// [`Labels::DRAINING`] label makes job supervisors start its job instances elsewhere. Those instances
+    /// stop here once their replacements run, and other tasks continue. [`take_tasks`](Self::take_tasks)
+    /// removes the label and ends the drain.
     ///
     /// # Errors
-    /// [`CallError`] says whether it may have happened; [`Reason::TooLarge`] that there is no room for the label.
+    /// Returns a [`CallError`] that indicates whether the change may have been applied. [`Reason::TooLarge`]
+    /// means that the drain label would exceed the label limits.
     pub async fn drain(&self) -> Result<NodeStatus, OperationError> {
         self.drain_as(DrainKind::UntilRestart).await?.ok_or(UNEXPECTED)
     }
 
-    /// Like [`drain`](Self::drain), with a kind. Returns `None`, and leaves the worker as it was, if the drain was to be persisted and
-    /// the worker did not store it.
+    /// Drains the worker like [`drain`](Self::drain), with the given kind. Returns `None` and leaves the
+    /// worker unchanged if a persistent drain was requested and the worker did not store it.
     ///
     /// # Errors
-    /// As [`drain`](Self::drain).
+    /// Fails like [`drain`](Self::drain).
     #[doc(hidden)]
     pub async fn drain_as(&self, kind: DrainKind) -> Result<Option<NodeStatus>, OperationError> {
         let before = self.labels().await?;
@@ -309,31 +315,34 @@ impl WorkerHandle {
         self.standby().await.map(Some)
     }
 
-    /// Lets the worker take no new task and tells each that runs to stop; what has not ended after `grace` is ended. It is
-    /// `Stopping` until then and `Stopped` after, and answers requests all the time. Returns how it is at once, without
-    /// waiting for the tasks; [`stop_progress`](Self::stop_progress) says how far it is.
+    /// Makes the worker stop accepting tasks and asks each running task to stop. Tasks still running after
+    /// `grace` are killed. The worker is `Stopping` until its tasks have ended and `Stopped` afterward, and
+    /// serves requests throughout.
+    ///
+    /// Returns the new status without waiting for the tasks. Use [`stop_progress`](Self::stop_progress) to
+    /// follow them.
     ///
     /// # Errors
-    /// [`CallError`] says whether it may have happened.
+    /// Returns a [`CallError`] that indicates whether the change may have been applied.
     pub async fn stop_tasks(&self, grace: Duration) -> Result<NodeStatus, OperationError> {
         let grace_ms = u64::try_from(grace.as_millis()).unwrap_or(u64::MAX);
         self.status_after(Operation::Stop { grace_ms }).await
     }
 
-    /// The former name of [`stop_tasks`](Self::stop_tasks).
+    /// A deprecated alias of [`stop_tasks`](Self::stop_tasks).
     ///
     /// # Errors
-    /// As [`stop_tasks`](Self::stop_tasks).
-    #[deprecated(since = "0.1.3", note = "it does not stop the worker: it is called `stop_tasks`")]
+    /// Fails like [`stop_tasks`](Self::stop_tasks).
+    #[deprecated(since = "0.1.3", note = "renamed to `stop_tasks`, because it does not stop the worker")]
     pub async fn stop(&self, grace: Duration) -> Result<NodeStatus, OperationError> {
         self.stop_tasks(grace).await
     }
 
-    /// How far the worker is with stopping: which tasks still run, whether each was told to stop, and when it is ended.
-    /// Dropping the future cancels the question.
+    /// Returns the progress of a stopping worker: which tasks still run, whether each was asked to stop, and
+    /// when it will be killed. Dropping the future cancels the request.
     ///
     /// # Errors
-    /// As [`info`](Self::info); a worker of an earlier version does not know the question.
+    /// Fails like [`info`](Self::info). Workers of older versions do not support this request.
     pub async fn stop_progress(&self) -> Result<StopProgress, OperationError> {
         match self.operate(Operation::Stopping).await? {
             OperationReply::Stopping(progress) => Ok(progress),

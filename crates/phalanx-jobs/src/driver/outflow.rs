@@ -1,4 +1,5 @@
-//! The worker's end of a transfer from a task: it counts and hashes what the task sends, and hears what has arrived.
+//! The worker's side of a transfer from a task: it sends and hashes the task's data, then checks the reader's
+//! receipt.
 
 use async_channel::Receiver;
 
@@ -7,13 +8,15 @@ use crate::outcome::Reason;
 use crate::transfer::{Leaving, Outflow, TransferError};
 use crate::wire::{Chunk, Frame, Receipt, TransferEnd, TransferReply};
 
-/// Carries one transfer from a task, or says why not. Returns how many bytes have arrived, if all have.
+/// Serves one transfer from a task, or sends the reason for refusing it. Returns the number of bytes
+/// delivered if the transfer completes.
 pub(super) async fn serve(mut stream: Stream, taken: Result<Outflow, Reason>) -> Option<u64> {
     match taken {
         Ok(Outflow { leaving, ended }) => {
             let result = carry(&mut stream, &leaving).await;
             let bytes = result.as_ref().ok().map(|receipt| receipt.bytes);
-            // A task that is gone, or does not wait, needs no word; one that sends finds it before its queue is closed.
+            // The task may be gone or not waiting. A task that is still sending gets the result before its
+            // queue closes.
             let _ = ended.try_send(result);
             bytes
         }
@@ -25,7 +28,7 @@ pub(super) async fn serve(mut stream: Stream, taken: Result<Outflow, Reason>) ->
     }
 }
 
-/// A word of the reader that comes early ends the sending.
+/// Sends the task's data and waits for the reader's reply. An early reply aborts the transfer.
 async fn carry(stream: &mut Stream, leaving: &Receiver<Leaving>) -> Result<Receipt, TransferError> {
     let Stream { sink, source } = stream;
     let sending = send_pieces(sink.as_mut(), leaving);
@@ -37,14 +40,14 @@ async fn carry(stream: &mut Stream, leaving: &Receiver<Leaving>) -> Result<Recei
         early = &mut word => heard(early, None),
         sent = &mut sending => match sent {
             Ok(receipt) => heard(word.await, Some(&receipt)),
-            // A reader that stops reading has said why; that word may still be on its way.
+            // A reader that stops reading sends a reason, which may still be in flight.
             Err(TransferError::LinkLost) => heard(word.await, None),
             Err(error) => Err(error),
         },
     }
 }
 
-/// What the reader's word means, after all has been sent or before.
+/// Interprets the reader's reply. `sent` is the receipt for the data, or `None` if not all of it was sent.
 fn heard(word: Result<Option<Frame>, CarrierLost>, sent: Option<&Receipt>) -> Result<Receipt, TransferError> {
     let frame = match word {
         Ok(Some(frame)) => frame,

@@ -1,4 +1,4 @@
-//! The workers that a node hosts, a page at a time.
+//! Pagination of the workers that a node hosts.
 
 use phalanx_base::NodeId;
 use postcard::ser_flavors::Size;
@@ -7,13 +7,13 @@ use serde::Serialize;
 use crate::control::ShardCore;
 use crate::wire::{HostedWorker, PAGE_BYTES_MAX};
 
-/// One page of a shard: its workers after a name.
+/// One page of a shard's workers, starting after a given name.
 #[derive(Debug, Default)]
 pub(super) struct ShardPage {
     workers: Vec<HostedWorker>,
-    /// How many they are in a message.
+    /// The encoded size of the workers in bytes.
     bytes: usize,
-    /// Whether more follow.
+    /// Whether the shard has more workers after this page.
     more: bool,
 }
 
@@ -35,12 +35,13 @@ impl ShardPage {
     }
 }
 
-/// How many bytes a value takes in a message. They are counted, not written.
+/// Returns the encoded size of `value` in bytes, without allocating.
 pub(super) fn encoded_bytes(value: &impl Serialize) -> usize {
     postcard::serialize_with_flavor(value, Size::default()).unwrap_or_default()
 }
 
-/// One page of several: up to the name where the first of them breaks off, and as many bytes as a page may have.
+/// Merges the shards' pages into one, and returns whether more workers follow. The result ends at the
+/// earliest last name of any incomplete page, or at the page size limit.
 pub(super) fn join_pages(pages: Vec<ShardPage>) -> (Vec<HostedWorker>, bool) {
     let known_to =
         |page: &ShardPage| page.workers.last().filter(|_| page.more).map(|last| last.worker.clone());
@@ -48,7 +49,7 @@ pub(super) fn join_pages(pages: Vec<ShardPage>) -> (Vec<HostedWorker>, bool) {
     let all_bytes: usize = pages.iter().map(|page| page.bytes).sum();
     let mut more = end.is_some();
     let mut joined: Vec<HostedWorker> = pages.into_iter().flat_map(|page| page.workers).collect();
-    // Each page is in order, which this finds out.
+    // Each page is already sorted, so the stable sort merely merges them.
     joined.sort_by(|a, b| a.worker.cmp(&b.worker));
     if let Some(end) = end {
         joined.retain(|hosted| hosted.worker <= end);

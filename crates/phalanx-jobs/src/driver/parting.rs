@@ -1,4 +1,4 @@
-//! A worker that shuts down does not go before those who keep jobs running have heard how its tasks have ended.
+//! Delays a worker's shutdown until the job supervisors have received the results of its tasks.
 
 use std::collections::BTreeMap;
 
@@ -13,38 +13,39 @@ use crate::tasks::END_HEARD_MAX;
 use crate::wire::{CallId, TaskId};
 use crate::worker::WorkerCore;
 
-/// Who waits for that, and what is on its way.
+/// The shutdown waiters, and the task results that are still being sent.
 #[derive(Default)]
 pub(super) struct Parting {
-    /// The answers about ended tasks that the worker has not sent yet, by the calls that asked for them.
+    /// The unsent replies about finished tasks, by the call that requested each.
     answers: BTreeMap<CallId, TaskId>,
     waiting: Vec<oneshot::Sender<()>>,
 }
 
 impl Parting {
-    /// Tell this one.
+    /// Registers a waiter to notify once all task results are delivered.
     pub(super) fn wait(&mut self, heard: oneshot::Sender<()>) {
         self.waiting.push(heard);
     }
 
-    /// A call will be answered so.
+    /// Records that `reply` is about to be sent, if it reports a task's end.
     pub(super) fn handle_reply(&mut self, call: Option<CallId>, reply: &OperationReply) {
         if let OperationReply::Task(Some(TaskDetails { task, end: Some(_), .. })) = reply {
             self.answers.extend(call.map(|call| (call, task.clone())));
         }
     }
 
-    /// A call was answered, or was ended before. Returns the task that the answer is about, if it tells of an end.
+    /// Records that a call has been answered or has ended otherwise. Returns the task whose end its reply
+    /// reports, if any.
     pub(super) fn handle_end(&mut self, call: &CallId) -> Option<TaskId> {
         self.answers.remove(call)
     }
 
-    /// Tells those who wait, once everything is heard.
+    /// Notifies the waiters if all task results have been delivered.
     pub(super) fn tell(&mut self, core: &WorkerCore, streams: &mut Streams) {
         if self.waiting.is_empty() || !core.are_ends_heard(now()) {
             return;
         }
-        // They may close the links at once, on another thread.
+        // Flush first, because a waiter may close the links immediately from another thread.
         streams.flush();
         for heard in self.waiting.drain(..) {
             let _ = heard.send(());
@@ -53,12 +54,12 @@ impl Parting {
 }
 
 impl WorkerService {
-    /// Waits until those who keep jobs running have heard how the tasks of this worker have ended, for
-    /// [`END_HEARD_MAX`](crate::END_HEARD_MAX) at most: for a worker that has stopped, before it goes. Cancellation safe.
+    /// Waits up to [`END_HEARD_MAX`](crate::END_HEARD_MAX) for the job supervisors to receive the results of
+    /// this worker's tasks. Call this on a stopped worker before it exits. Cancellation safe.
     pub async fn ends_heard(&self) {
         let (heard, is_heard) = oneshot::channel();
         self.tell(Input::Parting(heard)).await;
-        // An error says that the worker has stopped altogether.
+        // An error means that the worker's driver has already stopped.
         let _ = timeout(END_HEARD_MAX, is_heard).await;
     }
 }

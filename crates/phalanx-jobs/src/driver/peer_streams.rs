@@ -1,4 +1,5 @@
-//! What becomes of a stream that a peer has opened: its first frame says what it is for, and the table who may.
+//! Dispatch of streams opened by a peer. The first frame states a stream's purpose, which must be allowed for
+//! the peer's role and the lane.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,33 +15,33 @@ use super::worker::{WorkerService, WorkerTransfer};
 use crate::carrier::{Carrier, Stream};
 use crate::wire::{Frame, Opening, RELAYS_SINCE, RelayHeader};
 
-/// How long a stream may take to say what it is for.
+/// How long a new stream may take to send its opening frame.
 const OPENING_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What has become of a stream.
+/// The result of accepting a stream from a peer.
 pub enum Accepted {
-    /// A service has it.
+    /// The stream was passed to the worker or control service.
     Taken,
-    /// It carries membership's messages, which are for the caller.
+    /// The stream carries membership gossip, which the caller must handle.
     Gossip(GossipStream),
-    /// It carries news, which are for the caller.
+    /// The stream carries broadcast news, which the caller must handle.
     News(NewsStream),
-    /// It carries what control nodes know, which is for the caller.
+    /// The stream carries control node metadata, which the caller must handle.
     Metadata(MetadataStream),
-    /// The peer must not open such a stream, or did not say what it is for: the link is of no use.
+    /// The peer may not open such a stream, or sent no valid opening frame. The caller should close the link.
     Refused,
 }
 
-/// A stream of membership's messages.
+/// A stream of membership gossip messages.
 pub struct GossipStream(pub Stream);
 
-/// A stream of news.
+/// A stream of the news that a control node broadcasts.
 pub struct NewsStream(pub Stream);
 
-/// A stream of what control nodes know.
+/// A stream that replicates metadata between control nodes.
 pub struct MetadataStream(pub Stream);
 
-/// Takes a stream that the peer has opened, and gives it to whom it is for.
+/// Reads the opening frame of a stream from the peer and passes the stream to the responsible service.
 pub async fn accept(
     carrier: &Arc<dyn Carrier>,
     lane: Lane,
@@ -49,7 +50,7 @@ pub async fn accept(
     control: Option<&ControlService>,
     spawn: &dyn Spawn,
 ) -> Accepted {
-    // Only control nodes open these: a worker answers on those that were opened to it.
+    // Only control nodes open streams. A worker replies on the streams opened to it.
     if carrier.role() != Role::Control {
         return Accepted::Refused;
     }
@@ -57,7 +58,7 @@ pub async fn accept(
     if let (Some(header), Lane::Request | Lane::Bulk, Some(control)) =
         (RelayHeader::from_frame(&first), lane, control)
     {
-        // A relayed stream that fails is dropped. That is no fault of the peer, whose link stays.
+        // A relayed stream that fails is dropped. The peer is not at fault, so its link stays open.
         match header {
             RelayHeader::To(target) => relay_to(target, carrier, lane, stream, control, spawn).await,
             RelayHeader::From { boot, wire } => {
@@ -99,7 +100,8 @@ async fn next_frame(stream: &mut Stream) -> Option<Frame> {
     tokio::time::timeout(OPENING_TIMEOUT, stream.source.next()).await.ok()?.ok()?
 }
 
-/// Carries another control node's transfer to or from a worker that this node hosts. Drops a stream with any other opening.
+/// Relays another control node's transfer to or from a worker that this node hosts. Drops a stream with any
+/// other opening.
 fn accept_transfer(opening: Opening, stream: Stream, control: &ControlService, spawn: &dyn Spawn) {
     let route = match opening {
         Opening::PeerTransfer { worker, generation, task, transfer } => {

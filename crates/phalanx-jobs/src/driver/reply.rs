@@ -1,4 +1,4 @@
-//! Who waits for what becomes of a call.
+//! The destination of a call's outcome.
 
 use std::sync::Arc;
 
@@ -10,21 +10,22 @@ use crate::session::LinkNumber;
 use crate::spans::{Scope, SpanInfo, SpanKind, Tracer, class_of, verb_of};
 use crate::wire::{CallId, ForwardOutcome, Frame, Message, Verb};
 
-/// An answer to another control node, and the link that it goes over.
+/// A response frame for another control node, with the link to send it on.
 pub(super) type Answer = (LinkNumber, Frame);
 
-/// Where the outcome of a call goes. It is dropped only when the node stops, which a caller sees by that, and another control node by
-/// the end of its link.
+/// The destination of a call's outcome. It is dropped unanswered only when the node stops. A local caller
+/// then sees a closed channel, and another control node sees its link end.
 pub(super) enum Reply {
-    /// To a caller of this node.
+    /// A caller on this node.
     Caller(oneshot::Sender<Outcome>),
-    /// To the control node that has forwarded the call. It has its place among the answers from the beginning, so that none is lost.
+    /// The control node that forwarded the call. A slot in the response queue is reserved up front, so that
+    /// no outcome is lost.
     Control(LinkNumber, mpsc::OwnedPermit<Answer>),
-    /// To one of them, of a call that belongs to a trace.
+    /// Either destination, for a call that belongs to a trace.
     Traced(Box<TracedReply>),
 }
 
-/// Where the outcome of a call goes that belongs to a trace, and the span of its way to the worker and back.
+/// The destination of a traced call's outcome, with the span that covers the round trip to the worker.
 pub(super) struct TracedReply {
     trace: TraceParent,
     scope: Option<Scope>,
@@ -32,7 +33,7 @@ pub(super) struct TracedReply {
 }
 
 impl Reply {
-    /// The same, of a call that belongs to this trace, if it does to one.
+    /// Attaches `trace` to this destination, if there is one.
     pub(super) fn in_trace(self, trace: Option<TraceParent>) -> Self {
         match trace {
             None => self,
@@ -40,7 +41,7 @@ impl Reply {
         }
     }
 
-    /// The call sets out to its worker; says which trace goes with it.
+    /// Starts the relay span as the call is sent to its worker. Returns the trace to send with the call.
     pub(super) fn begin_span(
         &mut self,
         tracer: Option<&Arc<dyn Tracer>>,
@@ -60,7 +61,7 @@ impl Reply {
 
     pub(super) fn send(self, id: CallId, outcome: Outcome) {
         match self {
-            // A caller that has gone away wants no answer.
+            // The caller may have stopped waiting.
             Self::Caller(caller) => drop(caller.send(outcome)),
             Self::Control(link, place) => {
                 drop(place.send(answer(link, id, outcome)));
@@ -75,7 +76,7 @@ impl Reply {
     }
 }
 
-/// What another control node is told of the call that it has forwarded.
+/// Builds the response that returns a forwarded call's outcome to another control node.
 pub(super) fn answer(link: LinkNumber, id: CallId, outcome: Outcome) -> Answer {
     (link, Message::from(ForwardOutcome { id, outcome }).to_frame())
 }

@@ -1,4 +1,4 @@
-//! The way to a worker that is hosted here, for what does not pass its proxy.
+//! Direct access to a hosted worker's link, for transfers that bypass its proxy.
 
 use std::sync::Arc;
 
@@ -6,7 +6,7 @@ use phalanx_base::{Fence, Generation};
 
 use crate::carrier::Carrier;
 
-/// Where a transfer to a worker goes: its link, and what the opening must carry.
+/// The link to a hosted worker, with the fence and generation that a transfer's opening frame must carry.
 pub(super) struct Serving {
     pub(super) carrier: Arc<dyn Carrier>,
     pub(super) fence: Fence,

@@ -1,4 +1,4 @@
-//! Runs one shard: the proxies of many workers on one task.
+//! The I/O driver of one shard, which runs the proxies of many workers on one async task.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -29,7 +29,7 @@ use crate::session::LinkNumber;
 use crate::spans::Tracer;
 use crate::wire::{CallId, Declined, HostedWorker, Hosting, Kind, Message, Offer, Opening, Wanted};
 
-/// What a shard is told and asked.
+/// A message in a shard driver's inbox.
 pub(super) enum Input {
     Link(Arc<dyn Carrier>),
     LinkEnded(LinkNumber, LinkEnd),
@@ -53,7 +53,7 @@ pub(super) enum Input {
     Declined(NodeId, Declined),
 }
 
-/// What a shard runs with.
+/// The settings and dependencies of a shard's driver.
 pub(super) struct ShardSettings {
     pub(super) config: Config,
     pub(super) owners: Arc<dyn Owners>,
@@ -61,11 +61,11 @@ pub(super) struct ShardSettings {
     pub(super) spawn: Arc<dyn Spawn>,
     pub(super) changes: broadcast::Sender<WorkerChange>,
     pub(super) endings: Arc<Endings>,
-    /// How many shards share the pace of moves.
+    /// The number of shards that share the rate limit on moves.
     pub(super) shards: usize,
-    /// Which of them this one is, and where each of them says what it has lost.
+    /// This shard's index, and the channel on which all shards publish their loss counts.
     pub(super) losses: (usize, ShardLosses),
-    /// Weak, since the peers hold the shards.
+    /// The peer driver's inbox. The reference is weak because the peer driver holds the shards' inboxes.
     pub(super) peers: mpsc::WeakSender<peers::Input>,
     pub(super) tracer: Option<Arc<dyn Tracer>>,
 }
@@ -76,7 +76,8 @@ pub(super) struct Shard {
     states: States,
     replies: CallMap<(Reply, Timed)>,
     calls: CallTally,
-    /// When the last frame or call came: each call is timed by it, so that none costs another look at the clock.
+    /// When the last frame or call arrived. Call durations use this time, which avoids another clock read per
+    /// call.
     read_at: Instant,
     inbox: mpsc::Receiver<Input>,
     own_inbox: mpsc::WeakSender<Input>,
@@ -86,7 +87,7 @@ pub(super) struct Shard {
     peers: mpsc::WeakSender<peers::Input>,
     losses: (usize, ShardLosses),
     told_losses: LossCounts,
-    /// Who waits until this shard may go: one for each caller of `handed_over`.
+    /// The callers of `handed_over` that are waiting for this shard to drain.
     leavers: Vec<oneshot::Sender<()>>,
     alarm: Alarm,
     tracer: Option<Arc<dyn Tracer>>,
@@ -156,7 +157,7 @@ impl Shard {
         true
     }
 
-    /// Handles what has come, and what more has come meanwhile; says how much.
+    /// Handles `first` and any further events that are ready, up to a burst. Returns the number handled.
     fn handle_streams(&mut self, first: StreamEvent) -> usize {
         let mut event = Some(first);
         for handled in 0..BURST_MAX {
@@ -172,7 +173,8 @@ impl Shard {
                 self.read_at = now();
                 self.core.handle_frame(self.read_at, link, lane, &frame);
             }
-            // Who holds the link says what became of it, and why: a worker that left is not one that was lost.
+            // Only close the link here. Its holder then reports why it ended, which distinguishes a worker
+            // that left from one that was lost.
             StreamEvent::Lost(link) => {
                 if let Some(carrier) = self.streams.carrier(link) {
                     carrier.close("a stream was lost");
@@ -214,7 +216,7 @@ impl Shard {
                 }
             }
             Input::Cancel(worker, id) => self.core.handle_cancel(&worker, &id),
-            // A caller that went away wants no answer.
+            // The caller may have stopped waiting.
             Input::Hosting(worker, reply) => drop(reply.send(self.core.hosting(&worker))),
             Input::Serving(worker, reply) => drop(reply.send(self.serving(&worker))),
             Input::Workers(reply) => {
@@ -270,7 +272,7 @@ impl Shard {
                     self.see_acknowledged(transmit.link);
                 }
                 if !self.streams.push(transmit.link, transmit.lane, transmit.frame) {
-                    self.close_link(transmit.link, "the worker does not read");
+                    self.close_link(transmit.link, "the worker is not reading its stream");
                 }
             } else if let Some((worker, task, ending)) = self.core.poll_ending() {
                 self.endings.note(&worker, task, ending);
@@ -288,13 +290,14 @@ impl Shard {
         }
         if !self.leavers.is_empty() && self.core.is_empty_handed() {
             for leaver in self.leavers.drain(..) {
-                // A caller that does not wait any more need not be told.
+                // The caller may have stopped waiting.
                 let _ = leaver.send(());
             }
         }
     }
 
-    /// A beat goes out, and the core learns whether earlier ones have arrived.
+    /// Passes the link's acknowledgement count to the core when a heartbeat is sent, so that it knows whether
+    /// earlier ones arrived.
     fn see_acknowledged(&mut self, link: LinkNumber) {
         if let Some(count) = self.streams.carrier(link).and_then(|carrier| carrier.acknowledged()) {
             self.core.handle_acknowledged(now(), link, count);
@@ -311,7 +314,7 @@ impl Shard {
                 }
             }
             ControlEvent::Handle(batch) => {
-                // Without an inbox the shard is on its way out.
+                // The inbox is gone only while the shard is shutting down.
                 let Some(inbox) = self.own_inbox.upgrade() else { return };
                 let traces = self.core.take_traces(&batch);
                 if let Some(handled) = self.states.handle(batch, traces, self.spawn.as_ref(), &inbox) {
@@ -322,7 +325,7 @@ impl Shard {
                 self.states.forget(&worker, |generation, task| self.core.follows(&worker, generation, task));
             }
             ControlEvent::Status { worker, status, hosted } => {
-                // There may be no listener.
+                // There may be no subscribers.
                 drop(self.changes.send(WorkerChange::Status { worker, status, hosted }));
             }
             ControlEvent::TaskStarted { worker, task, class, instance } => {
@@ -343,7 +346,8 @@ impl Shard {
         }
     }
 
-    /// What finds the peers' inbox full is lost, and asked or offered again.
+    /// Passes a handover message to the peer driver. If its inbox is full, the message is dropped and the
+    /// request or offer is repeated later.
     fn tell_peer(&self, to: NodeId, message: Message) {
         if let Some(peers) = self.peers.upgrade() {
             let _ = peers.try_send(peers::Input::Tell(to, message));

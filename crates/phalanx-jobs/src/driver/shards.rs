@@ -1,4 +1,4 @@
-//! The way to the proxies of this node, for its own callers and for other control nodes.
+//! Access to this node's proxies, for local callers and other control nodes.
 
 use std::sync::Arc;
 
@@ -14,21 +14,22 @@ use crate::control::{MissedWorker, ProxyCall};
 use crate::outcome::{Outcome, Reason};
 use crate::wire::{CallId, HostedWorker, Hosting};
 
-/// The shards of this node, for callers that need a proxy.
+/// The inboxes of this node's shards.
 #[derive(Clone)]
 pub(super) struct Local {
     pub(super) shards: Arc<[mpsc::Sender<shard::Input>]>,
 }
 
 impl Local {
-    /// The one that a worker belongs to.
+    /// Returns the inbox of the shard that `worker` belongs to.
     pub(super) fn shard(&self, worker: &NodeId) -> &mpsc::Sender<shard::Input> {
-        // FNV-1a: each call asks, and the names are no stranger's, so that a stronger hash would only take longer.
+        // FNV-1a: this runs for every call and the names come from authenticated peers, so a stronger hash
+        // would only be slower.
         let hash = worker.as_str().bytes().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
             (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
         });
         let at = (hash >> 32) % self.shards.len() as u64;
-        &self.shards[usize::try_from(at).expect("a number below a length of a slice is a usize")]
+        &self.shards[usize::try_from(at).expect("an index below a slice length fits in usize")]
     }
 
     pub(super) fn shards(&self) -> impl Iterator<Item = &mpsc::Sender<shard::Input>> {
@@ -45,8 +46,8 @@ impl Local {
         answer.await.ok()
     }
 
-    /// Gives a call to the worker's proxy, which answers it by its deadline and a little; the call comes back while the inbox is
-    /// full.
+    /// Passes a call to the worker's proxy, which replies shortly after the deadline at the latest. Returns
+    /// the call as an error if the shard's inbox is full.
     pub(super) fn begin_call(
         &self,
         worker: &NodeId,
@@ -55,12 +56,13 @@ impl Local {
     ) -> Result<(), Box<ProxyCall>> {
         match self.shard(worker).try_send(shard::Input::Call(worker.clone(), call, reply)) {
             Err(TrySendError::Full(shard::Input::Call(_, call, _))) => Err(Box::new(call)),
-            // A service that has stopped has dropped the reply, which says so.
+            // A stopped shard drops the reply, which notifies the caller.
             Ok(()) | Err(_) => Ok(()),
         }
     }
 
-    /// Gives a call to the worker's proxy, once there is room. Dropping the future does not cancel the call.
+    /// Passes a call to the worker's proxy, waiting for inbox capacity, and returns its outcome. Dropping the
+    /// future does not cancel the call.
     pub(super) async fn call(&self, worker: &NodeId, call: ProxyCall, trace: Option<TraceParent>) -> Outcome {
         let reply = |reply| Reply::Caller(reply).in_trace(trace);
         let input = |caller| shard::Input::Call(worker.clone(), call, reply(caller));
@@ -68,12 +70,13 @@ impl Local {
         outcome.unwrap_or(Outcome::Unknown(Reason::ShuttingDown))
     }
 
-    /// Tells a worker's shard something, unless its inbox is full.
+    /// Sends a message to a worker's shard, or drops it if the inbox is full.
     pub(super) fn tell(&self, worker: &NodeId, input: shard::Input) {
         let _ = self.shard(worker).try_send(input);
     }
 
-    /// The caller went away. A cancellation that finds the inbox full is left to the deadline.
+    /// Cancels a call whose caller has stopped waiting. If the inbox is full, the call ends at its deadline
+    /// instead.
     pub(super) fn cancel(&self, worker: NodeId, id: CallId) {
         let shard = self.shard(&worker);
         let _ = shard.try_send(shard::Input::Cancel(worker, id));
@@ -96,7 +99,8 @@ impl Local {
         self.ask(worker, |reply| shard::Input::Serving(worker.clone(), reply)).await.flatten()
     }
 
-    /// One page of all shards. Beyond the last name of a shard that has more, another page is asked.
+    /// Returns one page of workers merged from all shards, and whether more follow. The page ends at the last
+    /// name of the first shard that has more.
     pub(super) async fn page(&self, after: Option<NodeId>) -> (Vec<HostedWorker>, bool) {
         let asked = join_all(self.shards().map(|shard| {
             let after = after.clone();

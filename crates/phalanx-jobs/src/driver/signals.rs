@@ -1,15 +1,16 @@
-//! What waits for one task at a worker.
+//! The queue of signals for one task on a worker.
 
 use async_channel::{Receiver, Sender, TrySendError};
 
 use crate::context::ToTask;
 use crate::tasks::COMMANDS_MAX;
 
-/// How much waits: every command that may, a stop, and a few changes of state.
+/// The capacity of a task's signal queue: the maximum number of commands, a stop request, and a few status
+/// changes.
 const SIGNALS_MAX: usize = COMMANDS_MAX + 8;
 
-/// The queue of one task. Its last place is kept for the word to stop: commands whose time is over wait there too, until the task
-/// takes them.
+/// The signal queue of one task. The last slot is reserved for the stop request, because expired commands
+/// also stay queued until the task takes them.
 pub(super) struct Signals(Sender<ToTask>);
 
 impl Signals {
@@ -18,7 +19,7 @@ impl Signals {
         (Self(sender), receiver)
     }
 
-    /// Adds a signal; gives it back where it has no place, or the task does not listen.
+    /// Queues a signal. Returns it as an error if the queue is full or the task has dropped its receiver.
     pub(super) fn push(&self, signal: ToTask) -> Result<(), ToTask> {
         if !matches!(signal, ToTask::Stop(_)) && self.0.len() + 1 >= SIGNALS_MAX {
             return Err(signal);

@@ -1,4 +1,5 @@
-//! Transfers on their way: from this node to a worker or back, or through this node for another control node.
+//! Routing of transfers between this node and a worker, and relaying of transfers for other control nodes and
+//! gateway clients.
 
 use bytes::Bytes;
 use futures_util::Stream as ChunkStream;
@@ -15,17 +16,17 @@ use crate::outcome::{Outcome, Reason};
 use crate::transfer::TransferError;
 use crate::wire::{FETCH_NOTE_BYTES_MAX, Frame, Kind, Opening, Receipt, TaskId, TransferId, TransferReply};
 
-/// Which way the bytes go.
+/// The direction of a transfer.
 #[derive(Debug, Clone)]
 pub(super) enum Way {
-    /// Into the task.
+    /// Data flows into the task.
     Into,
-    /// From the task, which is told what is wanted.
+    /// Data flows from the task. The note specifies which data is requested.
     From(Bytes),
 }
 
 impl Way {
-    /// From the task, unless the note is too long.
+    /// Creates the direction of a fetch. Fails if the note is too long.
     pub(super) fn from(note: Bytes) -> Result<Self, TransferError> {
         if note.len() <= FETCH_NOTE_BYTES_MAX {
             return Ok(Self::From(note));
@@ -35,11 +36,11 @@ impl Way {
     }
 }
 
-/// A transfer, and the task that is one of its ends.
+/// The addressing of a transfer: its worker, task, ID and direction.
 #[derive(Debug, Clone)]
 pub(super) struct Route {
     pub(super) worker: NodeId,
-    /// As stamped where the transfer began.
+    /// The worker generation that the transfer's originator addressed.
     pub(super) generation: Generation,
     pub(super) task: TaskId,
     pub(super) transfer: TransferId,
@@ -47,7 +48,7 @@ pub(super) struct Route {
 }
 
 impl Route {
-    /// The first frame to the worker.
+    /// Returns the opening frame to send to the worker.
     fn opening(&self, fence: Fence) -> Opening {
         let Self { generation, task, transfer, .. } = self.clone();
         match self.way.clone() {
@@ -56,7 +57,7 @@ impl Route {
         }
     }
 
-    /// The first frame to the control node that hosts the worker's proxy.
+    /// Returns the opening frame to send to the control node that hosts the worker.
     pub(super) fn peer_opening(&self) -> Opening {
         let Self { worker, generation, task, transfer, .. } = self.clone();
         match self.way.clone() {
@@ -66,17 +67,17 @@ impl Route {
     }
 }
 
-/// The search for who hosts the worker of a transfer.
+/// The retry state for finding the host of a transfer's worker.
 struct Search {
     attempts: Attempts,
-    /// Who was asked last.
+    /// The control node that was tried last.
     tried: Option<NodeId>,
     has_looked_again: bool,
 }
 
 impl Search {
     fn new(options: &CallOptions) -> Self {
-        // The deadline is for calls: a transfer takes as long as it takes.
+        // The caller's deadline applies only to calls. A transfer has no time limit.
         let longest = CallOptions::default().deadline.max(options.patience);
         let options = CallOptions { deadline: longest, ..options.clone() };
         Self { attempts: Attempts::new(now(), &options, true), tried: None, has_looked_again: false }
@@ -84,7 +85,7 @@ impl Search {
 }
 
 impl ControlService {
-    /// Sends chunks into a task, wherever its worker's proxy is.
+    /// Sends chunks to a task, through whichever control node hosts its worker.
     pub(super) async fn send<E: std::fmt::Display>(
         &self,
         worker: &NodeId,
@@ -98,7 +99,7 @@ impl ControlService {
         transfers::send(stream, &first, chunks).await
     }
 
-    /// Asks a task for bytes, wherever its worker's proxy is.
+    /// Fetches data from a task, through whichever control node hosts its worker.
     pub(super) async fn fetch(
         &self,
         worker: &NodeId,
@@ -112,9 +113,9 @@ impl ControlService {
         Ok(Fetch::new(route.transfer, stream, Some(first)))
     }
 
-    /// Begins a transfer wherever the worker's proxy is, and waits for the first frame of the answer. A control node that does not
-    /// host the worker any more, or not yet, says so before anything has gone either way, and then it is asked elsewhere: a worker on
-    /// the move is waited for as it is for a call.
+    /// Opens a transfer through the worker's host and waits for the first response frame. A control node that
+    /// does not host the worker refuses before any data is sent, so the transfer is retried elsewhere. A
+    /// moving worker is waited for as it is for a call.
     async fn begin(&self, route: &Route, options: &CallOptions) -> Result<(Stream, Frame), TransferError> {
         let mut search = Search::new(options);
         loop {
@@ -127,7 +128,7 @@ impl ControlService {
     }
 
     fn route(&self, worker: &NodeId, generation: Generation, task: &TaskId, way: Way) -> Route {
-        // Unique for this boot, which is all that the worker needs to tell transfers apart.
+        // The ID is unique within this boot, which is enough for the worker to distinguish transfers.
         let transfer = TransferId(self.new_id().sequence);
         Route { worker: worker.clone(), generation, task: task.clone(), transfer, way }
     }
@@ -151,7 +152,7 @@ impl ControlService {
         }
     }
 
-    /// Waits until it is time to try again elsewhere, if that is of any use.
+    /// Waits for the backoff before the next attempt, or returns an error if `reason` should not be retried.
     async fn pause(
         &self,
         route: &Route,
@@ -160,7 +161,7 @@ impl ControlService {
     ) -> Result<(), TransferError> {
         self.cache_location(&route.worker, None);
         if reason == Reason::NotHosted && !std::mem::replace(&mut search.has_looked_again, true) {
-            // It may have lost a worker that it was known to host, rather than have given it away.
+            // Look the worker up again, because the cached host may have lost it instead of handing it over.
             let again = self.locate(&route.worker, search.tried.as_ref()).await;
             if again == Err(Reason::NotConnected) {
                 reason = Reason::NotConnected;
@@ -197,12 +198,14 @@ impl ControlService {
         Ok((stream, route.peer_opening()))
     }
 
-    /// Carries a transfer of a program that is no node to a worker or back, wherever its proxy is. Says whether it has begun.
+    /// Relays a gateway client's transfer to or from a worker, through whichever node hosts it. Returns
+    /// whether the transfer started.
     pub(super) async fn relay_anywhere(&self, mut from: Stream, route: Route) -> bool {
         let options = CallOptions::default();
         let begun = tokio::select! {
             biased;
-            // An end that says something before the transfer has begun has gone away.
+            // The client sends nothing before the transfer starts, so any read result means that it has gone
+            // away.
             _ = from.source.next() => return false,
             begun = self.begin(&route, &options) => begun,
         };
@@ -211,11 +214,11 @@ impl ControlService {
         has_begun
     }
 
-    /// Carries a transfer of another control node to a worker whose proxy this node hosts, or back from it.
+    /// Relays another control node's transfer to or from a worker that this node hosts.
     pub(super) async fn relay(&self, from: Stream, route: Route) {
         let begun = match self.open_local(&route).await {
             Ok((stream, opening)) => transfers::begin(stream, &opening).await,
-            // Nothing has gone to the worker, so that the caller may ask again.
+            // Nothing was sent to the worker, so the caller may retry.
             Err(TransferError::LinkLost) => Err(TransferError::Refused(Reason::NotHosted)),
             Err(error) => Err(error),
         };
@@ -244,7 +247,7 @@ pub(super) async fn refuse(mut from: Stream, error: TransferError) {
     from.sink.finish();
 }
 
-/// Which end of a transfer on its way is gone.
+/// The side of a relayed transfer that has disconnected.
 enum Gone {
     Sender,
     Receiver,
@@ -254,21 +257,21 @@ fn is_chunk(frame: &Frame) -> bool {
     frame.kind == Kind::Chunk as u8
 }
 
-/// Carries a transfer that has begun, and the receiver's word about it, until either end is done. What is dropped
-/// here is closed for both. `has_ended`: its sender has said all there is.
+/// Relays a started transfer and the receiver's reply until either side finishes. Dropping the streams closes
+/// them for both sides. `has_ended` means that the sender has already sent its final frame.
 async fn splice(from: Stream, worker: Stream, way: &Way, has_ended: bool) {
     let (mut sender, mut receiver) = match way {
         Way::Into => (from, worker),
         Way::From(_) => (worker, from),
     };
     if let Some(word) = carry(&mut sender, &mut receiver, has_ended).await {
-        // A sender that is gone needs no word.
+        // A disconnected sender needs no reply.
         let _ = sender.sink.send(&[word]).await;
         sender.sink.finish();
     }
 }
 
-/// Carries frames from one end to the other, until either is done. The other's word about it, if it has one.
+/// Copies frames from the sender to the receiver until either finishes. Returns the receiver's reply, if any.
 async fn carry(from: &mut Stream, to: &mut Stream, mut has_ended: bool) -> Option<Frame> {
     let Stream { sink: to_sink, source: to_source } = to;
     let onward = async {
@@ -277,7 +280,8 @@ async fn carry(from: &mut Stream, to: &mut Stream, mut has_ended: bool) -> Optio
             to_sink.send(&[frame]).await.map_err(|_| Gone::Receiver)?;
         }
         if !has_ended {
-            // A stream that is dropped ends as one that is finished; only the sender's last word says that this is all.
+            // A dropped stream looks the same as a finished one. Only the sender's final frame marks the
+            // transfer as complete.
             return Err(Gone::Sender);
         }
         to_sink.finish();
@@ -290,9 +294,9 @@ async fn carry(from: &mut Stream, to: &mut Stream, mut has_ended: bool) -> Optio
         biased;
         early = &mut word => early,
         sent = &mut onward => match sent {
-            // A receiver that stops reading has said why; that word may still be on its way.
+            // A receiver that stops reading sends a reason, which may still be in flight.
             Ok(()) | Err(Gone::Receiver) => word.await,
-            // The sender waits for no word any more, and the receiver must not wait for the rest.
+            // The sender no longer waits for a reply, and the receiver must not wait for more data.
             Err(Gone::Sender) => return None,
         },
     };
@@ -307,7 +311,7 @@ mod tests {
     use super::*;
     use crate::carrier::{FrameSink, FrameSource};
 
-    /// Takes everything.
+    /// A sink that accepts and discards all frames.
     struct Sink;
 
     impl FrameSink for Sink {
@@ -317,7 +321,7 @@ mod tests {
         fn finish(&mut self) {}
     }
 
-    /// Its other end waits, or is gone: a stream that was dropped ends as one that is finished.
+    /// A source that either waits forever or ends immediately, as a dropped stream does.
     struct Source {
         waits: bool,
     }

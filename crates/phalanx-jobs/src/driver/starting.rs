@@ -1,4 +1,5 @@
-//! Tasks for callers that may start them again: encoded once, and with a handle even where it is in doubt whether they have started.
+//! Task starts for callers that may retry them: the input is encoded once, and a handle is returned even if
+//! the outcome is unknown.
 
 use std::marker::PhantomData;
 
@@ -13,7 +14,7 @@ use crate::outcome::{CallError, Outcome};
 use crate::payload::{self, PayloadError};
 use crate::wire::TaskId;
 
-/// What a task starts with, in its encoded form. Cheap to clone.
+/// A task's input in encoded form. Cheap to clone.
 pub struct EncodedTask<C> {
     body: Bytes,
     class: PhantomData<fn() -> C>,
@@ -26,15 +27,15 @@ impl<C> Clone for EncodedTask<C> {
 }
 
 impl<C: JobClass> EncodedTask<C> {
-    /// Encodes what a task starts with.
+    /// Encodes a task's input.
     ///
     /// # Errors
-    /// [`PayloadError`] says why no worker can be sent it.
+    /// Returns a [`PayloadError`] if the input cannot be sent to a worker.
     pub fn new(task: &C::Task) -> Result<Self, PayloadError> {
         Ok(Self { body: payload::encode(task)?, class: PhantomData })
     }
 
-    /// Its bytes, for a start that does not know the class.
+    /// Returns the encoded bytes, for starting the task without its class type.
     #[must_use]
     pub fn into_body(self) -> Bytes {
         self.body
@@ -42,11 +43,11 @@ impl<C: JobClass> EncodedTask<C> {
 }
 
 impl WorkerHandle {
-    /// Starts a task in one boot of the worker, and in no other. It starts at most once; dropping the future does not stop a task that
-    /// has started.
+    /// Starts a task in the given boot of the worker only. The task starts at most once, and dropping the
+    /// future does not stop it.
     ///
-    /// The handle names the task also where the second value is an error: after [`CallError::Unknown`] a caller can ask with it what has
-    /// become of the task, and stop it.
+    /// The handle identifies the task even if the result is an error. After [`CallError::Unknown`], a caller
+    /// can use it to query or stop the task.
     pub async fn start_in<C: JobClass>(
         &self,
         boot: Generation,

@@ -1,4 +1,4 @@
-//! A running task, as a user of a control node sees it.
+//! The caller's handle to a running task.
 
 use std::future::poll_fn;
 use std::marker::PhantomData;
@@ -23,26 +23,28 @@ use crate::outcome::{CallError, Outcome, Reason, TaskError};
 use crate::transfer::TransferError;
 use crate::wire::{CommandStream, Receipt, TaskId, Verb};
 
-/// How long one question for a task's end waits at the worker before it is asked anew.
+/// How long one query for a task's end waits at the worker before it is sent again.
 const OUTPUT_ROUND: Duration = Duration::from_secs(60);
 
-/// The pause before a question that was refused is asked in another round: the refusal may have come at once.
+/// The delay before repeating a refused query for a task's end, which prevents a busy loop if the refusal is
+/// immediate.
 pub(super) const ROUND_PAUSE: Duration = Duration::from_millis(100);
 
-/// The worker runs in another boot than the one that was asked for, and has surely done nothing.
+/// The outcome of a call that was not executed because the worker has restarted.
 const OTHER_BOOT: Outcome = Outcome::NotExecuted(Reason::OtherGeneration);
 
-/// A boot that does not know a task of an earlier one has not kept it.
+/// The outcome from a restarted worker that has not kept the task.
 const NOT_KEPT: Outcome = Outcome::NotExecuted(Reason::NoSuchTask);
 
-/// A task on a worker. Cheap to clone; dropping it leaves the task alone.
+/// A handle to a task on a worker. Cheap to clone. Dropping it does not affect the task.
 pub struct TaskHandle<C> {
     service: Entrance,
     worker: NodeId,
     task: TaskId,
     options: CallOptions,
     shared: Arc<Mutex<Shared>>,
-    /// Held while a command gets its number and sets out, so that none comes between. Never while a caller waits.
+    /// A lock held while a command is numbered and sent, so that commands cannot be reordered. It is never
+    /// held across an await.
     turn: Arc<Mutex<()>>,
     class: PhantomData<fn() -> C>,
 }
@@ -61,18 +63,19 @@ impl<C> Clone for TaskHandle<C> {
     }
 }
 
-/// What this handle and its clones know together.
+/// The state shared by a task handle and its clones.
 struct Shared {
-    /// The boot of the worker that runs the task: a later one than at first where the task has outlived that.
+    /// The generation of the worker boot that runs the task. It increases if the task survives a worker
+    /// restart.
     generation: Generation,
-    /// The numbers of the commands that were sent.
+    /// The command stream in which sent commands are numbered.
     stream: CommandStream,
     next: u64,
-    /// How many of these were answered.
+    /// The number of commands in the stream that have received an outcome.
     answered: u64,
 }
 
-/// One command's place among the others.
+/// A command's position in its command stream.
 struct Place {
     stream: CommandStream,
     sequence: u64,
@@ -91,19 +94,19 @@ impl<C: JobClass> TaskHandle<C> {
         Self { service, worker, task, options, shared, turn: Arc::default(), class: PhantomData }
     }
 
-    /// Its name in the cluster.
+    /// Returns the task's cluster-wide ID.
     #[must_use]
     pub fn id(&self) -> &TaskId {
         &self.task
     }
 
-    /// The worker that runs it.
+    /// Returns the name of the worker that runs the task.
     #[must_use]
     pub fn worker(&self) -> &NodeId {
         &self.worker
     }
 
-    /// The same task; each call through this handle belongs to this trace, as with
+    /// Returns this handle with all its calls assigned to `trace`, like
     /// [`WorkerHandle::in_trace`](crate::WorkerHandle::in_trace).
     #[must_use]
     pub fn in_trace(mut self, trace: TraceParent) -> Self {
@@ -111,18 +114,19 @@ impl<C: JobClass> TaskHandle<C> {
         self
     }
 
-    /// Tells the task something. Commands of one handle and its clones arrive in the order in which they were sent, or
-    /// not at all: after one that failed, those that were under way behind it fail too. Dropping the future stops the
-    /// waiting, not the command.
+    /// Sends a command to the task and waits for its reply. Commands from one handle and its clones arrive in
+    /// order or not at all: if one fails, the in-flight commands behind it fail too. Dropping the future
+    /// stops waiting but does not cancel the command.
     ///
     /// # Errors
-    /// [`CallError`] says whether the task has the command.
+    /// Returns a [`CallError`] that indicates whether the task may have received the command.
     pub async fn command(&self, command: C::Command) -> Result<C::CommandReply, CallError<C::Error>> {
         let body = codec::encode(&command).map_err(CallError::NotExecuted)?;
         let mut attempts = Attempts::new(now(), &self.options, true);
         let boot = Some(self.generation());
         let (called, alone) = self.send_command(boot, body.clone(), &mut attempts).await;
-        // Where others were under way, one of them may have been sent before, and must not come after this one.
+        // Retry on a new boot only if no other command was in flight, because an earlier one must not arrive
+        // after this one.
         if !alone || called.outcome != OTHER_BOOT {
             return called.outcome.typed();
         }
@@ -131,8 +135,8 @@ impl<C: JobClass> TaskHandle<C> {
         self.take_later(called, again).typed()
     }
 
-    /// Sends a command to a boot of the worker, or to the present one. Says besides whether no other one was under way when its
-    /// answer came.
+    /// Sends a command to the given boot of the worker, or to the current one if `boot` is `None`. Also
+    /// returns whether it was the only command in flight when its outcome arrived.
     async fn send_command(
         &self,
         boot: Option<Generation>,
@@ -145,7 +149,7 @@ impl<C: JobClass> TaskHandle<C> {
             let verb = Verb::Command { task, stream, sequence: place.sequence, body };
             (place, self.service.call_in(&self.worker, &verb, boot, attempts).await)
         });
-        // Where its worker is known a call is on its way when it was polled once.
+        // If the worker's location is cached, the first poll sends the call.
         let first = poll_fn(|cx| {
             let _turn = self.turn.lock().unwrap_or_else(PoisonError::into_inner);
             Poll::Ready(sending.as_mut().poll(cx))
@@ -158,12 +162,13 @@ impl<C: JobClass> TaskHandle<C> {
         (called, alone)
     }
 
-    /// What a call has come to that was refused by an earlier boot of the worker and made again to the present one.
+    /// Chooses the outcome of a call that was refused because the worker had restarted and was then retried
+    /// on the current boot.
     fn take_later(&self, first: Called, again: Called) -> Outcome {
         if again.outcome == NOT_KEPT {
             return first.outcome;
         }
-        // What it did not take says nothing of whether it has the task.
+        // A call that the worker did not accept gives no evidence that this boot has the task.
         if !matches!(again.outcome, Outcome::NotExecuted(_) | Outcome::Unknown(_)) {
             self.go_on_in(again.generation);
         }
@@ -177,7 +182,8 @@ impl<C: JobClass> TaskHandle<C> {
         Place { stream: shared.stream.clone(), sequence }
     }
 
-    /// A command has its answer. Where it was not taken a number is missing, so that what follows begins a stream of its own.
+    /// Records a command's outcome and returns whether it was the only one in flight. A command that was not
+    /// accepted leaves a gap in the sequence, so later commands start a new stream.
     fn end_command(&self, place: &Place, outcome: &Outcome) -> bool {
         let mut shared = self.shared();
         if shared.stream != place.stream {
@@ -200,26 +206,30 @@ impl<C: JobClass> TaskHandle<C> {
         self.shared().generation
     }
 
-    /// The task runs in this boot of its worker.
+    /// Records that the task runs in the given boot of its worker.
     fn go_on_in(&self, boot: Option<Generation>) {
         let mut shared = self.shared();
         shared.generation = boot.map_or(shared.generation, |boot| shared.generation.max(boot));
     }
 
-    /// Waits for the end of the task, however long that takes, through lost links and moves of its proxy. Cancellation
-    /// safe: any caller can ask again while the worker keeps the end.
+    /// Waits for the task to end, without a time limit and across lost links and handovers. Cancellation
+    /// safe: any caller can query again while the worker keeps the result.
     ///
-    /// A worker whose link is lost has [`CallOptions::patience`] to come back, from the moment at which its control node notices: 8 s
-    /// by default, in which most links are back, and most supervisors have started a killed worker anew. A worker that comes back goes
-    /// on with the task, or says that it is [`Lost`](TaskError::Lost). For one that does not this gives [`TaskError::Unknown`] with
-    /// [`Reason::NotConnected`]: the task may run all the same. Ask again later, and do not start another. Set the patience to zero
-    /// to know as soon as the control node does.
+    /// A worker whose link is lost has the retry timeout, [`CallOptions::patience`], to reconnect, counted
+    /// from when its control node notices. The default of 8 s is enough for most links to recover and for
+    /// most process supervisors to restart a killed worker. A worker that returns either continues the task
+    /// or reports it as [`Lost`](TaskError::Lost). If it does not return, the result is
+    /// [`TaskError::Unknown`] with [`Reason::NotConnected`]. The task may still be running, so query again
+    /// later instead of starting another. Set the retry timeout to zero to fail as soon as the control node
+    /// notices.
     ///
-    /// A control node that is gone is waited for four times as long. A worker that an operator gives up (`Control::forget`) is not
-    /// waited for: its tasks are `Lost`. One that is away already when it is asked gives `Unknown` at once.
+    /// If the control node is down, the wait is four times as long. If an operator declares the worker dead
+    /// (`Control::forget`), its tasks are `Lost` immediately. If the worker is already disconnected when the
+    /// query starts, the result is `Unknown` immediately.
     ///
     /// # Errors
-    /// [`TaskError`] says how the task ended; `Unknown` when its worker is not there to be asked.
+    /// Returns a [`TaskError`] if the task ended without an output, or `Unknown` if its worker cannot be
+    /// reached.
     pub async fn output(&self) -> Result<C::Output, TaskError<C::Error>> {
         let options = CallOptions { deadline: OUTPUT_ROUND, ..self.options.clone() };
         let mut attempts = Attempts::for_end(now(), &options, true);
@@ -232,7 +242,7 @@ impl<C: JobClass> TaskHandle<C> {
                     self.go_on_in(called.generation);
                     return codec::decode_end(&body).map_err(TaskError::Aborted)?.typed();
                 }
-                // It runs there, and has not ended.
+                // The task is still running in that boot.
                 Outcome::Aborted(Reason::DeadlineExceeded) => {
                     self.go_on_in(called.generation);
                     boot = called.generation;
@@ -240,13 +250,13 @@ impl<C: JobClass> TaskHandle<C> {
                 Outcome::Unknown(Reason::DeadlineExceeded)
                 | Outcome::NotExecuted(Reason::DeadlineExceeded) => {}
                 Outcome::NotExecuted(Reason::OtherGeneration) | Outcome::Unknown(Reason::OtherGeneration) => {
-                    // The present boot may have kept it; where that one is over too, the next one.
+                    // The current boot may have kept the task. If that boot has ended too, try the next one.
                     if boot.take().is_none() {
                         sleep(ROUND_PAUSE).await;
                     }
                     attempts = attempts.anew(now());
                 }
-                // A boot that does not know what an earlier one has run.
+                // A later boot does not know the task, so it was not kept.
                 Outcome::NotExecuted(Reason::NoSuchTask) | Outcome::Unknown(Reason::NoSuchTask)
                     if called.generation != Some(self.generation()) =>
                 {
@@ -266,11 +276,11 @@ impl<C: JobClass> TaskHandle<C> {
         }
     }
 
-    /// Tells the task to stop, and ends it after `grace` if it has not. Returns when the worker has taken that over;
-    /// [`TaskHandle::output`] says when the task has ended.
+    /// Asks the task to stop, and kills it if it is still running after `grace`. Returns once the worker has
+    /// accepted the request. Use [`TaskHandle::output`] to wait for the task to end.
     ///
     /// # Errors
-    /// [`CallError`] says whether the worker knows.
+    /// Returns a [`CallError`] that indicates whether the worker may have received the request.
     pub async fn stop(&self, grace: Duration) -> Result<(), CallError<C::Error>> {
         let grace_ms = u64::try_from(grace.as_millis()).unwrap_or(u64::MAX);
         match self.call(Verb::Stop { task: self.task.clone(), grace_ms }).await {
@@ -279,10 +289,10 @@ impl<C: JobClass> TaskHandle<C> {
         }
     }
 
-    /// Ends the task now: its future is dropped, and it has ended as killed. One that has ended is left as it is.
+    /// Kills the task immediately by dropping its future. Has no effect on a task that has already ended.
     ///
     /// # Errors
-    /// [`CallError`] says whether the worker knows.
+    /// Returns a [`CallError`] that indicates whether the worker may have received the request.
     pub async fn kill(&self) -> Result<(), CallError<C::Error>> {
         match self.call(Verb::Kill { task: self.task.clone() }).await {
             Outcome::Done(_) => Ok(()),
@@ -290,12 +300,13 @@ impl<C: JobClass> TaskHandle<C> {
         }
     }
 
-    /// Sends bytes of any length into the task, on a stream of their own. What arrives was counted and hashed by the
-    /// worker, and the receipt says so. `chunks` is asked for the first one when the worker has said that it takes the transfer, and
-    /// nothing is sent twice. Dropping the future ends the transfer for the task too.
+    /// Sends data of any length to the task on a dedicated stream. Returns a receipt with the length and hash
+    /// that the worker computed. `chunks` is first polled after the worker has accepted the transfer, and no
+    /// data is sent twice. Dropping the future also aborts the transfer for the task.
     ///
     /// # Errors
-    /// [`TransferError`]; the task has seen that the transfer is not whole, or nothing of it at all when it was refused.
+    /// Returns a [`TransferError`] if the transfer fails. The task then sees an incomplete transfer, or none
+    /// at all if it was refused.
     pub async fn send<E: std::fmt::Display>(
         &self,
         chunks: impl ChunkStream<Item = Result<Bytes, E>> + Send,
@@ -304,29 +315,32 @@ impl<C: JobClass> TaskHandle<C> {
         self.service.send(&self.worker, generation, &self.task, &self.options, chunks).await
     }
 
-    /// As [`TaskHandle::send`], for bytes that are in memory.
+    /// Sends in-memory bytes to the task, like [`TaskHandle::send`].
     ///
     /// # Errors
-    /// As [`TaskHandle::send`].
+    /// Fails like [`TaskHandle::send`].
     pub async fn send_bytes(&self, bytes: impl Into<Bytes>) -> Result<Receipt, TransferError> {
         let chunk: Result<Bytes, std::convert::Infallible> = Ok(bytes.into());
         self.send(stream::iter([chunk])).await
     }
 
-    /// Asks for bytes of the task, of any length, on a stream of their own. `note` says which, in the words of the class; the
-    /// task finds it in [`OutgoingTransfer::note`](crate::OutgoingTransfer::note). It returns when the task has begun to
-    /// answer, and waits for as long as that takes; dropping the future ends the transfer for the task too. A task that has ended
-    /// answers no more: it must give what it has made before it returns.
+    /// Fetches data of any length from the task on a dedicated stream. `note` selects the data in a
+    /// class-specific format, and the task reads it from
+    /// [`OutgoingTransfer::note`](crate::OutgoingTransfer::note). Waits without a time limit until the task
+    /// starts responding. Dropping the future also aborts the transfer for the task.
+    ///
+    /// A finished task cannot serve fetches, so it must deliver its results before it returns.
     ///
     /// # Errors
-    /// [`TransferError`]: nothing comes. It is refused with [`Reason::TooLarge`] for a note above
-    /// [`FETCH_NOTE_BYTES_MAX`](crate::wire::FETCH_NOTE_BYTES_MAX).
+    /// Returns a [`TransferError`] if the transfer cannot start. A note longer than
+    /// [`FETCH_NOTE_BYTES_MAX`](crate::wire::FETCH_NOTE_BYTES_MAX) is refused with [`Reason::TooLarge`].
     pub async fn fetch(&self, note: impl Into<Bytes>) -> Result<Fetch, TransferError> {
         let generation = self.generation();
         self.service.fetch(&self.worker, generation, &self.task, &self.options, note.into()).await
     }
 
-    /// Makes a call about the task: to the boot of its worker that ran it, and to the present one where that is another.
+    /// Makes a call about the task to the worker boot that ran it, and retries on the current boot if the
+    /// worker has restarted.
     async fn call(&self, verb: Verb) -> Outcome {
         let mut attempts = Attempts::new(now(), &self.options, true);
         let boot = Some(self.generation());

@@ -1,4 +1,4 @@
-//! What arrives, and what handlers have in hand: of each task one batch at most.
+//! Queuing of incoming events and their dispatch to handlers, at most one batch per task at a time.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::Instant;
@@ -13,26 +13,27 @@ use crate::events::{EVENTS_IN_FLIGHT_MAX, Received};
 use crate::session::Violation;
 use crate::wire::{ClassId, EventBody, EventEntry, Kind, TaskId};
 
-/// How many entries go to a handler at one time: enough to spread the cost of a batch, few enough that its
-/// acknowledgement does not wait long.
+/// The maximum number of entries per batch: enough to amortize the cost of a batch without delaying its
+/// acknowledgement.
 const BATCH_MAX: usize = 64;
 
-/// How many ended tasks are remembered whose last acknowledgement may not have arrived. Each of those is an entry under
-/// way at the worker, and acknowledgements arrive in order, so the window of events bounds them.
+/// The number of ended tasks remembered in case their last acknowledgement is lost. Each such task occupies
+/// an in-flight entry at the worker, and acknowledgements arrive in order, so the event window is the bound.
 const ENDED_MAX: usize = EVENTS_IN_FLIGHT_MAX;
 
 impl Followed {
-    /// An entry has arrived. It waits until [`Followed::dispatch`]. Says whether it was a repeat.
+    /// Queues an incoming entry for [`BootLogs::dispatch`]. Returns whether the entry was a duplicate.
     pub(crate) fn receive(&mut self, mut event: EventEntry) -> Result<bool, Violation> {
         let Some(follow) = self.tasks.get_mut(&event.task) else { return Ok(true) };
-        // The head of a gap that has grown since may be known; the handler hears of each number once.
+        // A gap may have grown since its start was received. The handler must see each sequence number only
+        // once.
         let first = event.sequence.max(follow.cursor.received().saturating_add(1));
         match follow.cursor.receive(event.sequence, &event.body) {
             Received::Repeat => return Ok(true),
             Received::Missing => return Err(Violation::OutOfOrder(Kind::Event)),
             Received::Next => {}
         }
-        // The worker's window bounds what can wait, and what is in hand beside it.
+        // The worker's in-flight window bounds both queued and dispatched entries.
         if self.waiting >= ENTRIES_MAX || self.waiting_bytes >= EVENTS_BYTES_MAX {
             return Err(Violation::Flood);
         }
@@ -46,14 +47,14 @@ impl Followed {
         Ok(false)
     }
 
-    /// An entry that has arrived belongs to a trace, if it does.
+    /// Records the trace of a received entry, if it has one.
     pub(crate) fn note_trace(&mut self, task: &TaskId, number: u64, trace: Option<TraceParent>) {
         if let (Some(trace), Some(follow)) = (trace, self.tasks.get_mut(task)) {
             follow.traces.insert(number, trace);
         }
     }
 
-    /// Gives each handler that is free the next batch.
+    /// Dispatches the next batch to each idle handler.
     pub(crate) fn dispatch_all(&mut self, now: Instant, hand: &mut InHand, fx: &mut Effects) {
         let mut tasks: Vec<TaskId> = self.tasks.keys().cloned().collect();
         if planted!("unsorted") {
@@ -64,7 +65,7 @@ impl Followed {
         }
     }
 
-    /// Gives handlers what has waited until they have less in hand.
+    /// Dispatches deferred batches while the handlers have capacity.
     pub(crate) fn dispatch_held_back(&mut self, now: Instant, hand: &mut InHand, fx: &mut Effects) {
         while hand.has_room()
             && let Some(task) = self.held_back.pop_first()
@@ -73,7 +74,7 @@ impl Followed {
         }
     }
 
-    /// Gives the handler the next batch of a task, unless it has one, or all handlers together have too much.
+    /// Dispatches a task's next batch, unless its handler is busy or the handlers together are at capacity.
     pub(crate) fn dispatch(&mut self, now: Instant, task: &TaskId, hand: &mut InHand, fx: &mut Effects) {
         let Some(follow) = self.tasks.get_mut(task) else { return };
         if follow.in_hand.is_some() || follow.waiting.is_empty() {
@@ -113,14 +114,14 @@ impl Followed {
         }));
     }
 
-    /// The handler has returned. Returns what to acknowledge.
+    /// Records that a handler has finished a batch. Returns the acknowledgement to send.
     pub(crate) fn handled(
         &mut self,
         task: &TaskId,
         through: u64,
         checkpoint: Option<Bytes>,
     ) -> Option<Handled> {
-        // What another life of this proxy gave out says nothing about what is in hand now.
+        // Ignore the result of a batch that an earlier incarnation of this proxy dispatched.
         let follow = self.tasks.get_mut(task).filter(|follow| follow.in_hand == Some(through))?;
         follow.in_hand = None;
         if through > follow.cursor.handled() {
@@ -145,12 +146,12 @@ impl Followed {
         Some(handled)
     }
 
-    /// Whether no handler has anything in hand.
+    /// Returns whether no handler is processing a batch.
     pub(crate) fn is_quiet(&self) -> bool {
         self.tasks.values().all(|follow| follow.in_hand.is_none())
     }
 
-    /// The task whose handler has had something in hand for the longest time, and since when.
+    /// Returns the task whose handler has been running the longest, with its class and the dispatch time.
     pub(crate) fn oldest_in_hand(&self) -> Option<(&TaskId, &ClassId, Instant)> {
         let in_hand = self.tasks.iter().filter(|(_, follow)| follow.in_hand.is_some());
         in_hand
@@ -159,7 +160,7 @@ impl Followed {
     }
 }
 
-/// The mistake of an order that is another one in each process, as that of a hash map is.
+/// Injected bug: returns a sort key that differs between processes, like the iteration order of a hash map.
 fn shuffled(task: &TaskId) -> u64 {
     let mut hasher = DefaultHasher::new();
     (std::process::id(), task).hash(&mut hasher);

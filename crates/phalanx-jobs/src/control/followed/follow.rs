@@ -1,4 +1,4 @@
-//! The event log of one task, as its worker's proxy follows it.
+//! The proxy's view of one task's event log.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Instant;
@@ -11,7 +11,7 @@ use crate::events::Cursor;
 use crate::lifecycle::EndSummary;
 use crate::wire::{ClassId, EventBody, Instance, TaskId};
 
-/// What was said of a task's life, by this node.
+/// The last lifecycle event that this node has reported for a task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Told {
     Nothing,
@@ -19,7 +19,7 @@ pub(super) enum Told {
     Ended,
 }
 
-/// The log of one task.
+/// The proxy's state for one task's event log.
 #[derive(Debug)]
 pub(super) struct Follow {
     pub(super) class: ClassId,
@@ -27,19 +27,19 @@ pub(super) struct Follow {
     pub(super) told: Told,
     pub(super) cursor: Cursor,
     pub(super) waiting: VecDeque<(u64, EventBody)>,
-    /// The traces of those that wait and belong to one, by their numbers.
+    /// The traces of queued entries, by sequence number.
     pub(super) traces: BTreeMap<u64, TraceParent>,
-    /// Through which number the handler has entries in hand.
+    /// The last sequence number of the batch that the handler is processing, if any.
     pub(super) in_hand: Option<u64>,
-    /// When it was given something last.
+    /// When the last batch was dispatched.
     pub(super) handed_at: Option<Instant>,
     pub(super) restore: Option<Option<Bytes>>,
-    /// The state after what was handled last, in case its acknowledgement is lost.
+    /// The handler's state after the last batch, kept in case the acknowledgement is lost.
     pub(super) checkpoint: Option<Bytes>,
-    /// The worker keeps the state after what was handled last, or will when the acknowledgement arrives.
+    /// Whether the worker stores the latest checkpoint, or will once the acknowledgement arrives.
     pub(super) kept_by_worker: bool,
     pub(super) ended: bool,
-    /// The worker is known to keep its log in the present session.
+    /// Whether the worker is known to have this log in the current session.
     pub(super) confirmed: bool,
 }
 
@@ -62,7 +62,7 @@ impl Follow {
         }
     }
 
-    /// Says how a task has ended that was said to have started.
+    /// Reports the task's end, if its start was reported and its end was not.
     pub(super) fn tell_end(&mut self, worker: &NodeId, task: &TaskId, end: EndSummary, fx: &mut Effects) {
         if self.told != Told::Started {
             return;
@@ -73,7 +73,7 @@ impl Follow {
         fx.event(ControlEvent::TaskEnded { worker, task, class, instance, end });
     }
 
-    /// What is kept of its state.
+    /// Returns the size in bytes of the task's stored states.
     pub(super) fn state_bytes(&self) -> usize {
         let kept = [self.restore.as_ref().and_then(Option::as_ref), self.checkpoint.as_ref()];
         kept.into_iter().flatten().map(Bytes::len).sum()

@@ -1,7 +1,7 @@
-//! The event logs of one boot of a worker, as its proxy follows them.
+//! The proxy's view of the event logs of one boot of a worker.
 //!
-//! For each task at most one batch is in the handler's hands. What arrives meanwhile waits; a number is acknowledged
-//! only when the batch with it has come back.
+//! A handler processes at most one batch per task at a time, and later entries are queued. A sequence number
+//! is acknowledged only after the handler has returned from its batch.
 
 mod batches;
 mod follow;
@@ -20,10 +20,10 @@ use crate::lifecycle::EndSummary;
 use crate::outcome::TaskEnd;
 use crate::wire::{ClassId, CursorsDigest, EventBody, Instance, TaskId, TaskState};
 
-/// The end of a gap whose end is not known: the worker that could say it is gone.
+/// The end of a gap of unknown length, used when the worker that knew the length is gone.
 const OPEN_END: u64 = u64::MAX;
 
-/// The logs that a proxy follows.
+/// The event logs of one boot of a worker, as tracked by its proxy.
 #[derive(Debug)]
 pub(crate) struct Followed {
     worker: NodeId,
@@ -31,34 +31,35 @@ pub(crate) struct Followed {
     tasks: BTreeMap<TaskId, Follow>,
     waiting: usize,
     waiting_bytes: usize,
-    /// Tasks whose entries wait until handlers have less in hand.
+    /// Tasks whose entries are deferred until the handlers have capacity.
     held_back: BTreeSet<TaskId>,
-    /// The classes whose states are of use here.
+    /// The classes whose task states this node keeps.
     handled: HandledClasses,
     states_bytes: usize,
-    /// What earlier boots leave of the room for states.
+    /// The memory available for task states, after subtracting that used by earlier boots.
     states_bytes_max: usize,
-    /// The worker has been told off in this session.
+    /// Whether a warning about an exceeded limit was already logged in this session.
     is_in_excess: bool,
-    /// States that came with the offer of the last owner, since they are too large for the worker to keep.
+    /// Task states from the previous owner's handover offer, which are too large for the worker to store.
     offered: BTreeMap<TaskId, Bytes>,
-    /// Tasks whose end was handled, and its number: should the acknowledgement be lost, the log comes again.
+    /// Tasks whose end was handled, with its sequence number. If the acknowledgement is lost, the worker
+    /// sends the log again.
     ended: VecDeque<Handled>,
-    /// How many snapshots of the present session have not come yet.
+    /// The number of snapshots still expected in the current session.
     expected: usize,
-    /// How many logs were acknowledged to their end in the present session.
+    /// The number of logs acknowledged to their end in the current session.
     closed: u64,
-    /// The boot is over, and what has become of its tasks is told.
+    /// Whether the boot has ended and the loss of its tasks has been reported.
     is_told: bool,
 }
 
-/// A number to acknowledge.
+/// An acknowledgement to send for a task's events up to `through`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Handled {
     pub(crate) task: TaskId,
     pub(crate) through: u64,
     pub(crate) checkpoint: Option<Bytes>,
-    /// It is the end of the log.
+    /// Whether `through` is the last entry of the log.
     pub(crate) closes: bool,
 }
 
@@ -91,13 +92,13 @@ impl Followed {
         self.tasks.contains_key(task)
     }
 
-    /// The tasks that were told to have started, and not to have ended.
+    /// Iterates over the tasks whose start was reported and whose end was not.
     pub(crate) fn running(&self) -> impl Iterator<Item = (&TaskId, &ClassId, Option<&Instance>)> {
         let running = self.tasks.iter().filter(|(_, follow)| follow.told == Told::Started);
         running.map(|(task, follow)| (task, &follow.class, follow.instance.as_ref()))
     }
 
-    /// What the states of its tasks take.
+    /// Returns the total size of the task states in bytes.
     pub(super) fn states_bytes(&self) -> usize {
         self.states_bytes
     }
@@ -107,19 +108,20 @@ impl Followed {
         self.tasks.len()
     }
 
-    /// Earlier boots keep so many bytes of states.
+    /// Reduces the state budget by the `states_bytes` that earlier boots use.
     pub(super) fn leave_room_for(&mut self, states_bytes: usize) {
         self.states_bytes_max = STATES_BYTES_MAX.saturating_sub(states_bytes);
     }
 
-    /// Whether no further task can be started: an honest worker would have refused it.
+    /// Returns whether the task limit is reached. A well-behaved worker would refuse another task before this
+    /// point.
     pub(super) fn is_full(&self) -> bool {
         self.tasks.len() >= TASKS_MAX
     }
 
     fn exceed(&mut self, excess: Excess) {
         if !std::mem::replace(&mut self.is_in_excess, true) {
-            tracing::warn!(worker = %self.worker, %excess, "a worker wants its control node to keep more than one may");
+            tracing::warn!(worker = %self.worker, %excess, "worker exceeds its memory limit on the control node");
         }
     }
 
@@ -134,17 +136,19 @@ impl Followed {
         self.states_bytes = self.tasks.values().map(Follow::state_bytes).sum();
     }
 
-    /// A task was started through this proxy, so its class is known before its first event.
+    /// Opens the log of a task started through this proxy, so that its class is known before its first event.
     pub(crate) fn open(&mut self, task: TaskId, class: ClassId, instance: Option<Instance>) {
-        // A repeat of a start whose task has come and gone opens nothing.
+        // A retried start of a task that has already ended must not reopen its log.
         if !self.ended.iter().any(|ended| ended.task == task) {
             let follow = self.tasks.entry(task).or_insert_with(|| Follow::new(class, instance));
-            // One that was lost before it arrived is known here, and has no snapshot since it begins only now.
+            // A start that was lost in transit is already known here, and has no snapshot because the task
+            // begins only now.
             follow.confirmed |= follow.cursor.handled() == 0;
         }
     }
 
-    /// The worker has said that it has a task, in whatever words: that is told once. Whether it is new.
+    /// Reports a task's start the first time that any message from the worker mentions it. Returns whether
+    /// this was the first time.
     pub(crate) fn note_started(&mut self, task: &TaskId, fx: &mut Effects) -> bool {
         let Some(follow) = self.tasks.get_mut(task).filter(|follow| follow.told == Told::Nothing) else {
             return false;
@@ -156,7 +160,8 @@ impl Followed {
         true
     }
 
-    /// An entry of a task has come; with its end, where it is that: that is told once too, after the start.
+    /// Reports a task's start when one of its entries arrives, followed by its end if `end` is set. Each is
+    /// reported only once.
     pub(crate) fn note_received(&mut self, task: &TaskId, end: Option<EndSummary>, fx: &mut Effects) {
         self.note_started(task, fx);
         if let (Some(end), Some(follow)) = (end, self.tasks.get_mut(task)) {
@@ -164,19 +169,19 @@ impl Followed {
         }
     }
 
-    /// A task has never begun after all.
+    /// Removes the log of a task that turned out never to have started.
     pub(crate) fn forget(&mut self, task: &TaskId) {
         if self.tasks.get(task).is_some_and(|follow| follow.in_hand.is_none() && follow.waiting.is_empty()) {
             self.remove(task);
         }
     }
 
-    /// This is being acknowledged.
+    /// Records that an acknowledgement is being sent.
     pub(crate) fn acknowledge(&mut self, handled: &Handled) {
         self.closed += u64::from(handled.closes);
     }
 
-    /// How far each log is handled, and so acknowledged.
+    /// Returns a digest of the position up to which each log is handled and acknowledged.
     pub(crate) fn cursors(&self) -> CursorsDigest {
         CursorsDigest::of(
             self.closed,
@@ -184,8 +189,8 @@ impl Followed {
         )
     }
 
-    /// The states that the worker does not keep: those that have not been given to a handler yet, and the tasks of those
-    /// that have.
+    /// Returns the states that the worker does not store, for a handover offer: the states not yet passed to
+    /// a handler, and the IDs of tasks whose state a handler holds.
     pub(crate) fn states_to_offer(&self) -> (Vec<TaskState>, Vec<TaskId>) {
         let (mut waiting, mut with_handler) = (Vec::new(), Vec::new());
         for (task, follow) in self.tasks.iter().filter(|(_, follow)| !follow.kept_by_worker) {
@@ -198,8 +203,8 @@ impl Followed {
         (waiting, with_handler)
     }
 
-    /// The worker has started anew, so that nothing of this boot follows: what is missing and the end of each task are
-    /// told to its handler. Nothing is told of those that go on in the next boot, under a log of that one.
+    /// Closes the logs after a worker restart by queuing a gap and a lost end for each task's handler. Skips
+    /// tasks that continue in the next boot, which has its own logs for them.
     pub(super) fn close(
         &mut self,
         now: Instant,
@@ -220,14 +225,14 @@ impl Followed {
         self.dispatch_all(now, hand, fx);
     }
 
-    /// Nothing will follow it any more, whatever is left to tell.
+    /// Abandons this boot's logs, and warns if any deferred entries are left undelivered.
     pub(super) fn abandon(&mut self) {
         if !self.held_back.is_empty() {
             self.exceed(Excess::Boots);
         }
     }
 
-    /// Whether the boot is over, and no handler has something in hand, or will have.
+    /// Returns whether the boot has ended and all its entries have been handled.
     pub(crate) fn is_done(&self) -> bool {
         self.is_told
             && self.tasks.values().all(|follow| follow.in_hand.is_none() && follow.waiting.is_empty())

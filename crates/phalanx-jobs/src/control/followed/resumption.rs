@@ -1,4 +1,5 @@
-//! Where a new session goes on: the worker says how far each log is, and this node what it knows beyond that.
+//! Resumption of event logs in a new session, which reconciles the worker's snapshots with this node's
+//! cursors.
 
 use phalanx_base::planted;
 
@@ -11,7 +12,7 @@ use crate::session::Violation;
 use crate::wire::{Kind, TaskSnapshot, TaskState};
 
 impl Followed {
-    /// The session is lost.
+    /// Drops the queued entries after the session is lost. The worker will resend them.
     pub(crate) fn lose(&mut self) {
         (self.waiting, self.waiting_bytes) = (0, 0);
         self.held_back.clear();
@@ -21,10 +22,10 @@ impl Followed {
         }
     }
 
-    /// A new session starts, in which so many snapshots come first.
+    /// Starts a new session that opens with the given number of log snapshots.
     ///
     /// # Errors
-    /// [`Violation::Flood`] for more than a worker can have logs.
+    /// Returns [`Violation::Flood`] if `snapshots` exceeds the number of logs that a worker can have.
     pub(crate) fn begin(&mut self, snapshots: u32) -> Result<(), Violation> {
         self.expected = usize::try_from(snapshots).unwrap_or(usize::MAX);
         if self.expected > LOGS_MAX {
@@ -42,21 +43,22 @@ impl Followed {
         Ok(())
     }
 
-    /// Whether every snapshot of the present session has come, so that events may.
+    /// Returns whether all snapshots of the current session have arrived, so that events may follow.
     pub(crate) fn is_resumed(&self) -> bool {
         self.expected == 0
     }
 
-    /// The last owner has offered these states along with the worker.
+    /// Stores the task states that came with the previous owner's handover offer.
     pub(crate) fn expect_states(&mut self, states: Vec<TaskState>) {
         self.offered = states.into_iter().map(|TaskState { task, state }| (task, state)).collect();
     }
 
-    /// A new session says how far a log is. Returns what this node has handled and the worker does not know of.
+    /// Resumes a log from the worker's snapshot. Returns an acknowledgement if this node has handled events
+    /// that the worker still considers unacknowledged.
     ///
     /// # Errors
-    /// [`Violation::OutOfOrder`] when more snapshots come than were announced, and [`Violation::TooLarge`] for a class whose name no
-    /// class can have.
+    /// Returns [`Violation::OutOfOrder`] if more snapshots arrive than were announced, or
+    /// [`Violation::TooLarge`] if the class name is too long.
     pub(crate) fn resume(&mut self, snapshot: TaskSnapshot) -> Result<Option<Handled>, Violation> {
         self.expected = self.expected.checked_sub(1).ok_or(Violation::OutOfOrder(Kind::TaskSnapshot))?;
         let TaskSnapshot { task, class, acked, checkpoint, instance, .. } = snapshot;
@@ -76,7 +78,7 @@ impl Followed {
         if follow.cursor.resume(acked) || is_new {
             self.states_bytes -= follow.state_bytes();
             follow.kept_by_worker = checkpoint.is_some() || acked == 0;
-            // Without a handler a state is of no use, and the worker has it for the next owner.
+            // A state is useless without a handler here, and the worker keeps it for the next owner.
             let state = match checkpoint {
                 Some(state) => Some(state).filter(|_| self.handled.has(&follow.class)),
                 None => self.offered.remove(&task),
@@ -88,7 +90,7 @@ impl Followed {
         }
         let (through, checkpoint) = (follow.cursor.handled(), follow.checkpoint.clone());
         if through > acked {
-            // What was acknowledged before is acknowledged anew with this.
+            // The acknowledgement is sent again, with this checkpoint.
             follow.kept_by_worker = checkpoint.is_some();
         }
         if exceeds {
@@ -98,7 +100,8 @@ impl Followed {
         Ok((through > acked).then_some(Handled { task, through, checkpoint, closes: false }))
     }
 
-    /// Once all snapshots are there: a task without one has never begun, or its log was handled to its end elsewhere.
+    /// Once all snapshots have arrived, drops the tasks that had none. Such a task never started, or its log
+    /// was completed on another node.
     fn forget_unconfirmed(&mut self) {
         if self.is_resumed() {
             self.offered.clear();

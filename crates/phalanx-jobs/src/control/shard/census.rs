@@ -1,4 +1,4 @@
-//! What a shard can be asked of its workers.
+//! Read-only queries about a shard's workers.
 
 use std::ops::Bound;
 use std::time::Instant;
@@ -12,56 +12,57 @@ use crate::session::LinkNumber;
 use crate::wire::{HostedWorker, Hosting, TaskId};
 
 impl ShardCore {
-    /// Each worker that this shard knows, how it is, and under which fence it is hosted here.
+    /// Iterates over the shard's workers with their status and, if they are hosted here, their fence.
     pub fn workers(&self) -> impl Iterator<Item = (&NodeId, NodeStatus, Option<Fence>)> {
         self.proxies
             .iter()
             .map(|(worker, proxy)| (worker, proxy.status(), proxy.serving().map(|(_, fence, _)| fence)))
     }
 
-    /// What is known of a worker, while it is hosted here.
+    /// Returns a worker's details if it is hosted here.
     #[must_use]
     pub fn hosted(&self, worker: &NodeId) -> Option<HostedWorker> {
         self.proxies.get(worker)?.hosted()
     }
 
-    /// What is known of each worker that is hosted here, after this name, in the order of names.
+    /// Iterates over the details of the hosted workers in name order, starting after the name `after`.
     pub fn hosted_after(&self, after: Option<&NodeId>) -> impl Iterator<Item = HostedWorker> {
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);
         self.proxies.range::<NodeId, _>((from, Bound::Unbounded)).filter_map(|(_, proxy)| proxy.hosted())
     }
 
-    /// How this node stands to a worker.
+    /// Returns whether this node hosts `worker`, expects a change of host, has lost it, or does not know it.
     #[must_use]
     pub fn hosting(&self, worker: &NodeId) -> Hosting {
         self.proxies.get(worker).map_or(Hosting::Unknown, Proxy::hosting)
     }
 
-    /// The link under the present fence, and that fence: for transfers.
+    /// Returns the link, fence and generation to use for transfers, if this node hosts `worker`.
     #[must_use]
     pub fn serving(&self, worker: &NodeId) -> Option<(LinkNumber, Fence, Generation)> {
         self.proxies.get(worker)?.serving()
     }
 
-    /// Whether the events of a task are followed here, in that boot of the worker.
+    /// Returns whether this shard follows the events of `task` in the given boot of `worker`.
     #[must_use]
     pub fn follows(&self, worker: &NodeId, generation: Generation, task: &TaskId) -> bool {
         self.proxies.get(worker).is_some_and(|proxy| proxy.follows(generation, task))
     }
 
-    /// What is known of a worker that was lost here without a word, while its proxy is kept.
+    /// Returns the details of a worker that disconnected without leaving gracefully, for as long as its proxy
+    /// is kept.
     #[must_use]
     pub fn missed(&self, now: Instant, worker: &NodeId) -> Option<MissedWorker> {
         self.proxies.get(worker)?.missed(now)
     }
 
-    /// How many workers are hosted here, and how many were lost. It changes with each call of a `handle_…`.
+    /// Returns the numbers of hosted and lost workers. Any `handle_…` call may change them.
     #[must_use]
     pub fn losses(&self) -> LossCounts {
         self.losses.counts()
     }
 
-    /// Adds what this shard has counted, and the workers that it hosts.
+    /// Adds this shard's hosted workers and handover counts to `counts`.
     pub(crate) fn tell_counts(&self, counts: &mut ControlCounts) {
         for (_, status, _) in self.workers().filter(|(_, _, hosted)| hosted.is_some()) {
             *counts.workers.entry(status).or_default() += 1;
@@ -70,7 +71,8 @@ impl ShardCore {
         counts.handovers.waiting = self.moves.waiting() as u64;
     }
 
-    /// Whether nothing is hosted here that has another owner, and no call is under way: this node may go.
+    /// Returns whether the shard has no calls in flight and hosts no worker that belongs to another owner, so
+    /// that this node can leave.
     #[must_use]
     pub fn is_empty_handed(&self) -> bool {
         self.proxies.values().all(|proxy| proxy.is_let_go(self.owners.as_ref()))

@@ -1,4 +1,4 @@
-//! A shard whose node leaves: what becomes of its workers, and what holds them up.
+//! The drain of a shard whose node is leaving: its progress, its blockers and the final release of workers.
 
 use std::time::Instant;
 
@@ -6,8 +6,8 @@ use super::ShardCore;
 use crate::control::drain::{Blocked, DrainProgress, Draining, Named};
 
 impl ShardCore {
-    /// Gives up at once whatever is still hosted here and has another owner: this node must go. What handlers have in hand
-    /// comes again at the next owner.
+    /// Immediately releases all hosted workers that have another owner, because this node must leave. Events
+    /// that handlers are still processing are redelivered to the next owner.
     pub fn release_all(&mut self, now: Instant) {
         let (mut released, mut why) = (Vec::new(), Named::default());
         let since = self.draining.as_ref().map_or(now, Draining::since);
@@ -26,7 +26,7 @@ impl ShardCore {
         }
     }
 
-    /// How far this shard is with giving all its workers away. For a node that leaves; of another one nothing is counted.
+    /// Returns the progress of this shard's drain. All counts are zero unless the node is leaving.
     #[must_use]
     pub fn drain_progress(&self, now: Instant) -> DrainProgress {
         self.draining
@@ -34,7 +34,7 @@ impl ShardCore {
             .map_or_else(DrainProgress::default, |draining| draining.progress(self.blocked(now)))
     }
 
-    /// What holds up the workers that shall go.
+    /// Returns the workers whose handover is blocked, with the reasons.
     fn blocked(&self, now: Instant) -> Vec<Blocked> {
         let Some(draining) = &self.draining else { return Vec::new() };
         let mut named = Named::default();

@@ -1,4 +1,4 @@
-//! Workers that change hands: what a shard starts, and what other control nodes say of it.
+//! Handovers in a shard: starting them, and handling other control nodes' handover messages.
 
 use std::time::Instant;
 
@@ -9,7 +9,7 @@ use crate::control::ControlEvent;
 use crate::wire::{Declined, Offer, Wanted};
 
 impl ShardCore {
-    /// Gives away what waits for it, as far as the pace allows.
+    /// Starts queued handovers, as far as the rate limit allows.
     pub(super) fn start_giving(&mut self, now: Instant) {
         while let Some(worker) = self.moves.start_next(now) {
             if let Some(proxy) = self.proxies.get_mut(&worker) {
@@ -19,11 +19,11 @@ impl ShardCore {
         }
     }
 
-    /// Another control node, which has a link to a worker, asks for it.
+    /// Handles a request for a worker from another control node that has a link to it.
     pub fn handle_wanted(&mut self, now: Instant, by: &NodeId, wanted: &Wanted) {
         let worker = &wanted.worker;
         let Some(proxy) = self.proxies.get_mut(worker) else { return };
-        // A caller that asks too early asks again.
+        // If the request comes too early, the other node repeats it.
         if self.moves.start(now, worker) {
             proxy.start_giving(now, self.owners.as_ref(), &mut self.effects);
         }
@@ -31,7 +31,7 @@ impl ShardCore {
         self.note(worker);
     }
 
-    /// The present owner offers a worker.
+    /// Handles a handover offer from a worker's current owner.
     pub fn handle_offer(&mut self, now: Instant, from: NodeId, offer: Offer) {
         let worker = offer.worker.clone();
         let Some(proxy) = self.proxies.get_mut(&worker) else {
@@ -42,7 +42,7 @@ impl ShardCore {
         self.note(&worker);
     }
 
-    /// Another control node does not take the worker that was offered to it.
+    /// Handles another control node's refusal of a handover offer.
     pub fn handle_declined(&mut self, now: Instant, by: &NodeId, declined: &Declined) {
         if let Some(proxy) = self.proxies.get_mut(&declined.worker) {
             proxy.handle_declined(now, by, declined, &mut self.effects);

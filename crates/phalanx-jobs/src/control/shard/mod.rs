@@ -1,4 +1,4 @@
-//! Many proxies, one owner: a shard routes links, frames and calls to them, and keeps their timers.
+//! A shard of proxies, which routes links, frames and calls to them and manages their timers.
 
 mod census;
 mod departure;
@@ -29,23 +29,24 @@ use crate::session::LinkNumber;
 use crate::transmit::Transmit;
 use crate::wire::{CallId, ClassId, Frame, Kind, TaskId};
 
-/// How many proxies one shard holds: a million workers over 16 shards or more.
+/// The maximum number of proxies in one shard, so that 16 shards hold a million workers.
 const PROXIES_MAX: usize = 65_536;
 
-/// What became of an operator's wish that a worker be forgotten.
+/// The result of an operator's request to forget a worker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Forgotten {
-    /// Nothing was known of it.
+    /// The worker was not known.
     Unknown,
-    /// What was kept for it is dropped.
+    /// The worker's state was dropped.
     Dropped,
-    /// It is connected: nothing was changed.
+    /// The worker is connected, so nothing was changed.
     Connected,
 }
 
-/// The state machine of one shard. See the module's page.
+/// The I/O-free state machine of one shard of worker proxies.
 ///
-/// Give it frames, calls and the time, and take frames and events from it. Here a worker's end is beside it:
+/// Feed it frames, calls and the current time, and poll it for frames and events. This example connects it
+/// directly to a worker's core:
 ///
 /// ```rust
 /// use std::{sync::Arc, time::{Duration, Instant}};
@@ -56,7 +57,7 @@ pub enum Forgotten {
 ///     WorkerIdentity, WorkerLink,
 /// };
 ///
-/// /// Placement and membership in one: there is one control node, and it acts.
+/// /// A cluster with a single control node, which owns every worker.
 /// struct Alone(NodeId);
 /// impl Owners for Alone {
 ///     fn acting(&self, _: &NodeId) -> Option<Acting> {
@@ -115,7 +116,7 @@ pub struct ShardCore {
     links: BTreeMap<LinkNumber, NodeId>,
     timers: Timers,
     moves: Moves,
-    /// What becomes of its workers, since this node began to leave.
+    /// The progress of the drain, if this node is leaving.
     draining: Option<Draining>,
     losses: Losses,
     handled: HandledClasses,
@@ -123,7 +124,7 @@ pub struct ShardCore {
 }
 
 impl ShardCore {
-    /// A shard without proxies, one of so many that share the node's pace of moves.
+    /// Creates an empty shard. `shards` is the number of shards that share the node's rate limit on moves.
     #[must_use]
     pub fn new(config: Config, owners: Arc<dyn Owners>, shards: usize) -> Self {
         Self {
@@ -140,13 +141,13 @@ impl ShardCore {
         }
     }
 
-    /// Handlers for the events of these classes are here, and for no others: so the states of tasks of others are not kept, which are of
-    /// no use. Call it before the first link.
+    /// Declares the classes whose events this node handles, so that it does not store the task states of
+    /// other classes. Call this before the first link.
     pub fn set_handled_classes(&mut self, classes: impl IntoIterator<Item = ClassId>) {
         self.handled = HandledClasses(Some(Arc::new(classes.into_iter().collect())));
     }
 
-    /// Placement or membership has changed: each proxy follows the plan.
+    /// Applies a change of placement or membership to every proxy.
     pub fn handle_owners(&mut self, now: Instant, owners: Arc<dyn Owners>) {
         let down = |owners: &dyn Owners| -> Vec<NodeId> {
             owners.controls().into_iter().filter(|control| owners.is_down(control)).collect()
@@ -172,7 +173,7 @@ impl ShardCore {
         self.start_giving(now);
     }
 
-    /// A link to a worker is up.
+    /// Handles a new link to a worker.
     pub fn handle_link(&mut self, now: Instant, link: WorkerLink) {
         let worker = link.boot.node.clone();
         if link.role == Role::Control {
@@ -182,7 +183,7 @@ impl ShardCore {
                 ControlEvent::CloseLink(link.link, "this control node hosts as many workers as it can");
             return self.effects.event(event);
         } else if self.proxies.get(&worker).is_some_and(Proxy::is_of_control) {
-            // That node may only have lost its link for a moment, and its tasks are not lost.
+            // The control node may have lost its link only briefly, so its tasks must not be treated as lost.
             return self.effects.event(ControlEvent::CloseLink(link.link, "a control node has this name"));
         }
         self.links.insert(link.link, worker.clone());
@@ -194,7 +195,8 @@ impl ShardCore {
         self.note(&worker);
     }
 
-    /// What a worker has said under the name of a control node does not count against that one: its credential proves less.
+    /// Drops the proxy of a worker that used a control node's name. A worker's credential is weaker, so its
+    /// reports must not affect the real control node.
     fn forget_impostor(&mut self, now: Instant, control: &NodeId) {
         if let Some(proxy) = self.proxies.get(control).filter(|proxy| !proxy.is_of_control()) {
             if let Some(link) = proxy.link_id() {
@@ -204,12 +206,13 @@ impl ShardCore {
         }
     }
 
-    /// A link is lost. `left`: the worker has said that it stops, so that no node has to look for it.
+    /// Handles a lost link. `left` means that the worker announced that it is stopping, so no node needs to
+    /// look for it.
     pub fn handle_link_lost(&mut self, now: Instant, link: LinkNumber, left: bool) {
         self.handle_link_ended(now, link, if left { LinkEnd::Left } else { LinkEnd::Lost });
     }
 
-    /// A link has ended, and this much is known of its worker.
+    /// Handles the end of a link. `end` is the reason, as far as it is known.
     pub fn handle_link_ended(&mut self, now: Instant, link: LinkNumber, end: LinkEnd) {
         self.effects.transmits.retain(|transmit| transmit.link != link);
         let Some(worker) = self.links.remove(&link) else { return };
@@ -222,7 +225,7 @@ impl ShardCore {
         self.note(&worker);
     }
 
-    /// A frame has come over a link. A peer that breaks the rules loses it.
+    /// Handles a frame received on a link. Closes the link if the peer violates the protocol.
     pub fn handle_frame(&mut self, now: Instant, link: LinkNumber, lane: Lane, frame: &Frame) {
         if frame.kind == Kind::TracedEvent as u8 {
             return self.handle_traced_frame(now, link, lane, frame);
@@ -241,14 +244,14 @@ impl ShardCore {
             self.effects.event(ControlEvent::CloseLink(link, "the worker broke the protocol"));
             self.handle_link_lost(now, link, false);
         } else if is_routine && self.draining.is_none() {
-            // The proxy need not be looked at the sooner for that.
+            // A routine frame never moves the proxy's timer earlier.
             return;
         }
         self.note(&worker);
     }
 
-    /// An operator says that a worker will not come back: what is kept for it is dropped now instead of later. One that has a
-    /// link is left alone.
+    /// Drops a lost worker's state immediately, because an operator has declared that it will not return. A
+    /// connected worker is left alone.
     pub fn handle_forget(&mut self, worker: &NodeId) -> Forgotten {
         let Some(proxy) = self.proxies.get(worker) else { return Forgotten::Unknown };
         if !proxy.is_lost() {
@@ -258,7 +261,7 @@ impl ShardCore {
         Forgotten::Dropped
     }
 
-    /// Lets go of a proxy that is done with.
+    /// Removes a proxy and emits [`ControlEvent::Forgotten`].
     fn drop_proxy(&mut self, worker: &NodeId) {
         if let Some(proxy) = self.proxies.remove(worker) {
             self.losses.change(worker, proxy.counted, Standing::Away);
@@ -267,7 +270,7 @@ impl ShardCore {
         self.effects.event(ControlEvent::Forgotten(worker.clone()));
     }
 
-    /// A call has come. It is answered with exactly one [`ControlEvent::Reply`].
+    /// Forwards a call to a worker. Each call produces exactly one [`ControlEvent::Reply`].
     pub fn handle_call(&mut self, now: Instant, worker: &NodeId, call: ProxyCall) {
         match self.proxies.get_mut(worker) {
             Some(proxy) => proxy.handle_call(now, call, &mut self.effects),
@@ -279,14 +282,14 @@ impl ShardCore {
         self.note_call(worker);
     }
 
-    /// The caller of a call went away.
+    /// Cancels a call whose caller has stopped waiting.
     pub fn handle_cancel(&mut self, worker: &NodeId, id: &CallId) {
         if let Some(proxy) = self.proxies.get_mut(worker) {
             proxy.handle_cancel(id, &mut self.effects);
         }
     }
 
-    /// The handler of a class has returned, for everything of a task up to `through`.
+    /// Records that the event handler has processed a task's events up to `through`.
     pub fn handle_handled(
         &mut self,
         now: Instant,
@@ -303,29 +306,30 @@ impl ShardCore {
         self.note(worker);
     }
 
-    /// What to send next.
+    /// Returns the next frame to send.
     pub fn poll_transmit(&mut self) -> Option<Transmit> {
         self.effects.transmits.pop_front()
     }
 
-    /// How a task of a worker has ended, for people: it comes before the [`ControlEvent::TaskEnded`] that it is about.
+    /// Returns the next human-readable exit status of a task. Each is available before the corresponding
+    /// [`ControlEvent::TaskEnded`].
     pub fn poll_ending(&mut self) -> Option<(NodeId, TaskId, TaskEnding)> {
         self.effects.endings.pop_front()
     }
 
-    /// What to do next.
+    /// Returns the next event for the I/O driver to act on.
     pub fn poll_event(&mut self) -> Option<ControlEvent> {
         self.effects.events.pop_front()
     }
 
-    /// When to call [`ShardCore::handle_timeout`].
+    /// Returns when to call [`ShardCore::handle_timeout`].
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Instant> {
         let times = [self.timers.first(), self.moves.poll_timeout(), self.losses.poll_timeout()];
         times.into_iter().flatten().min()
     }
 
-    /// Does what the time asks for.
+    /// Handles all timers that have expired by `now`.
     pub fn handle_timeout(&mut self, now: Instant) {
         while let Some(worker) = self.timers.pop(now) {
             let Some(proxy) = self.proxies.get_mut(&worker) else { continue };
@@ -339,7 +343,8 @@ impl ShardCore {
         self.start_giving(now);
     }
 
-    /// As [`note`](Self::note), after a call has begun: that changes nothing but when the proxy is to be looked at.
+    /// A cheaper [`refresh`](Self::refresh) for use after a call has started, which can only change the
+    /// proxy's timer.
     fn note_call(&mut self, worker: &NodeId) {
         if self.draining.is_some() {
             return self.note(worker);
@@ -349,7 +354,8 @@ impl ShardCore {
         }
     }
 
-    /// Keeps what is known of a proxy from outside: its timer, and whether it waits to be given away or is.
+    /// Updates the shard's indexes for a proxy: its timer, its place in the handover queue, and the drain and
+    /// loss counts.
     fn note(&mut self, worker: &NodeId) {
         let proxy = self.proxies.get_mut(worker);
         self.moves.note(worker, proxy.as_deref(), self.owners.as_ref());
@@ -357,7 +363,7 @@ impl ShardCore {
             draining.note(worker, proxy.as_deref());
         }
         let Some(proxy) = proxy else { return self.timers.remove(worker) };
-        // Of a node that leaves no worker is lost: its links end.
+        // A leaving node closes its links on purpose, so its workers do not count as lost.
         let standing = match proxy.standing() {
             Standing::Missing(_) if self.owners.is_leaving() => Standing::Away,
             standing => standing,
@@ -372,7 +378,8 @@ impl ShardCore {
     }
 }
 
-/// Whether what most frames of this kind say changes nothing but the proxy: a call has ended, or a worker is as it was.
+/// Returns whether frames of this kind usually affect only the proxy itself: call outcomes, reports and usage
+/// gauges.
 fn is_routine(kind: u8) -> bool {
     [Kind::Outcome, Kind::Report, Kind::Gauge].iter().any(|routine| *routine as u8 == kind)
 }

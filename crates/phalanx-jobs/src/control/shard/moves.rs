@@ -1,4 +1,4 @@
-//! Which workers of a shard shall move to another control node, and which ones are on their way: at the node's pace.
+//! The rate-limited queue of a shard's workers that must move to another control node.
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
@@ -9,22 +9,22 @@ use phalanx_base::NodeId;
 use crate::control::Proxy;
 use crate::ownership::{Owners, Pacer};
 
-/// The workers that move, and those that wait for it.
+/// The queued and in-flight handovers of one shard.
 #[derive(Debug)]
 pub(super) struct Moves {
     pacer: Pacer,
-    /// The workers that should be given away, and wait for their turn.
+    /// The workers queued for a handover.
     waiting: BTreeSet<NodeId>,
-    /// Those of them that could not move when it was tried. They come after the others, one after the other.
+    /// The workers whose handover failed. They are retried round-robin, after those in `waiting`.
     waiting_again: BTreeSet<NodeId>,
-    /// Which of these was tried last.
+    /// The worker in `retrying` that was retried last.
     tried_again: Option<NodeId>,
-    /// The workers that are on their way.
+    /// The workers whose handover is in flight.
     under_way: BTreeSet<NodeId>,
 }
 
 impl Moves {
-    /// None yet, for one of so many shards that share the node's pace.
+    /// Creates an empty queue. `shards` is the number of shards that share the node's rate limit.
     pub(super) fn new(settle: Duration, shards: usize) -> Self {
         Self {
             pacer: Pacer::new(settle, shards),
@@ -35,12 +35,12 @@ impl Moves {
         }
     }
 
-    /// The control nodes have changed.
+    /// Notifies the rate limiter that the set of control nodes has changed.
     pub(super) fn handle_change(&mut self, now: Instant, is_leaving: bool) {
         self.pacer.handle_change(now, is_leaving);
     }
 
-    /// A proxy may have changed, or is gone.
+    /// Updates a worker's place in the queues after its proxy has changed or been removed.
     pub(super) fn note(&mut self, worker: &NodeId, proxy: Option<&Proxy>, owners: &dyn Owners) {
         let wants_to_give = proxy.is_some_and(|proxy| proxy.wants_to_give(owners));
         let has_failed = proxy.is_some_and(Proxy::has_failed_to_give);
@@ -49,7 +49,7 @@ impl Moves {
         set_member(&mut self.under_way, worker, proxy.is_some_and(Proxy::is_moving));
     }
 
-    /// The next worker that may begin to move now.
+    /// Returns the next queued worker, if the rate limit allows a handover now.
     pub(super) fn start_next(&mut self, now: Instant) -> Option<NodeId> {
         let worker = self.next_waiting()?;
         if !self.pacer.start(now, self.under_way.len()) {
@@ -61,19 +61,19 @@ impl Moves {
         Some(worker)
     }
 
-    /// Whether this worker waits, and may begin to move now, out of its turn.
+    /// Returns whether `worker` is queued and the rate limit allows its handover now, ahead of its turn.
     pub(super) fn start(&mut self, now: Instant, worker: &NodeId) -> bool {
         let waits = self.waiting.contains(worker) || self.waiting_again.contains(worker);
         waits && self.pacer.start(now, self.under_way.len())
     }
 
-    /// When the next one may begin.
+    /// Returns when the next queued handover may start.
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
         let waits = !self.waiting.is_empty() || !self.waiting_again.is_empty();
         if waits { self.pacer.poll_timeout(self.under_way.len()) } else { None }
     }
 
-    /// How many wait.
+    /// Returns the number of queued workers.
     pub(super) fn waiting(&self) -> usize {
         self.waiting.len() + self.waiting_again.len()
     }

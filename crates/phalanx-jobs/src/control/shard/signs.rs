@@ -1,4 +1,4 @@
-//! What a link itself says of the worker at its other end.
+//! Link-level information about a worker: its wire version and transport acknowledgements.
 
 use std::time::Instant;
 
@@ -7,15 +7,15 @@ use crate::control::Proxy;
 use crate::session::LinkNumber;
 
 impl ShardCore {
-    /// The worker at the other end of a link speaks this version of the wire. Until that is told, it is the first.
+    /// Sets the wire version of the worker on `link`. Until this is called, version 1 is assumed.
     pub fn handle_wire(&mut self, link: LinkNumber, wire: u16) {
         if let Some(proxy) = self.proxy_over(link) {
             proxy.set_wire(wire);
         }
     }
 
-    /// So many acknowledgements of the worker's process have come over a link. Tell it with each [`Beat`](crate::wire::Beat)
-    /// that is sent: a worker that has no news answers in no other way.
+    /// Records the number of acknowledgements that the worker's process has sent over `link`. Call this with
+    /// each [`Beat`](crate::wire::Beat) sent, because an idle worker gives no other sign of being alive.
     pub fn handle_acknowledged(&mut self, now: Instant, link: LinkNumber, count: u64) {
         if let Some(proxy) = self.proxy_over(link) {
             proxy.handle_acknowledged(now, count);

@@ -1,23 +1,23 @@
-//! When each proxy is looked at next.
+//! The timers of a shard's proxies.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use phalanx_base::NodeId;
 
-/// How often sessions are looked at: those of thousands of workers together, instead of each by itself, for which the node's thread
-/// would wake hundreds of times a second.
+/// The granularity of heartbeat checks. Batching the checks of thousands of sessions keeps the node's thread
+/// from waking hundreds of times per second.
 const SESSION_LOOK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The timers of all proxies.
+/// The next wake-up time of each proxy.
 ///
-/// A proxy wants that at the deadline of each call, and hardly any passes: so a time that is set stays until an earlier one is wanted,
-/// and a proxy that is looked at without need sets it anew.
+/// A proxy asks to be woken at every call's deadline, but few deadlines expire. A timer is therefore only
+/// ever moved earlier, and a proxy that is woken needlessly sets a new one.
 #[derive(Debug, Default)]
 pub(super) struct Timers {
     order: BTreeSet<(Instant, NodeId)>,
     of: BTreeMap<NodeId, Instant>,
-    /// From when on the looks at sessions are counted.
+    /// The origin of the grid on which heartbeat checks are scheduled.
     looks_since: Option<Instant>,
 }
 
@@ -26,7 +26,7 @@ impl Timers {
         self.order.first().map(|(at, _)| *at)
     }
 
-    /// A worker whose time has come by now.
+    /// Removes and returns a worker whose timer has expired by `now`.
     pub(super) fn pop(&mut self, now: Instant) -> Option<NodeId> {
         let (_, worker) = self.order.first().filter(|(at, _)| *at <= now)?.clone();
         self.remove(&worker);
@@ -41,13 +41,14 @@ impl Timers {
         }
     }
 
-    /// The first look at sessions that is not before `at`.
+    /// Rounds `at` up to the time of the next batched heartbeat check.
     pub(super) fn next_look(&mut self, at: Instant) -> Instant {
-        // A session that opens has longer until it is looked at than one that beats, and may be the first of all.
+        // A new session has a later first check than an established one, so a subsequent `at` may precede the
+        // origin.
         let since = self.looks_since.map_or(at, |since| since.min(at));
         self.looks_since = Some(since);
         let looks = at.saturating_duration_since(since).as_nanos().div_ceil(SESSION_LOOK_INTERVAL.as_nanos());
-        // More than a u32 holds are thirty years.
+        // The count overflows a `u32` only after 30 years.
         since + SESSION_LOOK_INTERVAL * u32::try_from(looks).unwrap_or(u32::MAX)
     }
 

@@ -1,4 +1,4 @@
-//! Calls that a shard carries within a trace, and events that come back within one.
+//! Trace propagation for a shard's calls and events.
 
 use std::time::Instant;
 
@@ -11,18 +11,19 @@ use crate::session::LinkNumber;
 use crate::wire::{Frame, Kind, TracedFrame};
 
 impl ShardCore {
-    /// As [`handle_call`](Self::handle_call), of a call that belongs to a trace. A worker that knows no traces gets it without.
+    /// Forwards a call like [`handle_call`](Self::handle_call), within a trace. The trace is omitted for a
+    /// worker that does not support tracing.
     pub fn handle_traced_call(&mut self, now: Instant, worker: &NodeId, call: ProxyCall, trace: TraceParent) {
         self.effects.trace = Some(trace);
         self.handle_call(now, worker, call);
         self.effects.trace = None;
     }
 
-    /// As [`handle_frame`](Self::handle_frame), of a frame that stands within a trace.
+    /// Unwraps a traced frame and passes it to [`handle_frame`](Self::handle_frame) with its trace.
     pub(super) fn handle_traced_frame(&mut self, now: Instant, link: LinkNumber, lane: Lane, frame: &Frame) {
         let (trace, frame) = match TracedFrame::open(frame) {
             Ok(TracedFrame { trace, frame }) => (Some(trace), frame),
-            // It is refused as an event that says nothing is.
+            // Substitute an empty event, so that the frame is rejected as malformed.
             Err(_) => (None, Frame { kind: Kind::Event as u8, body: Bytes::new() }),
         };
         self.effects.trace = trace;
@@ -30,7 +31,7 @@ impl ShardCore {
         self.effects.trace = None;
     }
 
-    /// The events of a batch that belong to a trace, by their numbers: ask it once, when the batch has come by
+    /// Takes the traces of a batch's events, by sequence number. Call this once per batch returned by
     /// [`poll_event`](Self::poll_event).
     pub fn take_traces(&mut self, batch: &Handle) -> Vec<(u64, TraceParent)> {
         let traces = &mut self.effects.traces;

@@ -28,12 +28,12 @@ impl DrainHandler {
         if store.as_ref().is_some_and(|store| store.is_drained()) {
             let standby = Asked { operation: Operation::Standby, call: None, reply: oneshot::channel().0 };
             let is_queued = inbox.try_send(Input::Operation(standby)).is_ok();
-            assert!(is_queued, "the inbox of a worker that has not started is empty");
+            assert!(is_queued, "the inbox of a worker that has not started must have capacity");
         }
         Self { operations: OperationsHandler { inbox: inbox.downgrade() }, store, changing: Mutex::new(()) }
     }
 
-    /// Runs one step. `None` if the worker has stopped.
+    /// Runs one operation. Returns `None` if the worker has stopped.
     async fn operate(&self, operation: Operation) -> Option<OperationReply> {
         let (reply, answer) = oneshot::channel();
         let asked = Asked { operation, call: None, reply };

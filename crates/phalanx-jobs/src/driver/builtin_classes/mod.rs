@@ -1,4 +1,4 @@
-//! The job classes that each worker has, beside those of its program.
+//! The built-in job classes that every worker has in addition to the application's.
 
 mod drain;
 
@@ -20,7 +20,7 @@ use crate::task_questions::TaskQuestions;
 use crate::topic_questions::{ShareQuestions, TopicQuestions};
 use crate::wire::ClassId;
 
-/// Adds those that came with this version of the wire, or before; returns their names.
+/// Registers the built-in classes that exist in wire version `wire` and returns their IDs.
 pub(super) fn register(jobs: &mut JobHandlers, inbox: &mpsc::Sender<Input>, wire: u16) -> Vec<ClassId> {
     let operations = DrainHandler::new(inbox, jobs.drain_store.take());
     let mut names = vec![jobs.register_builtin::<Operations, _>(operations)];
@@ -35,7 +35,8 @@ pub(super) fn register(jobs: &mut JobHandlers, inbox: &mpsc::Sender<Input>, wire
     names
 }
 
-/// Whether a class is one of them: what every worker can be asked is no user's code, and waits for none.
+/// Returns whether `class` is built in. Built-in handlers run no application code and must not wait behind
+/// it.
 pub(super) fn is_builtin(class: &str) -> bool {
     let of_nodes = [Operations::NAME, OperatorQuestions::NAME, TaskQuestions::NAME, MetricsQuestions::NAME];
     let of_topics = [TopicQuestions::NAME, ShareQuestions::NAME, ClientQuestions::NAME];

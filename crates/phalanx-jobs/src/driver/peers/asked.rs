@@ -1,4 +1,4 @@
-//! What this node has asked other control nodes, and who waits for each answer.
+//! This node's pending requests to other control nodes, with the callers that wait for them.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -14,30 +14,31 @@ use crate::outcome::{Cap, Outcome, Reason};
 use crate::session::LinkNumber;
 use crate::wire::{CallId, ForwardOutcome, Hosting, Listed, Located};
 
-/// How many pages of workers this node waits for at one time: a few lists of the largest cluster.
+/// The maximum number of worker list pages in flight, enough for a few listings of the largest cluster.
 const LISTS_MAX: usize = 1_024;
 
-/// A call that another control node was given.
+/// A call that was forwarded to another control node.
 struct AskedCall {
     link: LinkNumber,
     reply: oneshot::Sender<Outcome>,
     until: Instant,
 }
 
-/// The questions that have no answer yet.
+/// The requests to other control nodes that await a response.
 #[derive(Default)]
 pub(super) struct Asked {
     calls: CallMap<AskedCall>,
-    /// The first time at which one of them has waited for too long.
+    /// The earliest timeout of any forwarded call.
     earliest: Earliest,
     located: BTreeMap<(LinkNumber, NodeId), Vec<oneshot::Sender<Hosting>>>,
     listed: BTreeMap<(LinkNumber, u64), oneshot::Sender<Listed>>,
 }
 
-// Each `note_…` says whether the question may be sent.
+// Each `register_…` method returns whether the request may be sent.
 impl Asked {
-    /// The deadline is told beside what goes out, which knows only what remains: a call that is forwarded again after its deadline
-    /// would be waited for anew.
+    /// Registers a forwarded call. The absolute deadline is passed separately because the message holds only
+    /// the remaining time, which would restart the wait for a call that is forwarded again after its
+    /// deadline.
     pub(super) fn note_call(
         &mut self,
         link: LinkNumber,
@@ -46,7 +47,7 @@ impl Asked {
         reply: oneshot::Sender<Outcome>,
     ) -> bool {
         if self.calls.len() >= PEER_CALLS_MAX {
-            // Callers that went away while the inbox was full could not say so.
+            // Evict callers that went away but could not cancel because the inbox was full.
             for gone in self.calls.ids_where(|asked| asked.reply.is_closed()) {
                 self.calls.remove(&gone);
             }
@@ -62,7 +63,8 @@ impl Asked {
         true
     }
 
-    /// A caller that gets no answer in time has gone away; a peer that never answers collects no questions.
+    /// Registers a location lookup. Callers that timed out are evicted, so lookups do not pile up for an
+    /// unresponsive peer.
     pub(super) fn note_locate(
         &mut self,
         link: LinkNumber,
@@ -95,7 +97,7 @@ impl Asked {
         has_room
     }
 
-    /// The caller went away.
+    /// Forgets a call whose caller has stopped waiting.
     pub(super) fn cancel(&mut self, id: &CallId) {
         self.calls.remove(id);
     }
@@ -122,7 +124,7 @@ impl Asked {
         self.earliest.poll_timeout()
     }
 
-    /// A peer that says nothing, not even that the time is over, is not waited for any longer.
+    /// Fails the calls whose peer has not responded by the deadline plus the grace period.
     pub(super) fn handle_timeout(&mut self, now: Instant) {
         for id in self.earliest.passed(now, &self.calls, |asked| asked.until) {
             if let Some(asked) = self.calls.remove(&id) {
@@ -131,7 +133,7 @@ impl Asked {
         }
     }
 
-    /// Whether a caller still waits for an answer over this link.
+    /// Returns whether any caller is waiting for a response on `link`.
     pub(super) fn waits_on(&self, link: LinkNumber) -> bool {
         let is_open =
             |waiting: &Vec<oneshot::Sender<Hosting>>| waiting.iter().any(|reply| !reply.is_closed());
@@ -140,9 +142,9 @@ impl Asked {
             || !self.calls.ids_where(|asked| asked.link == link).is_empty()
     }
 
-    /// No answer comes over this link any more.
+    /// Fails all requests that are waiting for a response on `link`.
     pub(super) fn forget_link(&mut self, link: LinkNumber) {
-        // A caller that asked for a location sees that no answer comes.
+        // Dropping the reply channels notifies the callers of lookups and listings.
         self.located.retain(|(of, _), _| *of != link);
         self.listed.retain(|(of, _), _| *of != link);
         for id in self.calls.ids_where(|asked| asked.link == link) {

@@ -11,7 +11,7 @@ use crate::outcome::Outcome;
 use crate::session::LinkNumber;
 use crate::wire::{Forward, ForwardCancel, Hosting, List, Listed, Message};
 
-/// What the peers' task is told and asked. The first name is that of the control node that is meant.
+/// A message to the peer driver. The first [`NodeId`] in a variant names the target control node.
 pub(in crate::driver) enum Input {
     Link(Arc<dyn Carrier>),
     LinkLost(LinkNumber),
@@ -31,7 +31,7 @@ pub(in crate::driver) enum Input {
         deadline: Instant,
         reply: oneshot::Sender<Outcome>,
     },
-    /// The same, of a call that belongs to a trace.
+    /// Forwards a call that belongs to a trace.
     TracedForward(Box<TracedForward>),
     Cancel(NodeId, ForwardCancel),
     Locate {
@@ -44,18 +44,18 @@ pub(in crate::driver) enum Input {
     /// Requests the direct link to a control node.
     DirectCarrier(NodeId, oneshot::Sender<Option<Arc<dyn Carrier>>>),
     List(NodeId, List, oneshot::Sender<Listed>),
-    /// A word about a handover, which has no answer.
+    /// Sends a handover message, which gets no response.
     Tell(NodeId, Message),
 }
 
-/// The answer to [`Input::ReviewRoutes`].
+/// The response to [`Input::ReviewRoutes`].
 pub(in crate::driver) struct Review {
     /// The live control nodes that have neither a direct nor a relayed link.
     pub(super) unreached: Vec<NodeId>,
     pub(super) direct: Vec<Arc<dyn Carrier>>,
 }
 
-/// A call within a trace, for another control node.
+/// A traced call to forward to another control node.
 pub(in crate::driver) struct TracedForward {
     pub(in crate::driver) control: NodeId,
     pub(in crate::driver) forward: Forward,

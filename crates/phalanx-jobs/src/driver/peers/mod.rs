@@ -1,7 +1,8 @@
-//! Calls between control nodes: any of them can be asked for anything, and asks the owner.
+//! Calls between control nodes. Any control node accepts any call and forwards it to the worker's owner.
 //!
-//! Each control node opens one stream to each other one and asks over it; answers come back on the same stream. So a node
-//! holds two streams to a peer, and knows by the stream which end may ask. Without a direct link, the streams go through a [`relay`].
+//! Each control node opens one stream to every other for its requests, and responses return on the same
+//! stream. A node therefore has two streams per peer, and the stream determines which side may send requests.
+//! Without a direct link, the streams go through a [`relay`].
 
 mod asked;
 mod input;
@@ -33,29 +34,29 @@ use crate::wire::{
     Forward, Frame, Kind, List, Listed, Locate, Located, Message, Opening, TRACES_SINCE, TracedFrame,
 };
 
-/// How long after the deadline the owner's own word about it is waited for.
+/// How long after a call's deadline to wait for the owner's own outcome.
 pub(super) const DEADLINE_GRACE: Duration = Duration::from_millis(800);
 
-/// How many calls may be under way to other control nodes, and how many of theirs are served at one time.
+/// The maximum number of in-flight calls to other control nodes, and of their calls served concurrently.
 const PEER_CALLS_MAX: usize = 65_536;
 
-/// The time another control node may ask for: as for any call of a worker.
+/// The maximum deadline accepted from another control node, the same as for any other call.
 const REMAINING_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
 pub(super) struct Peers {
     local: Local,
     inbox: mpsc::Receiver<Input>,
-    /// Streams this node has opened, over which it asks.
+    /// The streams that this node opened to send requests.
     asking: Streams,
-    /// Streams others have opened, over which it answers.
+    /// The streams that other nodes opened, on which this node responds.
     answering: Streams,
     routes: Routes,
     asked: Asked,
     alarm: Alarm,
-    /// What became of the calls that others have forwarded; each has its place while it is under way.
+    /// The outcomes of calls forwarded by other nodes. Each in-flight call reserves a slot.
     outcomes: mpsc::Receiver<Answer>,
     outcome_places: mpsc::Sender<Answer>,
-    /// Answers that take more than a proxy's word.
+    /// Responses that need asynchronous work beyond a proxy's reply.
     answers: FuturesUnordered<BoxFuture<'static, Answer>>,
 }
 
@@ -101,7 +102,7 @@ impl Peers {
             self.take_questions(question),
             self.take_inputs(input),
         ];
-        // Not only when the alarm rings: a node that always has something to do would never hear it.
+        // Check on every iteration, because a busy node would never select the alarm branch.
         if self.asked.poll_timeout().is_some_and(|at| at <= now()) {
             self.asked.handle_timeout(now());
         }
@@ -112,7 +113,7 @@ impl Peers {
         true
     }
 
-    // Each of these takes a burst from one source, and says whether there may be more.
+    // Each of these methods handles a burst from one source and returns whether more may be waiting.
 
     fn take_answers(&mut self, mut first: Option<Answer>) -> bool {
         for _ in 0..BURST_MAX {
@@ -196,7 +197,7 @@ impl Peers {
                     self.ask(link, list);
                 }
             }
-            // An offer answers the question for it, over the stream on which that came.
+            // An offer is the response to a handover request, so it uses that request's stream.
             Input::Tell(control, offer @ Message::Offer(_)) => {
                 let Some(link) = self.routes.for_answer(&control) else { return };
                 self.answer(link, offer.to_frame());
@@ -216,8 +217,8 @@ impl Peers {
         self.asking.carrier(link).cloned()
     }
 
-    /// Closes each relayed link that a direct one has replaced, once its last request is answered.
-    /// Notes who waits for the answer; says where the call is to go, if it may.
+    /// Registers the caller of a forwarded call. Returns the link to send the call on, or `None` if the call
+    /// has already been failed.
     fn begin_forward(
         &mut self,
         control: NodeId,
@@ -238,17 +239,17 @@ impl Peers {
 
     fn ask_in_frame(&mut self, link: LinkNumber, frame: Frame) {
         if !self.asking.push(link, Lane::Request, frame) {
-            self.close_link(link, "the control node does not read");
+            self.close_link(link, "the control node is not reading its stream");
         }
     }
 
     fn answer(&mut self, link: LinkNumber, frame: Frame) {
         if !self.answering.push(link, Lane::Request, frame) {
-            self.close_link(link, "the control node does not read");
+            self.close_link(link, "the control node is not reading its stream");
         }
     }
 
-    /// A frame on a stream that this node has opened: an answer.
+    /// Handles a response on a stream that this node opened.
     fn handle_answer(&mut self, event: StreamEvent) {
         let (link, frame) = match event {
             StreamEvent::Frame(link, _, frame) => (link, frame),
@@ -266,7 +267,7 @@ impl Peers {
         }
     }
 
-    /// A frame on a stream that another control node has opened: a question.
+    /// Handles a request on a stream that another control node opened.
     fn handle_question(&mut self, event: StreamEvent) {
         let (link, frame) = match event {
             StreamEvent::Frame(link, _, frame) => (link, frame),
@@ -277,7 +278,7 @@ impl Peers {
         }
         match Message::from_frame(&frame) {
             Ok(Message::Forward(forward)) => self.handle_forward(link, forward, None),
-            // A peer that asks more than is served at one time gets no answer, and takes this node for silent.
+            // Drop requests beyond the concurrency limit. The peer then treats this node as unreachable.
             Ok(Message::List(_) | Message::Locate(_)) if self.answers.len() >= PEER_CALLS_MAX => {}
             Ok(Message::ForwardCancel(cancel)) => self.local.cancel(cancel.worker, cancel.id),
             Ok(Message::List(List { question, after })) => {
@@ -335,7 +336,8 @@ impl Peers {
         }
     }
 
-    /// A word about a handover goes to the worker's shard; one that finds the inbox full is lost, and said again.
+    /// Passes a handover message to the worker's shard. If the inbox is full, the message is dropped and the
+    /// peer repeats it.
     fn tell_shard(&self, link: LinkNumber, worker: &NodeId, input: impl FnOnce(NodeId) -> shard::Input) {
         if let Some(carrier) = self.asking.carrier(link) {
             self.local.tell(worker, input(carrier.peer().node.clone()));

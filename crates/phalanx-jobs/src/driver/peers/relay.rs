@@ -25,14 +25,15 @@ use crate::wire::{Frame, Opening, RELAYS_SINCE, RelayHeader};
 /// How often a control node looks for live peers that it has no route to.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long the target may take to answer through one relay.
+/// How long the target may take to respond through one relay.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How many relays one search tries for each target. The next search tries the next ones, so that a dead node costs a large cluster
 /// little until it is declared down.
 const TRIES_MAX: usize = 3;
 
-/// Numbers the relayed links downward from the top of the range, where the numbers of direct links never arrive.
+/// An allocator of relayed link numbers. It counts down from the top of the range, which the numbers of
+/// direct links never reach.
 #[derive(Clone, Default)]
 pub(in crate::driver) struct LinkNumbers(Arc<AtomicU64>);
 
@@ -52,7 +53,8 @@ pub(in crate::driver) struct RelayedLink {
 }
 
 impl RelayedLink {
-    /// `wire` is the version of the link between `peer` and the relay.
+    /// Creates a link to `peer` through `via`. `wire` is the version of the link between `peer` and the
+    /// relay.
     pub(in crate::driver) fn new(id: LinkNumber, via: Arc<dyn Carrier>, peer: Boot, wire: u16) -> Self {
         Self { id, wire: wire.min(via.wire()), via, peer }
     }
@@ -80,7 +82,7 @@ impl Carrier for RelayedLink {
         Box::pin(async move { open(via.as_ref(), &target, lane).await.map(|(stream, ..)| stream) })
     }
 
-    /// The link to the relay stays open. A relayed link ends when its streams are dropped.
+    /// Leaves the link to the relay open. A relayed link ends when its streams are dropped.
     fn close(&self, why: &str) {
         tracing::debug!(peer = %self.peer, why, "closing a relayed link");
     }
@@ -143,12 +145,12 @@ async fn connect(
 
 async fn send(peers: &mpsc::WeakSender<Input>, input: Input) {
     if let Some(peers) = peers.upgrade() {
-        // A service that has stopped needs no routes.
+        // A stopped service needs no routes.
         let _ = peers.send(input).await;
     }
 }
 
-/// Connects a stream that `opener` has opened to `target`, until both directions have ended.
+/// Connects a stream from `opener` to `target`, until both directions have ended.
 pub(in crate::driver) async fn forward(
     from: Stream,
     lane: Lane,
@@ -162,7 +164,8 @@ pub(in crate::driver) async fn forward(
     Ok(())
 }
 
-/// Copies one direction. It reads no faster than it writes, so the windows of the two streams bound the memory.
+/// Copies frames in one direction. Reads no faster than it writes, so the two streams' flow-control windows
+/// bound the memory use.
 async fn copy(mut source: Box<dyn FrameSource>, mut sink: Box<dyn FrameSink>) {
     while let Ok(Some(first)) = source.next().await {
         let ready = std::iter::from_fn(|| source.ready());
@@ -174,7 +177,8 @@ async fn copy(mut source: Box<dyn FrameSource>, mut sink: Box<dyn FrameSink>) {
     sink.finish();
 }
 
-/// Reports the end of a stream as the loss of its link. That end is all a node sees when the relay loses the link on its other side.
+/// Wraps a stream so that its end is reported as a lost link. The stream's end is all that a node sees when
+/// the relay loses its link to the other side.
 pub(super) fn lost_at_end(stream: Stream) -> Stream {
     Stream { sink: stream.sink, source: Box::new(LostAtEnd(stream.source)) }
 }

@@ -15,22 +15,22 @@ pub(super) struct Routes {
     pub(super) direct: BTreeMap<NodeId, LinkNumber>,
     /// Relayed links that this node has opened, and sends requests on.
     pub(super) outgoing: BTreeMap<NodeId, LinkNumber>,
-    /// Relayed links that other nodes have opened, and this node answers on.
+    /// Relayed links that other nodes have opened, and this node responds on.
     pub(super) incoming: BTreeMap<NodeId, LinkNumber>,
 }
 
 impl Routes {
-    /// The link for a request to `control`.
+    /// Returns the link for a request to `control`.
     pub(super) fn for_request(&self, control: &NodeId) -> Option<LinkNumber> {
         self.direct.get(control).or_else(|| self.outgoing.get(control)).copied()
     }
 
-    /// The link on which `control` sends its requests.
+    /// Returns the link on which `control` sends its requests.
     pub(super) fn for_answer(&self, control: &NodeId) -> Option<LinkNumber> {
         self.direct.get(control).or_else(|| self.incoming.get(control)).copied()
     }
 
-    /// The outgoing relayed links whose peers have a direct link again.
+    /// Iterates over the outgoing relayed links whose peers have a direct link again.
     pub(super) fn superseded(&self) -> impl Iterator<Item = LinkNumber> {
         self.outgoing.iter().filter(|(control, _)| self.direct.contains_key(*control)).map(|(_, link)| *link)
     }

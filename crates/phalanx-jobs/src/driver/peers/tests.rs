@@ -1,4 +1,4 @@
-//! What becomes of calls that another control node was given.
+//! Tests of calls forwarded to another control node.
 
 use std::future::pending;
 
@@ -9,7 +9,7 @@ use super::*;
 use crate::carrier::{CarrierLost, FrameSink, FrameSource, Stream};
 use crate::wire::{CallId, TaskId, Verb};
 
-/// Another control node, which takes everything and never answers.
+/// A control node that accepts all frames and never responds.
 struct Silent(Boot);
 
 struct Ignored;
@@ -48,14 +48,18 @@ impl Carrier for Silent {
     fn close(&self, _: &str) {}
 }
 
-/// One that was given to a control node which no longer hosts the worker is given to the next, however late that was said.
+/// A call rejected by a node that no longer hosts the worker is forwarded to the next one, even if the
+/// rejection arrives after the deadline.
 #[tokio::test(start_paused = true)]
 async fn a_call_that_is_forwarded_after_its_deadline_is_not_waited_for_anew() {
     let boot = |name| Boot { node: NodeId::new(name).unwrap(), generation: Generation::from_u64(1) };
     let (asker, owner) = (boot("asker"), boot("owner"));
     let (inputs, inbox) = mpsc::channel(8);
     tokio::spawn(Peers::new(Local { shards: Arc::new([]) }, inbox).run());
-    inputs.send(Input::Link(Arc::new(Silent(owner.clone())))).await.unwrap_or_else(|_| panic!("it runs"));
+    inputs
+        .send(Input::Link(Arc::new(Silent(owner.clone()))))
+        .await
+        .unwrap_or_else(|_| panic!("the peer driver has stopped"));
 
     let deadline = now();
     sleep_until((deadline + DEADLINE_GRACE / 2).into()).await;
@@ -68,8 +72,11 @@ async fn a_call_that_is_forwarded_after_its_deadline_is_not_waited_for_anew() {
     };
     let (reply, answer) = oneshot::channel();
     let input = Input::Forward { control: owner.node, forward, deadline, reply };
-    inputs.send(input).await.unwrap_or_else(|_| panic!("it runs"));
+    inputs.send(input).await.unwrap_or_else(|_| panic!("the peer driver has stopped"));
     assert_eq!(answer.await, Ok(Outcome::Unknown(Reason::DeadlineExceeded)));
     let late = now() - deadline;
-    assert!(late <= DEADLINE_GRACE + Duration::from_millis(5), "told {late:?} after the deadline");
+    assert!(
+        late <= DEADLINE_GRACE + Duration::from_millis(5),
+        "the outcome arrived {late:?} after the deadline"
+    );
 }

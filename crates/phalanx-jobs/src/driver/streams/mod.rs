@@ -1,7 +1,8 @@
-//! The open streams of many links, driven by one task.
+//! The open streams of many links, driven by one async task.
 //!
-//! Each link has one stream a lane. Reads, writes and openings are futures in one set, so that a shard with a thousand
-//! workers is one task; a peer that does not read fills its own queue and loses its link, and no other peer waits.
+//! Each link has one stream per lane. All reads, writes and opens are futures in one set, so a shard with a
+//! thousand workers needs only one async task. A peer that does not read fills only its own queue and loses
+//! its link, without delaying other peers.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -16,36 +17,37 @@ use crate::carrier::{Carrier, CarrierLost, FrameSink, FrameSource, Stream};
 use crate::session::LinkNumber;
 use crate::wire::{Frame, Opening};
 
-/// How many bytes wait for one stream before its peer counts as stalled: a few of the largest messages, and more than
-/// the windows of calls and events together let a peer that reads ever need.
+/// The number of bytes queued for one stream at which its peer counts as stalled. The limit fits a few of the
+/// largest messages and exceeds the call and event windows combined, so a peer that reads never reaches it.
 const WAITING_BYTES_MAX: usize = 32 << 20;
 
-/// How many frames of one stream are taken at one time, if they are there: so many small ones come in a few packets, and the
-/// streams beside it wait no longer than these take.
+/// The maximum number of buffered frames read from one stream at a time. This many small frames fit in a few
+/// packets, and the limit bounds how long other streams wait.
 const FRAMES_TAKEN_MAX: usize = 64;
 
-/// How many frames the list of a lane keeps its room for between two writes: more would only be needed after a burst.
+/// The largest write-queue capacity that a lane retains between writes. More is needed only after a burst.
 const ROOM_KEPT_MAX: usize = 64;
 
-/// What has happened on a stream.
+/// An event on one of the streams.
 #[derive(Debug)]
 pub(crate) enum StreamEvent {
-    /// A frame has come.
+    /// A frame was received on this link and lane.
     Frame(LinkNumber, Lane, Frame),
-    /// The link is of no use any more.
+    /// A stream failed, so the link is no longer usable.
     Lost(LinkNumber),
 }
 
 enum Done {
     Opened(StreamKey, Result<Stream, CarrierLost>),
-    /// Nothing: the stream has ended.
+    /// A completed read. An empty list means that the stream has ended.
     Read(StreamKey, Box<dyn FrameSource>, Result<Vec<Frame>, CarrierLost>),
-    /// The frames come back for the room that their list has.
+    /// A completed write. The frame list is returned so that its allocation can be reused.
     Written(StreamKey, Box<dyn FrameSink>, Vec<Frame>, Result<(), CarrierLost>),
 }
 
-/// One stream. A lane that is closed and opened again has another one, with which what is still under way on the first must
-/// not be mixed up: the opening of the second would be written to the first.
+/// The identity of one stream. A reopened lane gets a new number, which keeps pending operations on the old
+/// stream from being mistaken for the new one. Otherwise the new opening frame could be written to the old
+/// stream.
 #[derive(Debug, Clone, Copy)]
 struct StreamKey {
     link: LinkNumber,
@@ -54,9 +56,9 @@ struct StreamKey {
 }
 
 struct LaneState {
-    /// Which stream it is.
+    /// The number of the lane's current stream.
     number: u64,
-    /// Here while nothing is being written.
+    /// The stream's sending half, or `None` while it is opening or a write is in progress.
     sink: Option<Box<dyn FrameSink>>,
     waiting: Vec<Frame>,
     waiting_bytes: usize,
@@ -67,7 +69,7 @@ impl LaneState {
         Self { number, sink: None, waiting: Vec::new(), waiting_bytes: 0 }
     }
 
-    /// These frames are written.
+    /// Takes back the sink after a write and reuses the frame list's allocation.
     fn handle_written(&mut self, sink: Box<dyn FrameSink>, mut written: Vec<Frame>) {
         self.sink = Some(sink);
         if self.waiting.capacity() == 0 && written.capacity() <= ROOM_KEPT_MAX {
@@ -82,16 +84,18 @@ struct Link {
     lanes: BTreeMap<Lane, LaneState>,
 }
 
-/// The streams. `opening` is what this end says first on a stream it opens; without one it opens none.
+/// The streams of a set of links. `opening` is the first frame of each stream that this side opens. If it is
+/// `None`, this side only accepts streams.
 pub(crate) struct Streams {
     opening: Option<Opening>,
     links: BTreeMap<LinkNumber, Link>,
-    /// The number of the last stream.
+    /// The most recently assigned stream number.
     last: u64,
     work: FuturesUnordered<BoxFuture<'static, Done>>,
-    /// What was read and not taken yet, at most what came of one read.
+    /// Events that were read but not yet returned, at most those of one read.
     taken: VecDeque<StreamEvent>,
-    /// The lanes that have something new to write: it is written when nothing is left to do, so that it goes together.
+    /// The lanes with newly queued frames. Writing is deferred until the driver is idle, so that frames are
+    /// batched.
     unwritten: Vec<(LinkNumber, Lane)>,
 }
 
@@ -115,12 +119,12 @@ impl Streams {
         self.links.get(&link).map(|link| &link.carrier)
     }
 
-    /// Forgets a link. What is under way on it ends by itself.
+    /// Removes a link. Its pending operations finish on their own.
     pub(crate) fn remove_link(&mut self, link: LinkNumber) -> Option<Arc<dyn Carrier>> {
         self.links.remove(&link).map(|link| link.carrier)
     }
 
-    /// A stream that the peer has opened. A second one on the same lane takes the place of the first.
+    /// Adds a stream that the peer has opened, replacing any existing stream on the same lane.
     pub(crate) fn insert(&mut self, link: LinkNumber, lane: Lane, stream: Stream) {
         let number = self.next_number();
         let Some(state) = self.links.get_mut(&link) else { return };
@@ -129,7 +133,7 @@ impl Streams {
         self.start(StreamKey { link, lane, number }, stream);
     }
 
-    /// Begins to use the stream that a lane has now.
+    /// Starts reading from and writing to a lane's new stream.
     fn start(&mut self, key: StreamKey, stream: Stream) {
         let Some(state) = self.state_of(key) else { return };
         state.sink = Some(stream.sink);
@@ -142,13 +146,13 @@ impl Streams {
         self.last
     }
 
-    /// The state of a lane, if it still has this stream.
+    /// Returns the lane's state if `key` is still its current stream.
     fn state_of(&mut self, key: StreamKey) -> Option<&mut LaneState> {
         let state = self.links.get_mut(&key.link)?.lanes.get_mut(&key.lane)?;
         (state.number == key.number).then_some(state)
     }
 
-    /// Opens a lane, if it is not open.
+    /// Opens a lane unless it is already open.
     pub(crate) fn open(&mut self, link: LinkNumber, lane: Lane) {
         let number = self.next_number();
         let Some(state) = self.links.get_mut(&link) else { return };
@@ -165,7 +169,8 @@ impl Streams {
         state.lanes.insert(lane, lane_state);
     }
 
-    /// Sends a frame with the next [`next`](Self::next), after those before it on its lane. Says whether the peer still keeps up.
+    /// Queues a frame on a lane, to be written in order by the next call to [`next`](Self::next). Returns
+    /// `false` if the peer has stalled.
     #[must_use]
     pub(crate) fn push(&mut self, link: LinkNumber, lane: Lane, frame: Frame) -> bool {
         self.open(link, lane);
@@ -175,20 +180,21 @@ impl Streams {
         state.waiting_bytes += frame.body.len();
         state.waiting.push(frame);
         let keeps_up = state.waiting_bytes <= WAITING_BYTES_MAX;
-        // What was there before is on the list, or goes when the write before it is done.
+        // If frames were already queued, the lane is already listed or is flushed when the current write
+        // completes.
         if state.waiting.len() == 1 && state.sink.is_some() {
             self.unwritten.push((link, lane));
         }
         keeps_up
     }
 
-    /// Writes what was pushed, and lets the tasks that were woken go on first.
+    /// Flushes the queued frames and yields, so that woken tasks run first.
     pub(crate) async fn give_way(&mut self) {
         self.flush();
         yield_now().await;
     }
 
-    /// Writes what was pushed, and waits for the next thing that happens. Cancellation safe.
+    /// Flushes the queued frames and waits for the next event. Cancellation safe.
     pub(crate) async fn next(&mut self) -> StreamEvent {
         self.flush();
         loop {
@@ -200,13 +206,14 @@ impl Streams {
         }
     }
 
-    /// The next thing that has happened already, so that what comes together is answered together.
+    /// Returns the next event if one is ready, so that frames that arrive together get their replies in one
+    /// batch.
     pub(crate) fn ready(&mut self) -> Option<StreamEvent> {
         loop {
             if let Some(event) = self.take() {
                 return Some(event);
             }
-            // What is not ready wakes the task that awaits `next`.
+            // A pending future later wakes the task that awaits `next`.
             let done = self.work.next().now_or_never().flatten()?;
             self.handle(done);
         }
@@ -215,7 +222,7 @@ impl Streams {
     fn take(&mut self) -> Option<StreamEvent> {
         while let Some(event) = self.taken.pop_front() {
             let (StreamEvent::Frame(link, ..) | StreamEvent::Lost(link)) = &event;
-            // What came over a link that is forgotten is forgotten with it.
+            // Discard events of links that have been removed.
             if self.links.contains_key(link) {
                 return Some(event);
             }
@@ -227,7 +234,7 @@ impl Streams {
         match done {
             Done::Opened(key, Ok(stream)) => self.start(key, stream),
             Done::Read(key, _, Ok(frames)) if frames.is_empty() => {
-                // The peer has finished the stream in order; a session over it starts with a new one.
+                // The peer finished the stream gracefully. A new session on this link opens a new stream.
                 if self.state_of(key).is_some()
                     && let Some(link) = self.links.get_mut(&key.link)
                 {
@@ -261,7 +268,7 @@ impl Streams {
             let result = source.next().await.map(|first| {
                 let Some(first) = first else { return Vec::new() };
                 let Some(second) = source.ready() else { return vec![first] };
-                // Where there are two there are often many.
+                // If two frames are buffered, there are often many more.
                 let mut frames = Vec::with_capacity(FRAMES_TAKEN_MAX);
                 frames.extend([first, second]);
                 while frames.len() < FRAMES_TAKEN_MAX {
@@ -274,14 +281,14 @@ impl Streams {
         }));
     }
 
-    /// Writes what was pushed.
+    /// Starts writing all queued frames.
     pub(crate) fn flush(&mut self) {
         while let Some((link, lane)) = self.unwritten.pop() {
             self.write(link, lane);
         }
     }
 
-    /// Writes what waits, if nothing is being written. Most of the time there is room for it at once.
+    /// Writes a lane's queued frames unless a write is in progress. The write usually completes immediately.
     fn write(&mut self, link: LinkNumber, lane: Lane) {
         let Some(state) = self.links.get_mut(&link).and_then(|link| link.lanes.get_mut(&lane)) else {
             return;

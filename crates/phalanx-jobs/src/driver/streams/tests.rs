@@ -1,4 +1,4 @@
-//! What is written where, when a lane is closed and opened again.
+//! Tests that frames go to the right stream when a lane is closed and reopened.
 
 use std::sync::Mutex;
 
@@ -10,10 +10,10 @@ use super::*;
 
 const LINK: LinkNumber = LinkNumber(1);
 
-/// What was written, by the stream that it was written to.
+/// The kinds of the written frames, each with the number of its stream.
 type Written = Arc<Mutex<Vec<(usize, u8)>>>;
 
-/// A carrier whose first stream writes, and whose second one opens, only when it is let to.
+/// A carrier that delays its first stream's writes and its second stream's opening until notified.
 struct Slow {
     peer: Boot,
     opened: Mutex<usize>,
@@ -45,7 +45,7 @@ impl FrameSink for Sink {
     fn finish(&mut self) {}
 }
 
-/// Says nothing until it ends.
+/// A source that yields no frames and ends when notified.
 struct Source(Option<Arc<Notify>>);
 
 impl FrameSource for Source {
@@ -94,10 +94,10 @@ impl Carrier for Slow {
     fn close(&self, _: &str) {}
 }
 
-/// Lets everything happen that can.
+/// Polls the streams until no more progress is possible.
 async fn settle(streams: &mut Streams) {
     for _ in 0..10 {
-        assert!(streams.next().now_or_never().is_none(), "nothing is said here");
+        assert!(streams.next().now_or_never().is_none(), "no stream event is expected");
         tokio::task::yield_now().await;
     }
 }
@@ -119,7 +119,7 @@ async fn a_lane_that_is_opened_again_begins_with_its_opening_on_its_own_stream()
     streams.add_link(Arc::new(carrier));
     assert!(streams.push(LINK, Lane::Control, frame(7)));
     settle(&mut streams).await;
-    // The peer ends the stream while something is still being written to it, and the lane is wanted again.
+    // The peer ends the stream during a write, and the lane is then reopened.
     first_ends.notify_one();
     settle(&mut streams).await;
     assert!(streams.push(LINK, Lane::Control, frame(8)));
