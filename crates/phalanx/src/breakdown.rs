@@ -1,7 +1,7 @@
-//! What becomes of a node when a part of the framework has panicked.
+//! Shuts a node down after a framework task has panicked.
 //!
-//! What is left of it is worth little, and says all the same that it serves: others count on it in vain. So it ends, as much in order as it
-//! still can. A service manager, or the program around it, starts it anew.
+//! Without that task the node would still appear healthy, and peers would keep relying on it. So it shuts
+//! down as gracefully as it still can, for a service manager or the embedding application to restart it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,10 +10,11 @@ use tokio::time::timeout;
 
 use crate::peering::node::Running;
 
-/// How long that may take: the grace of tasks, and as much again for everything else. What waits for the part that is missing waits for ever.
+/// The time limit for a shutdown after a panic: the tasks' stop grace, and the same again for everything
+/// else. A step that waits for the panicked task would otherwise hang forever.
 const END_MAX: Duration = Duration::from_secs(20);
 
-/// Ends the node at last, also where its end in order panics too.
+/// Stops the node when dropped, so that it also stops if the graceful shutdown panics.
 struct Ends(Arc<Running>);
 
 impl Drop for Ends {
@@ -22,12 +23,12 @@ impl Drop for Ends {
     }
 }
 
-/// Ends a node in this way, or without it.
+/// Runs the `graceful` shutdown with a time limit, and then stops the node whatever the outcome.
 pub(crate) async fn end(node: Arc<Running>, in_order: impl Future<Output = ()>) {
     let _ends = Ends(node);
     if timeout(END_MAX, in_order).await.is_err() {
         tracing::error!(
-            "the node could not end in order without the part that has panicked: the cluster sees a crash"
+            "graceful shutdown after a panic timed out; other nodes will see this node as crashed"
         );
     }
 }

@@ -1,4 +1,4 @@
-//! Choosing where: a worker for a task, or for a key, by what the whole cluster says of itself now.
+//! Selects a worker for a task or a key, based on a current list of the cluster's workers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -15,12 +15,14 @@ use tokio::time::sleep;
 use crate::control::Control;
 use crate::data::Near;
 
-/// How often, and after what pause, the workers are listed again where a control node did not answer and none of the others fits.
+/// How many times the workers are listed again if a control node did not respond and no listed worker is
+/// eligible. The delay between tries follows.
 const SILENT_TRIES: u32 = 8;
 const SILENT_PAUSE: Duration = Duration::from_secs(1);
 
-/// The workers of a cluster at one moment, to choose among. A choice reserves nothing. So a caller that submits much in a
-/// short time counts its tasks, or chooses by lot; [`Control::map`] does the former.
+/// A snapshot of the cluster's workers to choose from. Choosing a worker reserves nothing, so a caller that
+/// submits many tasks in a short time should count its own tasks, as [`Control::map`] does, or choose at
+/// random.
 #[derive(Debug, Clone)]
 pub struct Workforce {
     workers: Vec<Worker>,
@@ -32,24 +34,24 @@ pub struct Workforce {
 struct Worker {
     summary: NodeSummary,
     classes: Vec<Class>,
-    /// How many tasks of the class that is asked for it runs, where they were counted.
+    /// The number of tasks of the requested class that the worker runs, or 0 if they were not counted.
     tasks_of_class: u32,
 }
 
-/// Why a task was not submitted.
+/// An error from [`Control::submit`].
 #[derive(Debug, thiserror::Error)]
 pub enum SubmitError<E> {
-    /// No worker that is hosted now meets the requirements. The task was started nowhere. For some seconds after a control node was lost
-    /// its workers are missing, so that it may be worth another try then.
+    /// No currently hosted worker meets the requirements, so the task was not started. A retry may succeed if
+    /// a control node has just failed, because its workers are missing for a few seconds.
     #[error("no worker can take the task: {0}")]
     NeverPlaceable(#[source] NeverPlaceable),
-    /// The best workers were asked, and this is what the last of them said. Unless it says *not executed*, the task may have
-    /// started there.
+    /// The call to start the task failed at the last worker that was tried. The task may have started there
+    /// unless the error is [`CallError::NotExecuted`].
     #[error("{worker} did not take the task: {error}")]
     Call {
-        /// Which worker.
+        /// The last worker that was tried.
         worker: NodeId,
-        /// Why not.
+        /// The error of the call to that worker.
         error: CallError<E>,
     },
 }
@@ -63,12 +65,12 @@ impl Workforce {
         Self { workers: nodes.nodes.into_iter().map(worker).collect(), silent: nodes.silent, seed }
     }
 
-    /// Says which workers have the object that a task is to have beside it.
+    /// Labels the workers that hold the object which a task must run next to.
     pub(crate) fn note_near(&mut self, near: &Near) {
         near.label(self.workers.iter_mut().map(|worker| &mut worker.summary));
     }
 
-    /// Counts the tasks of a class, for preferences that spread them.
+    /// Counts each worker's tasks of `class`, for spread preferences.
     pub(crate) fn count(&mut self, tasks: &Tasks, class: &ClassId) {
         let mut counts: BTreeMap<&NodeId, u32> = BTreeMap::new();
         for (node, _) in tasks.tasks.iter().filter(|(_, task)| task.class == *class) {
@@ -79,17 +81,18 @@ impl Workforce {
         }
     }
 
-    /// How many workers there are.
+    /// Returns the number of workers.
     pub(crate) fn len(&self) -> usize {
         self.workers.len()
     }
 
-    /// Draws the lots of the next choice anew.
+    /// Sets the random seed for the next choice.
     pub(crate) fn set_seed(&mut self, seed: u64) {
         self.seed = seed;
     }
 
-    /// A worker has one more task. Says in which boot of it.
+    /// Counts one more task on `worker`. Returns the worker's generation, or `None` if it is not in the
+    /// snapshot.
     pub(crate) fn note_start(&mut self, worker: &NodeId) -> Option<Generation> {
         let worker = self.find(worker)?;
         worker.summary.tasks += 1;
@@ -97,7 +100,7 @@ impl Workforce {
         Some(worker.summary.generation)
     }
 
-    /// A task of a worker has ended.
+    /// Counts one task fewer on `worker`.
     pub(crate) fn note_end(&mut self, worker: &NodeId) {
         if let Some(worker) = self.find(worker) {
             worker.summary.tasks = worker.summary.tasks.saturating_sub(1);
@@ -105,13 +108,14 @@ impl Workforce {
         }
     }
 
-    /// They are in the order of their names.
+    /// Finds a worker by binary search. The list is sorted by name.
     fn find(&mut self, worker: &NodeId) -> Option<&mut Worker> {
         let at = self.workers.binary_search_by(|known| known.summary.node.cmp(worker)).ok()?;
         self.workers.get_mut(at)
     }
 
-    /// The workers that meet the requirements, and why the others do not; `None` where there are no others.
+    /// Returns the workers that meet the requirements, and the reasons why the others do not (`None` if all
+    /// do).
     pub(crate) fn fitting(&self, requirements: &Requirements) -> (Vec<NodeId>, Option<NeverPlaceable>) {
         let preferences = Preferences::default();
         let fits = |view: &WorkerView<'_>| choose(requirements, &preferences, [*view], self.seed).is_ok();
@@ -135,10 +139,11 @@ impl Workforce {
         })
     }
 
-    /// The best workers for some work.
+    /// Ranks the workers that meet `requirements` by `preferences`, and returns the best.
     ///
     /// # Errors
-    /// [`NeverPlaceable`] says for how many workers which requirement was not met.
+    /// Returns [`NeverPlaceable`] if no worker is eligible. It counts the workers that failed each
+    /// requirement.
     pub fn choose<'r>(
         &self,
         requirements: &'r Requirements,
@@ -147,7 +152,8 @@ impl Workforce {
         choose(requirements, preferences, self.views(), self.seed)
     }
 
-    /// The same with the reasons: for each worker why it was refused, or its score and of what that is made.
+    /// Explains the result of [`choose`](Self::choose): for each worker, why it is not eligible, or how its
+    /// score was computed.
     #[must_use]
     pub fn explain<'r>(
         &self,
@@ -157,14 +163,15 @@ impl Workforce {
         explain(requirements, preferences, self.views(), self.seed)
     }
 
-    /// The worker that a key belongs to, such as a device or a call: the same for each caller while it lives and meets
-    /// the requirements; `None` where no worker meets them.
+    /// Maps a key, such as a device or call ID, to a worker. All callers get the same worker as long as it is
+    /// alive and meets the requirements. Returns `None` if no worker meets them.
     #[must_use]
     pub fn assign(&self, requirements: &Requirements, key: &[u8]) -> Option<NodeId> {
         Assignees::new(requirements, self.views()).assign(key).cloned()
     }
 
-    /// The control nodes that did not answer: the workers that they host are missing here.
+    /// Returns the control nodes that did not respond. The workers that they host are missing from this
+    /// snapshot.
     #[must_use]
     pub fn silent(&self) -> &[NodeId] {
         &self.silent
@@ -172,12 +179,12 @@ impl Workforce {
 }
 
 impl Control {
-    /// The workers of the whole cluster, to choose among: each control node is asked what it hosts.
+    /// Queries every control node for the workers it hosts, and returns them as a snapshot to choose from.
     pub async fn workforce(&self) -> Workforce {
         Workforce::new(self.nodes().await, self.handles.entropy.bits64())
     }
 
-    /// The workers, and where the object is that the requirements name.
+    /// Lists the workers, and locates the object that the requirements name, if any.
     async fn workforce_near(&self, requirements: &Requirements) -> (Workforce, Option<Near>) {
         let mut workforce = self.workforce().await;
         let near = match requirements.object() {
@@ -188,15 +195,16 @@ impl Control {
         (workforce, near)
     }
 
-    /// Starts a task on the best worker for it. Of those that are ranked first, the next is asked where one says that it has
-    /// not taken it. The task starts at most once.
+    /// Starts a task on the best eligible worker. If that worker reports that it did not start the task, the
+    /// next-ranked one is tried. The task starts at most once.
     ///
-    /// The class is required by itself. Where the requirements name an [object](Requirements::near), the task finds it in
-    /// [`TaskContext::data`](crate::TaskContext::data). Preferences that spread tasks ask every worker which tasks it runs, and cost as much.
-    /// Dropping the future may leave the task started or not.
+    /// The job class is added to the requirements automatically. If they name an
+    /// [object](Requirements::near), the task can read it through
+    /// [`TaskContext::data`](crate::TaskContext::data). Spread preferences are expensive, because they query
+    /// every worker for its tasks. If the future is dropped, the task may or may not have started.
     ///
     /// # Errors
-    /// [`SubmitError`] says whether it may have started.
+    /// Returns a [`SubmitError`], which shows whether the task may have started.
     pub async fn submit<C: JobClass>(
         &self,
         task: C::Task,
@@ -208,7 +216,8 @@ impl Control {
     {
         let (name, requirements) = requiring::<C>(requirements.clone());
         let (mut workforce, mut near) = self.workforce_near(&requirements).await;
-        // The workers of a control node that does not answer, and is not known to be dead yet, are with others in a moment.
+        // If a control node is unreachable but not yet declared dead, its workers will soon fail over to
+        // others.
         for _ in 0..SILENT_TRIES {
             let is_complete = {
                 let view = self.cluster();
@@ -243,7 +252,7 @@ impl Control {
             };
             match (&error, ranked.next()) {
                 (CallError::NotExecuted(reason), Some(next)) => {
-                    tracing::debug!(%worker, %reason, %next, "a worker has not taken a task: the next is asked");
+                    tracing::debug!(%worker, %reason, %next, "a worker did not start the task; trying the next one");
                     worker = next;
                 }
                 _ => return Err(SubmitError::Call { worker, error }),
@@ -251,14 +260,14 @@ impl Control {
         }
     }
 
-    /// The worker that a key belongs to, as [`Workforce::assign`] says it now.
+    /// Returns a handle to the worker that a key currently maps to. See [`Workforce::assign`].
     pub async fn assign(&self, requirements: &Requirements, key: &[u8]) -> Option<WorkerHandle> {
         let worker = self.workforce().await.assign(requirements, key)?;
         Some(self.worker(worker))
     }
 }
 
-/// The name of a job class, and requirements with that class among them.
+/// Returns the ID of the job class `C`, and `requirements` extended to require that class.
 pub(crate) fn requiring<C: JobClass>(requirements: Requirements) -> (ClassId, Requirements) {
     let name = ClassId { name: C::NAME.into(), version: C::VERSION };
     let class = Some(class(&name));

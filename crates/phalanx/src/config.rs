@@ -1,30 +1,32 @@
-//! One configuration that nests each crate's own.
+//! The configuration of a node, composed of the configurations of the underlying crates.
 
 use std::time::Duration;
 
-/// The timing and the caps of a node. The defaults suit a LAN; see each part for what it means.
+/// The timeouts and limits of a node. The defaults suit a LAN. See the type of each field for details.
 ///
-/// All nodes of a cluster should have the same timing: one that waits less than the others takes them for dead too soon.
+/// All nodes of a cluster should use the same timeouts. A node with shorter ones declares its peers dead too
+/// early.
 #[derive(Debug, Clone, Default)]
 pub struct Config {
-    /// Links: time-outs and limits before the proof.
+    /// Link timeouts, and limits on unauthenticated peers.
     pub endpoint: phalanx_transport::EndpointConfig,
-    /// Which control nodes are alive.
+    /// Failure detection and gossip between control nodes.
     pub membership: phalanx_membership::Config,
-    /// Sessions, and a worker's caps.
+    /// Worker sessions, and the limits of a worker.
     pub jobs: phalanx_jobs::Config,
-    /// How a worker looks for its owner.
+    /// The timing of a worker's search for its owner.
     pub finder: phalanx_jobs::FinderConfig,
 }
 
 impl Config {
-    /// For control nodes on one LAN, and workers anywhere: the default.
+    /// Returns the default configuration, for control nodes on one LAN and workers anywhere.
     #[must_use]
     pub fn lan() -> Self {
         Self::default()
     }
 
-    /// For control nodes far from each other: membership's own preset, a keep-alive each 3 s, and 10 s for a dial.
+    /// Returns a configuration for control nodes that are far apart: the WAN membership preset, a keep-alive
+    /// every 3 s, and a dial timeout of 10 s.
     #[must_use]
     pub fn wan() -> Self {
         let mut config = Self { membership: phalanx_membership::Config::wan(), ..Self::default() };
@@ -33,7 +35,8 @@ impl Config {
         config
     }
 
-    /// For nodes on one machine, as in development: membership's own preset, and workers that move after 2 s.
+    /// Returns a configuration for nodes on one machine, as in development: the local membership preset, and
+    /// rebalancing of workers after 2 s.
     #[must_use]
     pub fn local() -> Self {
         let mut config = Self { membership: phalanx_membership::Config::local(), ..Self::default() };

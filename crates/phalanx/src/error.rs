@@ -1,4 +1,4 @@
-//! Why a node does not start.
+//! The errors from starting a node and from connecting to a peer.
 
 use std::net::SocketAddr;
 
@@ -8,48 +8,48 @@ use phalanx_transport::{BindError, DialError};
 
 use crate::runtime::store::StoreError;
 
-/// Why a node does not start. Nothing of it remains.
+/// An error from starting a node. Nothing is left running.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// The address to listen on is not one.
+    /// The listen address is not a valid socket address.
     #[error("cannot listen on {given:?}: give an IP address and a port, such as 0.0.0.0:7000")]
     Listen {
-        /// What was given.
+        /// The invalid address.
         given: String,
     },
-    /// The node's name is not one.
+    /// The node's name is invalid.
     #[error(transparent)]
     NodeId(#[from] NodeIdError),
-    /// An advertised address is not one.
+    /// An advertised address is invalid.
     #[error(transparent)]
     Address(#[from] AddressError),
-    /// There are too many advertised addresses, or one of them is wrong.
+    /// An address list is too long, or contains an invalid address.
     #[error(transparent)]
     AddressList(#[from] AddressListError),
     /// A handler cannot be registered.
     #[error(transparent)]
     Register(#[from] RegisterError),
-    /// The socket, the cluster's name or the credential is not right.
+    /// The socket cannot be bound, or the cluster's name or the credential is invalid.
     #[error(transparent)]
     Bind(#[from] BindError),
-    /// What membership was told is not right.
+    /// The membership configuration is invalid.
     #[error(transparent)]
     Membership(#[from] phalanx_membership::StartError),
-    /// The credential does not allow the role.
+    /// The credential does not permit the node's role.
     #[error("the credential does not allow the role {role}: a control node needs the cluster secret")]
     Role {
-        /// The role.
+        /// The role that the node was to have.
         role: Role,
     },
     /// The store cannot be read or written.
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// The threads cannot be started.
-    #[error("cannot start: {0}")]
+    /// The node's threads cannot be started.
+    #[error("cannot start the node's threads: {0}")]
     Runtime(#[source] std::io::Error),
 }
 
-/// Some failures name the socket themselves.
+/// Formats a dial error, prefixed with the socket address unless the error already includes it.
 fn dialled(socket: SocketAddr, error: &DialError) -> String {
     match error {
         DialError::Unreachable { .. } => error.to_string(),
@@ -57,24 +57,24 @@ fn dialled(socket: SocketAddr, error: &DialError) -> String {
     }
 }
 
-/// Why there is no link to the node at an address. Nothing has changed.
+/// An error from connecting to the node at an address. Nothing has changed.
 #[derive(Debug, thiserror::Error)]
 pub enum ConnectError {
-    /// The address is not one.
+    /// The address is invalid.
     #[error(transparent)]
     Address(#[from] AddressError),
-    /// The name in the address has no IP address.
+    /// The host name does not resolve to an IP address.
     #[error("{address} cannot be resolved: check the name, or give an IP address")]
     Unresolved {
-        /// The address.
+        /// The address that did not resolve.
         address: Address,
     },
-    /// The node does not answer, or refuses.
+    /// The peer did not respond, or refused the connection.
     #[error("{}", dialled(*socket, error))]
     Dial {
-        /// The socket that was dialled last.
+        /// The socket address that was dialled last.
         socket: SocketAddr,
-        /// Why there is no link.
+        /// The error of that dial.
         #[source]
         error: DialError,
     },

@@ -1,8 +1,8 @@
-//! The front page of the documentation names each export where its reader looks for it.
+//! Checks that the front page of the documentation lists every export.
 
 use std::collections::BTreeSet;
 
-/// The names that statements `pub use …;` of a file bring in.
+/// Returns the names that the `pub use` statements in `source` export.
 fn exported(source: &str) -> BTreeSet<String> {
     let statements = source.split("\npub use ").skip(1).filter_map(|rest| rest.split(';').next());
     let names = statements.flat_map(|statement| {
@@ -21,5 +21,5 @@ fn the_front_page_names_each_export_once_or_more() {
     let is_named =
         |name: &str| page.contains(&format!("[`{name}`]")) || page.contains(&format!("[`{name}!`]"));
     let missing: Vec<&String> = exported.iter().filter(|name| !is_named(name)).collect();
-    assert!(missing.is_empty(), "name them in src/exports.md, where one looks for them: {missing:?}");
+    assert!(missing.is_empty(), "add these exports to the matching section of src/exports.md: {missing:?}");
 }

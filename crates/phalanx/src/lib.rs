@@ -94,8 +94,8 @@ pub use phalanx_discovery::{
 };
 #[doc(inline)]
 pub use phalanx_jobs::wire::{CallId, ClassId, Instance, InstanceError, OnDisconnect, Receipt, TaskId};
-/// The former name.
-#[deprecated(since = "0.1.4", note = "it is called `ClassId`")]
+/// The former name of [`ClassId`].
+#[deprecated(since = "0.1.4", note = "renamed to `ClassId`")]
 pub type ClassName = ClassId;
 #[doc(inline)]
 pub use phalanx_jobs::{
@@ -137,6 +137,7 @@ pub use phalanx_transport::{
     SystemEntropy, TlsProvider, TokioNetwork, UnknownRight, WireRange, WorkerCredential, WorkerCredentials,
 };
 
-/// What the types that travel implement, for programs without a dependency on it: `#[serde(crate = "phalanx::serde")]` below their
+/// A re-export of serde, whose traits the message types of a job class must implement. An application that
+/// does not depend on serde can put `#[serde(crate = "phalanx::serde")]` below
 /// `#[derive(Serialize, Deserialize)]`.
 pub use serde;

@@ -1,4 +1,4 @@
-//! Where control nodes are, in whichever form a program has it: what `peers` of both builders takes.
+//! The conversions through which the `peers` method of both builders accepts addresses of control nodes.
 
 use std::net::SocketAddr;
 
@@ -7,16 +7,18 @@ use phalanx_discovery::StaticPeers;
 
 use crate::setup::Setup;
 
-/// Addresses of control nodes: a socket, an [`Address`], a text such as `"10.0.0.1:7000, control-2"`, or a list of any of these.
+/// Addresses of control nodes: a socket address, an [`Address`], a string such as
+/// `"10.0.0.1:7000, control-2"`, or a list of any of these.
 ///
-/// In a text commas or white space stand between the addresses, and port 7000 may be left out. An empty text, an empty list and `None` hold
-/// no address: the first control node of a cluster has no other one to look for.
+/// In a string, addresses are separated by commas or whitespace, and the port defaults to 7000. An empty
+/// string, an empty list and `None` are valid, because the first control node of a cluster has no peers.
 #[diagnostic::on_unimplemented(
-    message = "`{Self}` does not say where control nodes are",
-    note = "give a socket such as `control.local_addr()`, a text such as \"10.0.0.1:7000, 10.0.0.2\", or a list of these"
+    message = "`{Self}` cannot be used as addresses of control nodes",
+    note = "pass a socket address such as `control.local_addr()`, a string such as \"10.0.0.1:7000, \
+         10.0.0.2\", or a list of these"
 )]
 pub trait IntoPeers {
-    /// Adds the addresses to a list.
+    /// Appends the addresses to `peers`.
     #[doc(hidden)]
     fn add_to(self, peers: &mut Vec<Address>) -> Result<(), AddressListError>;
 }
@@ -43,7 +45,7 @@ impl IntoPeers for &str {
                 let address = Address::parse_at(piece, at).map_err(wrong)?;
                 peers.push(address);
             }
-            // The separator may have several bytes.
+            // The separator may be a multi-byte character.
             at += piece.len();
             at += self[at..].chars().next().map_or(0, char::len_utf8);
         }
@@ -63,7 +65,7 @@ impl IntoPeers for &String {
     }
 }
 
-/// Adds what each of several things says.
+/// Appends the addresses of each item to `peers`.
 fn add_each(
     each: impl IntoIterator<Item = impl IntoPeers>,
     peers: &mut Vec<Address>,
@@ -108,7 +110,7 @@ impl<T: IntoPeers + Clone> IntoPeers for &Vec<T> {
 }
 
 impl Setup {
-    /// Looks for control nodes there. A mistake in an address is heard at the start.
+    /// Adds static discovery of these addresses. An invalid address is reported when the node starts.
     pub(crate) fn peers(&mut self, peers: impl IntoPeers) {
         let mut addresses = Vec::new();
         match peers.add_to(&mut addresses) {

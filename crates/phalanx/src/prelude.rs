@@ -1,7 +1,7 @@
-//! The names that a first program needs: `use phalanx::prelude::*;`.
+//! The items that most applications need: `use phalanx::prelude::*;`.
 //!
-//! `Serialize` and `Deserialize` are serde's, for types of your own that travel. In a program without a dependency on serde write
-//! `#[serde(crate = "phalanx::serde")]` below the `derive`:
+//! `Serialize` and `Deserialize` are re-exported from serde, for your own message types. If your crate does
+//! not depend on serde, put `#[serde(crate = "phalanx::serde")]` below the `derive`:
 //!
 //! ```
 //! use phalanx::prelude::*;

@@ -1,7 +1,7 @@
-//! Waiting until a node takes part in its cluster, or until it is clear why it does not.
+//! Waits until a node is ready to serve, or until it is clear why it is not.
 //!
-//! A node never gives up: it goes on looking for its cluster. A program that has just started it wants to hear of a wrong secret or a
-//! wrong address all the same.
+//! A node never stops looking for its cluster. But an application that has just started one still needs to
+//! learn of a wrong secret or address.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,68 +17,75 @@ use crate::runtime::notice::Notice;
 use crate::shared::formation::{FORM_DEADLINE, Formation};
 use crate::worker::Worker;
 
-/// How long a worker whose builder was told of no control node waits for one to link to it.
+/// How long a worker without a discovery strategy waits for a control node to connect to it.
 const LINKED_WITHIN: Duration = Duration::from_secs(10);
 
-/// How long discovery may take to find a control node: longer than the worker needs to say why it reaches none of those that were found.
+/// How long discovery may take to find a control node. This is longer than the worker takes to report why the
+/// discovered ones are unreachable.
 const FOUND_WITHIN: Duration = Duration::from_secs(40);
 
-/// How long the worker waits for its owner once a control node is reached: those of a new cluster wait for each other first.
+/// How long a worker waits for an owner after reaching a control node. The control nodes of a new cluster
+/// wait for each other first.
 const HOSTED_WITHIN: Duration = FORM_DEADLINE;
 
-/// How long a call waits for a reason to pass that stands when it begins: a program that calls again after each error must not spin.
+/// How long `wait_ready` waits for an existing error to clear, so that an application that retries in a loop
+/// does not spin.
 const PASSES_WITHIN: Duration = Duration::from_secs(1);
 
-/// Why a node is not ready, and will not be before something changes. It runs on, and goes on trying unless it has stopped.
+/// The reason why a node is not ready, and will not be until something changes. Unless it has stopped, the
+/// node keeps running and trying.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ReadyError {
-    /// The worker reaches no control node: the reason names each address that it has tried, and why it got no link there.
+    /// The worker cannot reach any control node.
     #[error("{reason}")]
     #[non_exhaustive]
     Unreached {
-        /// For people.
+        /// A message with each address that was tried, and why it failed.
         reason: String,
     },
-    /// The worker has found no control node, and none has linked to it.
+    /// The worker has discovered no control node, and none has connected to it.
     #[error(
-        "this worker has found no control node: say where some are by `peers` or `discover` of its builder, or link one to it by `Control::connect`"
+        "this worker has found no control node: set `peers` or `discover` on its builder, or connect to \
+         it with `Control::connect`"
     )]
     NoPeers,
-    /// The worker has reached a control node, and none hosts it.
+    /// The worker has reached a control node, but none hosts it.
     #[error(
-        "no control node hosts this worker, though one is reached: see whether they wait for each other (`Control::formation`)"
+        "this worker has reached a control node, but none hosts it: check whether the cluster has \
+         formed (`Control::formation`)"
     )]
     NotHosted,
-    /// The worker was told to take no tasks.
-    #[error("this worker is {status}: it was told to take no tasks, until `take_tasks` is called")]
+    /// The worker has been set to accept no tasks.
+    #[error("this worker is {status}: it accepts no tasks until `take_tasks` is called")]
     #[non_exhaustive]
     AtRest {
-        /// What it is instead.
+        /// The worker's current status.
         status: NodeStatus,
     },
-    /// The control nodes that this one was told to expect have not come in time.
+    /// The expected number of control nodes did not join in time.
     #[error("{reason}")]
     #[non_exhaustive]
     NotFormed {
-        /// For people.
+        /// A message that describes the state of the cluster's formation.
         reason: String,
     },
-    /// The control node gives its workers away, to leave the cluster.
-    #[error("this control node leaves the cluster")]
+    /// The control node is draining in order to leave the cluster.
+    #[error("this control node is leaving the cluster")]
     Leaving,
     /// The node has stopped.
-    #[error("this node has stopped; if it was not told to, its log says why")]
+    #[error("this node has stopped; if that is unexpected, see its log for the reason")]
     Stopped,
 }
 
 impl Worker {
-    /// Waits until the worker is ready: a control node hosts its proxy, and it takes requests and tasks. Cancellation safe.
+    /// Waits until the worker is ready: a control node hosts it, and it accepts requests and tasks.
+    /// Cancellation safe.
     ///
     /// # Errors
-    /// [`ReadyError`] says why it is not: after ten seconds where it reaches no control node, after one where it was told to rest, at once
-    /// where it has stopped. Unless it has stopped it goes on trying, so that a program that waits for ever calls this again, or
-    /// [`wait_for`](Self::wait_for).
+    /// Returns [`ReadyError`] after ten seconds if no control node is reachable, after one second if the
+    /// worker is set to accept no tasks, and immediately if it has stopped. Unless it has stopped, the worker
+    /// keeps trying. To wait indefinitely, call this again or use [`wait_for`](Self::wait_for).
     pub async fn wait_ready(&self) -> Result<(), ReadyError> {
         let told = Told {
             view: self.node.worker.view(),
@@ -94,7 +101,7 @@ impl Worker {
     }
 }
 
-/// What a worker tells of itself.
+/// The state from which a worker's readiness is determined.
 struct Told {
     view: watch::Receiver<WorkerView>,
     notices: watch::Receiver<Arc<[Notice]>>,
@@ -103,7 +110,7 @@ struct Told {
 }
 
 impl Told {
-    /// Whether there is a reason already why it is not ready.
+    /// Whether a reason why the worker is not ready is already known.
     fn is_hindered(&self) -> bool {
         let is_unreached = |notice: &Notice| matches!(notice, Notice::Unreached { .. });
         match self.view.borrow().status {
@@ -134,7 +141,8 @@ impl Told {
     }
 }
 
-/// Waits until a worker would have an owner, or a reason why it has none, if it were ever to have one.
+/// Waits until a worker should have an owner or a reported reason for having none, and returns the error for
+/// when it has neither.
 async fn at_a_loss(has_strategy: bool, links: &SharedLinks) -> ReadyError {
     sleep(if has_strategy { FOUND_WITHIN } else { LINKED_WITHIN }).await;
     if !links.lock().has_any() {
@@ -144,7 +152,7 @@ async fn at_a_loss(has_strategy: bool, links: &SharedLinks) -> ReadyError {
     ReadyError::NotHosted
 }
 
-/// Waits until a node says that it reaches no control node, and why.
+/// Waits for the notice that no control node is reachable, and returns its reason.
 async fn unreached(notices: &mut watch::Receiver<Arc<[Notice]>>) -> String {
     let reason = |notices: &Arc<[Notice]>| {
         notices.iter().find_map(|notice| match notice {
@@ -155,19 +163,20 @@ async fn unreached(notices: &mut watch::Receiver<Arc<[Notice]>>) -> String {
     let told = notices.wait_for(|notices| reason(notices).is_some()).await;
     match told.ok().and_then(|notices| reason(&notices)) {
         Some(reason) => reason,
-        // A node without notices has stopped, which others tell.
+        // The channel closes only when the node stops, which the caller reports.
         None => std::future::pending().await,
     }
 }
 
 impl Control {
-    /// Waits until the control node serves: the control nodes that it was told to [expect](crate::ControlBuilder::expected_controls) are
-    /// there, each worker has an owner among them, and its own worker takes calls. Cancellation safe.
+    /// Waits until the control node is ready: the [expected](crate::ControlBuilder::expected_controls)
+    /// control nodes have joined, every worker can be assigned an owner, and the local worker accepts calls.
+    /// Cancellation safe.
     ///
     /// # Errors
-    /// [`ReadyError`] says why it does not: where the others have not come within
-    /// [`form_deadline`](crate::ControlBuilder::form_deadline), and where this node leaves or has stopped. Unless it has stopped it takes in those
-    /// that come late; then this may be called again.
+    /// Returns [`ReadyError`] if the expected control nodes have not joined within
+    /// [`form_deadline`](crate::ControlBuilder::form_deadline), or if this node is leaving or has stopped. A
+    /// running node still admits control nodes that join late, so this can be called again.
     pub async fn wait_ready(&self) -> Result<(), ReadyError> {
         tokio::select! {
             biased;
@@ -207,7 +216,7 @@ mod tests {
     use crate::runtime::environment::SystemWallClock;
     use crate::runtime::notice::NoticeBoard;
 
-    /// A worker that connects, by what it tells of itself.
+    /// Simulates the state of a worker that is connecting.
     fn connecting(has_strategy: bool) -> (watch::Sender<WorkerView>, NoticeBoard, Told) {
         let view = WorkerView { status: NodeStatus::Connecting, owner: None, tasks: 0, outliving: 0 };
         let (sender, view) = watch::channel(view);
@@ -218,7 +227,7 @@ mod tests {
         (sender, notices, told)
     }
 
-    /// Programs wait for their nodes in tasks too.
+    /// Applications may wait for a node in a spawned task.
     #[test]
     fn the_futures_go_to_other_threads() {
         fn can_go(_: impl Send) {}
@@ -244,7 +253,7 @@ mod tests {
         notices.put_up(Notice::StoreBehind { since_unix_ms: 1, reason: "the disk is full".to_owned() });
         let waiting = tokio::spawn(told.ready());
         tokio::time::sleep(Duration::from_secs(12)).await;
-        assert!(!waiting.is_finished(), "another notice is no reason");
+        assert!(!waiting.is_finished(), "an unrelated notice must not end the wait");
         let reason = "this worker reaches no control node: a:1: nobody listens there".to_owned();
         notices.put_up(Notice::Unreached { since_unix_ms: 2, reason: reason.clone() });
         let error = waiting.await.unwrap().unwrap_err();
@@ -259,7 +268,7 @@ mod tests {
             let start = tokio::time::Instant::now();
             let waiting = tokio::spawn(told.ready());
             tokio::time::sleep(PASSES_WITHIN / 2).await;
-            assert!(!waiting.is_finished(), "a program that calls again and again would spin");
+            assert!(!waiting.is_finished(), "an application that retries in a loop would spin");
             if passes {
                 view.send_modify(|view| view.status = NodeStatus::Ready);
             }

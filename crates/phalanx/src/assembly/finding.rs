@@ -1,4 +1,4 @@
-//! How a control node finds the others and is found by them, from its start until it leaves.
+//! Starts the tasks with which a control node discovers the other control nodes and announces itself.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -18,18 +18,19 @@ use crate::peering::node::{LostWorker, Node};
 use crate::peering::unreached::Unreached;
 use crate::runtime::environment::Environment;
 
-/// How it finds the others.
+/// The inputs of a control node's discovery, dialling and announcement tasks.
 pub(super) struct Finding {
     pub(super) strategies: Vec<DynDiscover>,
     pub(super) context: DiscoverContext,
     pub(super) announcement: Announcement,
-    /// Where the node is reached now.
+    /// The node's current advertised addresses.
     pub(super) addresses: watch::Receiver<AddressList>,
     pub(super) lost_workers: mpsc::Receiver<LostWorker>,
 }
 
 impl Finding {
-    /// Looks for the others, links to them, and lets itself be found, until the node leaves.
+    /// Starts the tasks that discover and dial the other control nodes and announce this one. They run until
+    /// shutdown.
     pub(super) fn start(
         self,
         node: &Arc<Node>,
@@ -55,7 +56,8 @@ impl Finding {
     }
 }
 
-/// Publishes the node until it leaves, and anew when it is reached elsewhere or seals by other secrets.
+/// Announces the node until shutdown. Restarts the announcement when the node's addresses or the cluster's
+/// secrets change.
 async fn announce(
     leaving: Leaving,
     strategies: Vec<DynDiscover>,
@@ -85,8 +87,8 @@ async fn announce(
     leaving.is_withdrawn.cancel();
 }
 
-/// Runs something until the node stops doing it.
+/// Runs `work` until it completes or `cancel` is cancelled.
 async fn until(stops: CancellationToken, work: impl Future<Output = ()>) {
-    // It does not matter whether it was cut short.
+    // Completion and cancellation need no different handling.
     let _ = stops.run_until_cancelled(work).await;
 }

@@ -1,4 +1,5 @@
-//! Makes the node of a control node: its control side, its own worker, its news, and what comes out of each.
+//! Builds the [`Node`] of a control node, with its control service, local worker, topics, data sets and news
+//! relay.
 
 use std::sync::Arc;
 
@@ -19,10 +20,10 @@ use crate::shared::metadata::MetadataHandle;
 use crate::shared::passports::KnownPassports;
 use crate::topics::{Parts, Topics};
 
-/// How many lost workers wait to be dialled.
+/// The capacity of the queue of disconnected workers that wait to be redialled.
 const LOST_WORKERS_MAX: usize = 1_024;
 
-/// What the node is joined to.
+/// The components that must exist before the [`Node`] of a control node can be built.
 pub(super) struct Joining {
     pub(super) handlers: EventHandlers,
     pub(super) gossip: Gossip,
@@ -30,25 +31,25 @@ pub(super) struct Joining {
     pub(super) locations: Arc<Locations>,
     pub(super) sets: Arc<KnownSets>,
     pub(super) passports: Arc<KnownPassports>,
-    /// Who owns the workers at its start.
+    /// The initial assignment of workers to control nodes.
     pub(super) owners: Arc<dyn Owners>,
     pub(super) view: watch::Receiver<Arc<ClusterView>>,
 }
 
-/// What comes out of a node, for the parts that deal with it.
+/// The handles and channels that are created with the node, for use by other components.
 pub(super) struct Outlets {
     pub(super) log: EventLog,
     pub(super) service: ControlService,
     pub(super) operators: OperatorListener,
     pub(super) topics: Topics,
     pub(super) data: DataSets,
-    /// The workers that operators give up.
+    /// The workers that operators have forgotten at any control node.
     pub(super) forgotten: mpsc::Receiver<NodeId>,
     pub(super) lost_workers: mpsc::Receiver<LostWorker>,
 }
 
 impl Joining {
-    /// Makes the node. It has no links yet.
+    /// Builds the node, which has no links yet.
     pub(super) fn join(self, base: Base) -> (Arc<Node>, Outlets) {
         let Self { handlers, gossip, metadata, locations, sets, passports, owners, view } = self;
         let service = service(&base, handlers, owners, locations.clone());
@@ -103,7 +104,7 @@ impl Joining {
     }
 }
 
-/// The control side of the job layer.
+/// Starts the control service of the job layer.
 fn service(
     base: &Base,
     handlers: EventHandlers,
@@ -122,7 +123,7 @@ fn service(
     ControlService::start_traced(settings, base.tracer.clone())
 }
 
-/// The topics of the node: nothing of it runs before the first use.
+/// Creates the node's topics handle. Its service starts on first use.
 fn topics(
     base: &Base,
     control: ControlService,
@@ -143,7 +144,7 @@ fn topics(
     })
 }
 
-/// The sets of the cluster, as this node reads and writes them.
+/// Creates the handle through which this node reads and writes the cluster's data sets.
 fn data(base: &Base, service: ControlService, metadata: MetadataHandle, known: Arc<KnownSets>) -> DataSets {
     DataSets(Arc::new(Surroundings {
         service,

@@ -1,6 +1,7 @@
-//! Joins the parts of a control node, and starts what runs for as long as it lives.
+//! Connects the components of a control node and starts its background tasks.
 //!
-//! `joining` makes the node itself, `finding` looks for the others, and `upkeep` is the work that goes on beside both.
+//! `node_setup` builds the node, `peer_discovery` finds the other control nodes, and `background` starts the
+//! remaining tasks.
 
 mod finding;
 mod joining;
@@ -36,21 +37,21 @@ use finding::Finding;
 use joining::{Joining, Outlets};
 use upkeep::Upkeep;
 
-/// What a control node is made of, besides what every node has.
+/// The components that a control node needs in addition to the [`Base`] that every node has.
 pub(crate) struct Parts {
     pub(crate) handlers: EventHandlers,
     pub(crate) gossip: Gossip,
     pub(crate) membership: MembershipHandle,
     pub(crate) announcement: Announcement,
-    /// Where the node is reached.
+    /// The addresses at which other nodes reach this one.
     pub(crate) whereabouts: Whereabouts,
     pub(crate) expected_controls: usize,
     pub(crate) forming: Forming,
-    /// Whether workers need a passport.
+    /// Whether workers need their own certificate, because the shared worker credential is rejected.
     pub(crate) refuses_shared_key: bool,
 }
 
-/// The tables of all control nodes that this one keeps a copy of, for readers that cannot wait.
+/// In-memory mirrors of replicated metadata tables, for code that must read them synchronously.
 struct Copies {
     locations: Arc<Locations>,
     labels: Arc<Written>,
@@ -70,7 +71,7 @@ impl Copies {
         }
     }
 
-    /// What the node is joined to.
+    /// Collects the inputs from which the node is built.
     fn joining(
         &self,
         handlers: EventHandlers,
@@ -91,7 +92,7 @@ impl Copies {
         }
     }
 
-    /// All tables of a control node, and these copies of some.
+    /// Declares all metadata tables of a control node, and attaches the mirrors to theirs.
     fn tables(&self) -> Tables {
         let of_jobs = jobs::TABLES.into_iter().fold(Tables::default(), Tables::with);
         of_jobs
@@ -106,7 +107,7 @@ impl Copies {
 }
 
 impl Parts {
-    /// Joins the parts, and starts them.
+    /// Connects the components, starts their tasks, and returns the running control node.
     pub(crate) fn assemble(self, mut base: Base) -> Control {
         let Self {
             handlers, gossip, membership, announcement, whereabouts, expected_controls, forming, ..

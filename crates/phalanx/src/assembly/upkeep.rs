@@ -1,5 +1,5 @@
-//! What a control node sees to for as long as it lives: its share of the workers, whom it hosts, who is missing, the jobs, and where
-//! others reach it.
+//! Starts a control node's background tasks. They track worker ownership, hosted and missing workers, jobs,
+//! data sets and advertised addresses.
 
 use std::sync::Arc;
 
@@ -31,7 +31,7 @@ use crate::shared::metadata::MetadataHandle;
 use crate::shared::missing::{Keeping as KeepingMissing, Known, Missing};
 use crate::shared::passports::{Issuing, KnownPassports, Passports};
 
-/// What most of this work needs. Each method starts a part of it.
+/// The handles that most of a control node's background tasks need. Its methods start those tasks.
 pub(super) struct Upkeep {
     pub(super) node: Arc<Node>,
     pub(super) environment: Environment,
@@ -41,12 +41,12 @@ pub(super) struct Upkeep {
 }
 
 impl Upkeep {
-    /// Starts something that goes on until the node stops.
+    /// Spawns a task that runs until the node stops.
     pub(super) fn start(&self, work: Work) {
         self.node.spawn.spawn(work);
     }
 
-    /// Lets links come, that to the node's own worker among them, and looks how full the machine is.
+    /// Starts accepting links, links the node to its local worker, and starts measuring resource usage.
     pub(super) fn open(&self) {
         self.start(Box::pin(self.node.clone().accept_links()));
         self.start(Box::pin(self.node.clone().link_to_itself()));
@@ -54,19 +54,19 @@ impl Upkeep {
         self.end_when_expelled();
     }
 
-    /// Writes down what happens at this node.
+    /// Starts recording membership and worker changes in the event log.
     pub(super) fn record_events(&self, log: EventLog) {
         let (members, workers) = (self.membership.subscribe(), self.service.subscribe());
         self.start(Box::pin(record_control(log, members, workers)));
     }
 
-    /// Sees to what follows when the cluster changes its secret.
+    /// Starts the task that handles rotations of the cluster's secret.
     pub(super) fn follow_secrets(&self, log: EventLog) {
         let (endpoint, notices) = (self.node.endpoint.clone(), self.node.notices.clone());
         self.start(Box::pin(follow_secrets(endpoint, notices, log)));
     }
 
-    /// What supervising needs of this node.
+    /// Collects the handles that the job supervisor needs.
     pub(super) fn surroundings(
         &self,
         ownership: watch::Receiver<Ownership>,
@@ -83,7 +83,8 @@ impl Upkeep {
         }
     }
 
-    /// Writes down whom this node hosts, and labels them: from before its first link on.
+    /// Starts publishing which workers this node hosts, and applying their stored labels. Must be called
+    /// before the node accepts links.
     pub(super) fn follow_hosted(&self, labels_written: Arc<Written>) -> Labelling {
         let (service, metadata, links) = (&self.service, &self.metadata, &self.node.links);
         let labelling = Labelling::new(metadata.clone());
@@ -95,13 +96,13 @@ impl Upkeep {
         labelling
     }
 
-    /// Ends a node that an operator has removed from the cluster: its workers look for their next owner, and the node must be
-    /// started anew to come back.
+    /// Starts a task that stops the node if an operator removes it from the cluster. Its workers then fail
+    /// over, and the node must be restarted to rejoin.
     fn end_when_expelled(&self) {
         self.start(Box::pin(end_when_expelled(self.membership.subscribe(), self.node.clone())));
     }
 
-    /// Keeps right what the node tells of where it is reached.
+    /// Starts keeping the node's advertised addresses up to date, and returns a watch on them.
     pub(super) fn keep_whereabouts(
         &self,
         whereabouts: Whereabouts,
@@ -119,7 +120,8 @@ impl Upkeep {
         told
     }
 
-    /// Takes the node's share of the workers once the cluster has formed, and keeps what a restart needs.
+    /// Starts the tasks that take this node's share of the workers once the cluster has formed, and that
+    /// persist the roster and formation state.
     pub(super) fn own(
         &self,
         forming: Forming,
@@ -150,7 +152,8 @@ impl Upkeep {
         (ownership, formation)
     }
 
-    /// Writes down which workers are missing, until the node closes its links: those whose links it ends itself are not.
+    /// Starts recording missing workers until `closing` is cancelled, so that workers which this node
+    /// disconnects during shutdown are not recorded.
     pub(super) fn follow_missing(
         &self,
         around: &Surroundings,
@@ -171,26 +174,26 @@ impl Upkeep {
             storing: self.node.storing.clone(),
             boot: self.node.boot.clone(),
         };
-        // What cannot be read is as good as nothing.
+        // An unreadable record is treated as absent.
         let remembered = self.environment.store.read(stored::HOSTED).ok().flatten();
         self.start(Box::pin(keeping.run(remembered, closes)));
         Missing::new(self.metadata.clone(), known)
     }
 
-    /// Gives workers that were invited their passports.
+    /// Starts issuing certificates to invited workers.
     pub(super) fn issue_passports(&self, cluster: &str, known: Arc<KnownPassports>) -> Passports {
         let passports = Passports::new(cluster, &self.node.endpoint, self.metadata.clone(), known);
         self.start(Box::pin(Issuing::new(passports.clone(), self.service.clone()).run()));
         passports
     }
 
-    /// Keeps this node's share of the sets of data.
+    /// Starts the repair coordinator for this node's share of the data sets.
     pub(super) fn follow_data(&self, data: &DataSets, around: &Surroundings) {
         let keeping = Keeping::new(data.0.clone(), around.ownership.clone(), around.view.clone());
         self.start(Box::pin(keeping.run()));
     }
 
-    /// Keeps jobs at their numbers, and lets go of workers that operators give up.
+    /// Starts the job supervisor, and the task that drops the workers which operators forget.
     pub(super) fn follow_jobs(
         &self,
         around: Surroundings,
@@ -205,7 +208,8 @@ impl Upkeep {
     }
 }
 
-/// Judges the boots of workers by the time on which most control nodes agree.
+/// Keeps the link table informed of the offset to the majority's clock, against which it validates the
+/// generations of workers.
 async fn follow_time(links: SharedLinks, mut knowledge: watch::Receiver<Knowledge>) {
     loop {
         let minutes = knowledge.borrow_and_update().time_ahead_minutes;
@@ -216,7 +220,7 @@ async fn follow_time(links: SharedLinks, mut knowledge: watch::Receiver<Knowledg
     }
 }
 
-/// Carries out what operators at other control nodes wish.
+/// Drops the state of each worker that an operator has forgotten at any control node.
 async fn forget_workers(
     mut workers: mpsc::Receiver<NodeId>,
     service: ControlService,
@@ -226,16 +230,16 @@ async fn forget_workers(
     while let Some(worker) = workers.recv().await {
         let forgotten = service.forget(&worker).await;
         jobs.forget(worker.clone());
-        // Where a control node of an earlier version was asked, the others do this.
+        // A control node of an older version does not remove this record itself when it handles the request.
         missing.forget(&worker).await;
-        tracing::debug!(%worker, ?forgotten, "an operator says that a worker will not come back");
+        tracing::debug!(%worker, ?forgotten, "an operator forgot a worker");
     }
 }
 
 async fn end_when_expelled(mut events: Events, node: Arc<Node>) {
     while let Some(event) = events.next().await {
         if event == MemberEvent::Expelled {
-            tracing::error!(node = %node.boot, "this node was removed from the cluster: start it anew to come back");
+            tracing::error!(node = %node.boot, "this node was removed from the cluster; restart it to rejoin");
             return node.end();
         }
     }

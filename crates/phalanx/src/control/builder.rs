@@ -1,4 +1,4 @@
-//! Collects what a control node is told before its start, and starts it.
+//! Configures and starts a control node.
 
 use std::time::Duration;
 
@@ -18,10 +18,10 @@ use crate::setup::{Setup, node_builder};
 use crate::shared::cluster;
 use crate::shared::formation::{FORM_DEADLINE, Forming};
 
-/// Where a control node listens unless it is told: every interface, the cluster's usual port.
+/// The default listen address of a control node: all interfaces, port 7000.
 const LISTEN: &str = "0.0.0.0:7000";
 
-/// Makes a [`Control`].
+/// A builder that configures and starts a [`Control`] node.
 #[must_use = "call start() to start the control node"]
 pub struct ControlBuilder {
     setup: Setup,
@@ -35,7 +35,7 @@ pub struct ControlBuilder {
 }
 
 impl Control {
-    /// A control node of the cluster of this name, let in by its secret.
+    /// Returns a builder for a control node of the named cluster, which authenticates with `secret`.
     pub fn builder(cluster: impl Into<String>, secret: impl Into<Credential>) -> ControlBuilder {
         ControlBuilder {
             setup: Setup::new(cluster.into(), secret.into(), LISTEN),
@@ -50,14 +50,12 @@ impl Control {
     }
 }
 
-node_builder!(
-    ControlBuilder,
-    "Where to bind the socket: `0.0.0.0:7000` unless something else is given here."
-);
+node_builder!(ControlBuilder, "Sets the address to bind the socket to. Defaults to `0.0.0.0:7000`.");
 
 impl ControlBuilder {
-    /// Where others reach this node, best first. Without it, where the socket is bound; and where that is every interface, the node finds
-    /// it out: from the interfaces of its machine, and from where other control nodes see it. That may change.
+    /// Sets the addresses at which other nodes reach this one, in order of preference. Defaults to the listen
+    /// address. If that covers all interfaces, the node detects its addresses from the machine's interfaces
+    /// and from where other control nodes see it, and updates them when they change.
     pub fn advertise(mut self, addresses: impl IntoIterator<Item = Address>) -> Self {
         match AddressList::new(addresses) {
             Ok(addresses) => self.addresses = Some(addresses),
@@ -66,52 +64,57 @@ impl ControlBuilder {
         self
     }
 
-    /// How many shares of the workers the node takes; 1 unless something else is given here.
+    /// Sets the node's relative share of the workers. Defaults to 1.
     pub fn weight(mut self, weight: u16) -> Self {
         self.weight = weight;
         self
     }
 
-    /// The failure zone of the node, such as a rack. Standbys of a worker are in other zones than its owner.
+    /// Sets the node's failure zone, such as a rack. A worker's standby control nodes are in other zones than
+    /// its owner.
     pub fn zone(mut self, zone: impl Into<String>) -> Self {
         self.zone = zone.into();
         self
     }
 
-    /// How many control nodes, itself among them, to wait for before this one takes its share of the workers at the first
-    /// start of a cluster; 1 unless something else is given here. It never stops a cluster that runs, nor keeps a node
-    /// from one that does. See [`Control::formation`].
+    /// Sets how many control nodes, including this one, must join a new cluster before this node takes its
+    /// share of the workers. Defaults to 1. This never stops a running cluster or keeps a node from joining
+    /// one. See [`Control::formation`].
     pub fn expected_controls(mut self, count: usize) -> Self {
         self.expected_controls = count;
         self
     }
 
-    /// How long to wait for them: a minute unless something else is given here. Then the node gives up and takes no
-    /// workers until they come; one that has served before serves with those that are there, after ten seconds at most.
+    /// Sets how long to wait for the [expected control nodes](Self::expected_controls). Defaults to one
+    /// minute. After that, the node reports that it has given up, and hosts no workers until they join. A
+    /// node that has served before waits at most ten seconds, and then serves with the control nodes that are
+    /// present.
     pub fn form_deadline(mut self, patience: Duration) -> Self {
         self.form_deadline = patience;
         self
     }
 
-    /// Lets in only workers that have a passport, by [`Passports::invite_worker`](crate::Passports::invite_worker): the credential that
-    /// workers share counts for none. Say it at every control node.
+    /// Admits only workers that have their own certificate (see
+    /// [`Passports::invite_worker`](crate::Passports::invite_worker)), and rejects the shared worker
+    /// credential. Set this on every control node.
     pub fn refuse_shared_worker_key(mut self) -> Self {
         self.refuses_shared_key = true;
         self
     }
 
-    /// Says what becomes of the events of a job class. Register it at every control node, in the version that workers run: a worker's
-    /// events go to whichever control node hosts it, and one without the handler acknowledges and drops them.
+    /// Registers the handler for the events of a job class. Register it on every control node, for the class
+    /// version that the workers run. A worker's events go to whichever control node hosts it, and a node
+    /// without the handler acknowledges and drops them.
     pub fn events<C: JobClass>(mut self, handler: impl EventHandler<C>) -> Self {
         let registered = self.handlers.register::<C, _>(handler);
         self.setup.note(registered);
         self
     }
 
-    /// Starts the node. It goes on looking for the other ones for as long as it runs.
+    /// Starts the node, which keeps discovering other control nodes for as long as it runs.
     ///
     /// # Errors
-    /// [`StartError`]; nothing of the node remains.
+    /// Returns [`StartError`] if the node cannot start. Nothing is left running in that case.
     pub async fn start(self) -> Result<Control, StartError> {
         let Self { setup, handlers, addresses, weight, zone, expected_controls, form_deadline, .. } = self;
         let base = setup.prepare(Role::Control).await?;

@@ -1,4 +1,5 @@
-//! How a control node ends: it gives its workers away, lets its tasks stop, and leaves the cluster; where a part has panicked, by itself.
+//! Drains and shuts down a control node: hands over its workers, stops its tasks, and leaves the cluster. A
+//! panic in the framework also triggers this.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,41 +13,46 @@ use crate::breakdown;
 use crate::runtime::ending::Part;
 use crate::shared::cluster::Ownership;
 
-/// How long the places where a node was published may take to take that back.
+/// How long shutdown waits for the discovery strategies to withdraw the node's announcements.
 const WITHDRAWAL_MAX: Duration = Duration::from_secs(2);
 
-/// How a node that leaves tells its own parts.
+/// The signals between a control node's shutdown and its discovery tasks.
 #[derive(Clone, Default)]
 pub(crate) struct Leaving {
-    /// It is found no more.
+    /// Cancelled to request that the node's announcements be withdrawn.
     pub(crate) withdrawn: CancellationToken,
-    /// It has been taken back wherever it was published.
+    /// Cancelled once all of the node's announcements have been withdrawn.
     pub(crate) is_withdrawn: CancellationToken,
-    /// It dials no more.
+    /// Cancelled to stop discovery and dialling.
     pub(crate) dials_no_more: CancellationToken,
 }
 
 impl Control {
-    /// Gives all workers of this node to other control nodes, and takes no further one. There is no way back: the node stays
-    /// in the cluster and can be asked for anything, until [`shutdown`](Self::shutdown) or a restart. Callers and handlers
-    /// of events notice nothing of it. The [`Drain`] says how it goes, and what holds up the workers that are left; what is
-    /// left at the deadline is released, and looks for its owner by itself. Workers stay if no other control node can take them.
+    /// Hands all of this node's workers over to other control nodes, and accepts no new ones. This cannot be
+    /// undone. The node stays in the cluster and keeps serving calls until [`shutdown`](Self::shutdown) or a
+    /// restart. The handover is transparent to callers and event handlers.
     ///
-    /// Returns when the others have been told. Dropping the future, or the [`Drain`], leaves the node draining.
+    /// The returned [`Drain`] reports progress and what blocks the remaining workers. Workers that remain at
+    /// the deadline are released and find a new owner themselves. Workers stay if no other control node can
+    /// take them.
+    ///
+    /// Returns once the other control nodes have been notified. The node keeps draining if the future or the
+    /// [`Drain`] is dropped.
     pub async fn drain(&self, options: DrainOptions) -> Drain {
-        // A membership that has stopped tells no node, and the workers are gone with it.
+        // If membership has stopped, there is no node to notify and no worker left to hand over.
         if self.handles.membership.drain().await.is_ok() {
-            // The shards are told first, so that each question to them from here on is about the new plan.
+            // The proxy shards get the new ownership before this watch does, so every later request to them
+            // sees it.
             let _ = self.handles.ownership.clone().wait_for(Ownership::is_leaving).await;
         }
         self.handles.service.drain(options)
     }
 
-    /// Leaves the cluster in order: hands every worker over to another control node, as [`drain`](Self::drain) does within a
-    /// minute, lets the tasks of this node stop, waits for the calls that are under way, tells the others that it leaves,
-    /// and closes every link. Call `drain` first to give it another time, or to see how it goes.
+    /// Leaves the cluster gracefully. Hands every worker over to another control node within a minute, as
+    /// [`drain`](Self::drain) does, stops this node's tasks, waits for calls in flight, notifies the other
+    /// control nodes, and closes all links. Call `drain` first to set another deadline or to watch progress.
     ///
-    /// Dropping the future leaves the node on its way out; call it again to go on.
+    /// If the future is dropped, the node stays partly shut down. Call this again to finish.
     pub async fn shutdown(&self) {
         let me = &self.node.boot.node;
         self.handles.leaving.withdrawn.cancel();
@@ -55,7 +61,7 @@ impl Control {
         let tasks_ended = async {
             let view = self.handles.membership.view().borrow().clone();
             match view.members.iter().filter(|member| member.liveness.is_alive()).count() {
-                // No other control node is left to start them elsewhere.
+                // No other control node is left to restart the tasks elsewhere.
                 0 | 1 => self.node.stop_tasks(grace).await,
                 _ => self.node.end_tasks(grace).await,
             }
@@ -65,20 +71,22 @@ impl Control {
         self.handles.leaving.dials_no_more.cancel();
         Part::Store.ends(me, self.store()).await;
         let left = async {
-            // A membership that has stopped tells no node.
+            // If membership has stopped, no node can be notified.
             let _ = self.handles.membership.leave().await;
         };
         Part::Membership.ends(me, left).await;
         if timeout(WITHDRAWAL_MAX, self.handles.leaving.is_withdrawn.cancelled()).await.is_err() {
-            tracing::warn!("this node is still published somewhere: it is forgotten there later");
+            tracing::warn!(
+                "timed out withdrawing this node's discovery announcements; they will expire later"
+            );
         }
-        // Programs of this node have gone on meanwhile. What was confirmed to them is there after a restart.
+        // The application may have written more in the meantime. Acknowledged writes must survive a restart.
         Part::Store.ends(me, self.store()).await;
         Part::Topics.ends(me, self.handles.topics.end()).await;
         self.node.stop().await;
     }
 
-    /// Lets the store have what was written to the cluster here.
+    /// Flushes the metadata and the state of topics to the node's store.
     async fn store(&self) {
         if let Some(control) = &self.node.control {
             control.metadata.store().await;
@@ -86,10 +94,10 @@ impl Control {
         self.handles.topics.store().await;
     }
 
-    /// Lets the node end by itself when a part of the framework has panicked.
+    /// Starts a task that shuts the node down if a framework task panics.
     pub(super) fn end_when_broken(&self) {
         let (node, panicked) = (Arc::downgrade(&self.node), self.node.spawn.panicked());
-        // Not the node itself, whose last holder ends it.
+        // The task holds the node only weakly, because the node must stop when its last handle is dropped.
         let handles = self.handles.clone();
         self.node.spawn.spawn(Box::pin(async move {
             panicked.await;

@@ -1,7 +1,8 @@
-//! A control node: it finds the other ones, shares the workers with them, and can be asked for anything.
+//! The [`Control`] handle. A control node discovers the other control nodes, shares the workers with them,
+//! and serves any call.
 //!
-//! Here it says how it is and what happens. `workers` asks the cluster for its workers and their tasks, `builder` starts a control node,
-//! and `leaving` ends it.
+//! This file has the accessors for status and events. `workers` queries workers and their tasks, `builder`
+//! starts a control node, and `shutdown` stops it.
 
 mod builder;
 mod leaving;
@@ -48,14 +49,15 @@ use crate::topics::Topics;
 pub use builder::ControlBuilder;
 pub(crate) use leaving::Leaving;
 
-/// A running control node. Cheap to clone; it stops when the last clone is dropped.
+/// A handle to a running control node. Cheap to clone. The node stops when the last clone is dropped.
 #[derive(Clone)]
 pub struct Control {
     pub(crate) node: Arc<Running>,
     pub(crate) handles: Arc<Handles>,
 }
 
-/// The parts that do what a control node is asked for. None of them holds the node, which ends with its last [`Control`].
+/// Handles to the components that implement the methods of [`Control`]. They do not keep the node running: it
+/// stops with its last [`Control`].
 #[derive(Clone)]
 pub(crate) struct Handles {
     pub(crate) service: ControlService,
@@ -63,7 +65,7 @@ pub(crate) struct Handles {
     pub(crate) ownership: watch::Receiver<Ownership>,
     pub(crate) resolver: Arc<dyn Resolver>,
     pub(crate) entropy: Arc<dyn Entropy>,
-    /// The name and the id of the cluster.
+    /// The name and ID of the cluster.
     pub(crate) cluster: Arc<(String, ClusterId)>,
     pub(crate) formation: watch::Receiver<Formation>,
     pub(crate) discovery: watch::Receiver<Arc<DiscoveryView>>,
@@ -81,175 +83,183 @@ pub(crate) struct Handles {
 }
 
 impl Control {
-    /// Its name.
+    /// Returns the node's name.
     #[must_use]
     pub fn id(&self) -> &NodeId {
         &self.node.boot.node
     }
 
-    /// Its name and its boot.
+    /// Returns the node's name and generation.
     #[must_use]
     pub fn boot(&self) -> &Boot {
         &self.node.boot
     }
 
-    /// The versions of the wire that it says it speaks.
+    /// Returns the range of wire versions that the node offers in handshakes.
     #[must_use]
     pub fn wire_range(&self) -> WireRange {
         self.node.endpoint.wire_range()
     }
 
-    /// The name of its cluster.
+    /// Returns the name of the node's cluster.
     #[must_use]
     pub fn cluster_name(&self) -> &str {
         &self.handles.cluster.0
     }
 
-    /// The id of its cluster, which follows from the name and the secret.
+    /// Returns the cluster's ID, which is derived from its name and secret.
     #[must_use]
     pub fn cluster_id(&self) -> ClusterId {
         self.handles.cluster.1
     }
 
-    /// Whether the control nodes that were expected are there, with notice of every change.
+    /// Returns a watch on whether the expected number of control nodes has joined.
     #[must_use]
     pub fn formation(&self) -> watch::Receiver<Formation> {
         self.handles.formation.clone()
     }
 
-    /// Whether it knows what the other control nodes know of jobs and labels, with notice of every change. What it remembers from
-    /// before its start is to be seen from the start on; once [`Knowledge::is_whole`] holds, so is all that others have changed since.
+    /// Returns a watch on whether this node's job and label metadata is in sync with the other control nodes.
+    /// Metadata that it persisted before a restart is visible immediately. Changes that other nodes have made
+    /// since are visible once [`Knowledge::is_whole`] is true.
     #[must_use]
     pub fn knowledge(&self) -> watch::Receiver<Knowledge> {
         self.handles.labelling.knowledge()
     }
 
-    /// How it finds the others, with notice of every change.
+    /// Returns a watch on the state of the node's discovery strategies and the addresses they have found.
     #[must_use]
     pub fn discovery(&self) -> watch::Receiver<Arc<DiscoveryView>> {
         self.handles.discovery.clone()
     }
 
-    /// Where its socket is bound.
+    /// Returns the address that the node's socket is bound to.
     #[must_use]
     pub fn local_addr(&self) -> SocketAddr {
         self.node.endpoint.local_addr()
     }
 
-    /// Links this node to the one at an address, by hand: for clusters without discovery. A control node there becomes part
-    /// of the cluster, a worker gets its owner. Returns who it is; a link that exists already is kept. Dropping the future
-    /// may leave the link or not.
+    /// Connects to the node at `address` and returns its name, for clusters without discovery. A control node
+    /// at that address joins the cluster, and a worker is assigned its owner. An existing link is kept. If
+    /// the future is dropped, the link may or may not be established.
     ///
     /// # Errors
-    /// [`ConnectError`] says why there is no link; nothing has changed.
+    /// Returns [`ConnectError`] if no link could be established. Nothing has changed in that case.
     pub async fn connect(&self, address: &str) -> Result<NodeId, ConnectError> {
         let address = Address::from_str(address)?;
         connect(&self.node, self.handles.resolver.as_ref(), &address).await
     }
 
-    /// Removes another control node from the cluster, such as one that will not come back: it does not count any more for
-    /// what a majority is. Should it run, it ends; started anew it may join again. One that has only left needs no removal.
+    /// Removes another control node from the cluster, such as one that has failed permanently, so that it no
+    /// longer counts toward the majority. If it is still running, it stops, and it may rejoin after a
+    /// restart. A node that has left gracefully does not need to be removed.
     ///
     /// # Errors
-    /// [`RemoveFailed`] says why it was not removed; nothing has changed.
+    /// Returns [`RemoveFailed`] if the node was not removed. Nothing has changed in that case.
     pub async fn remove(&self, control: impl Borrow<NodeId>) -> Result<(), RemoveFailed> {
         self.handles.membership.remove(control.borrow().clone()).await
     }
 
-    /// The control nodes, as this one sees them, with notice of every change.
+    /// Returns a watch on this node's view of the cluster's control nodes.
     #[must_use]
     pub fn cluster(&self) -> watch::Receiver<Arc<ClusterView>> {
         self.handles.membership.view()
     }
 
-    /// Who owns which partition, as this node sees it, with notice of every change.
+    /// Returns a watch on this node's view of which control node owns each ring partition.
     #[must_use]
     pub fn ownership(&self) -> watch::Receiver<Ownership> {
         self.handles.ownership.clone()
     }
 
-    /// The objects of a set, whether it is there or not.
+    /// Returns a handle to the objects of a set, without checking that the set exists.
     ///
     /// # Errors
-    /// [`DataNameError`] where no set can have this name.
+    /// Returns [`DataNameError`] if `set` is not a valid set name.
     pub fn data(&self, set: &str) -> Result<DataSet, DataNameError> {
         Ok(self.handles.data.set(&SetName::new(set)?))
     }
 
-    /// The sets of the cluster: which there are, and how each is kept.
+    /// Returns a handle for listing, creating and changing the cluster's data sets.
     #[must_use]
     pub fn data_sets(&self) -> DataSets {
         self.handles.data.clone()
     }
 
-    /// What happens from now on: to the control nodes, and to the workers whose proxies this node hosts.
+    /// Subscribes to future events about the control nodes and the workers that this node hosts.
     #[must_use]
     pub fn subscribe(&self) -> ClusterEvents {
         self.handles.log.subscribe()
     }
 
-    /// What has happened since an event that had this number at this node, as far as it is kept; 0 for all that is kept.
-    /// Where something is missing, the reader is told so first: [`ClusterEvent::Missed`](crate::ClusterEvent::Missed) or
+    /// Subscribes to this node's events after the one numbered `number`, including those that are still
+    /// buffered. Pass 0 for all buffered events. If some are no longer available, the first event is
+    /// [`ClusterEvent::Missed`](crate::ClusterEvent::Missed) or
     /// [`ClusterEvent::Gap`](crate::ClusterEvent::Gap).
     #[must_use]
     pub fn subscribe_since(&self, number: u64) -> ClusterEvents {
         self.handles.log.subscribe_since(number)
     }
 
-    /// Tells every node of the cluster something of the user's own. Each node that is there hears it once, as
-    /// [`ClusterEvent::User`](crate::ClusterEvent::User), this node too. The cluster does not keep it for nodes that come later, and a
-    /// node that is too busy may miss it.
+    /// Broadcasts an application-defined message. Every connected node, including this one, receives it once
+    /// as [`ClusterEvent::User`](crate::ClusterEvent::User). The message is not stored for nodes that connect
+    /// later, and an overloaded node may miss it.
     ///
     /// # Errors
-    /// [`PublishError`]; no node has heard of it.
+    /// Returns [`PublishError`] if the name or payload has an invalid length. No node receives the message
+    /// then.
     pub fn publish(&self, name: &str, payload: impl Into<Bytes>) -> Result<(), PublishError> {
         self.node.news.publish(name, payload.into())
     }
 
-    /// What the people who run this node should know of it now, with notice of every change; mostly nothing.
+    /// Returns a watch on the node's current notices: conditions that need an operator's attention. The list
+    /// is usually empty.
     #[must_use]
     pub fn notices(&self) -> watch::Receiver<Arc<[Notice]>> {
         self.node.notices.read()
     }
 
-    /// The jobs of the cluster: tasks that are kept at the number that was asked for.
+    /// Returns a handle to the cluster's jobs, which keep a declared number of tasks running.
     #[must_use]
     pub fn jobs(&self) -> Jobs {
         self.handles.jobs.clone()
     }
 
-    /// Serves one stream of a program that is no node and may do anything, such as an operator's: its calls enter the cluster
-    /// here, and its transfers go through here. Returns when the stream has ended; dropping the future cancels its calls. The
-    /// program's end is a [`Gateway`](phalanx_jobs::Gateway).
+    /// Serves one stream from a client that is not a node, such as an operator's CLI, without checking
+    /// permissions. This node makes the client's calls and relays its transfers. Returns when the stream
+    /// ends. Dropping the future cancels the client's calls. The client's end of the stream is a
+    /// [`Gateway`](phalanx_jobs::Gateway).
     pub async fn serve_gateway(&self, stream: Stream) {
         self.handles.service.serve_gateway(stream).await;
     }
 
-    /// As [`serve_gateway`](Self::serve_gateway), for a program that may do what the guard lets it do.
+    /// Like [`serve_gateway`](Self::serve_gateway), but permits only the calls that `guard` allows.
     pub async fn serve_gateway_guarded(&self, stream: Stream, guard: Arc<dyn GatewayGuard>) {
         self.handles.service.serve_gateway_guarded(stream, guard).await;
     }
 
-    /// The passports of the cluster's operators.
+    /// Returns a handle for issuing and revoking the cluster's certificates.
     #[must_use]
     pub fn passports(&self) -> Passports {
         self.handles.passports.clone()
     }
 
-    /// The streams that operators open at this node, over the network. Until this is called they are refused.
+    /// Returns a listener for the streams that operators open to this node. Operator connections are rejected
+    /// until this is first called.
     #[must_use]
     pub fn operators(&self) -> OperatorListener {
         self.handles.operators.clone().listening()
     }
 
-    /// Runs code beside the framework, and resolves to what it returns; to `None` when the node stops first, or the code panics.
+    /// Runs a future next to the framework and resolves to its output, or to `None` if it panics or the node
+    /// stops first.
     ///
-    /// A call from a runtime of your own goes to the framework's thread and its answer comes back from there, which takes longer
-    /// than everything else that a small request needs. Code that is started here goes on where its answers come in. It may be as
-    /// slow as it likes, and may block: then it is moved to other threads, as handlers are. What it awaits of tokio works
-    /// as everywhere.
+    /// A call from your own runtime crosses to the framework's thread and back, and this dominates the
+    /// latency of a small request. A future that is spawned here resumes on the thread where its responses
+    /// arrive. It may be slow or even block: like a handler, it is then moved to other threads. Tokio's
+    /// timers and I/O work as usual.
     ///
-    /// The code runs whether the future is awaited, dropped, or neither.
+    /// The spawned future runs even if the returned one is dropped or never awaited.
     pub fn spawn<F>(&self, code: F) -> impl Future<Output = Option<F::Output>> + Send + use<F>
     where
         F: Future<Output: Send + 'static> + Send + 'static,
@@ -259,32 +269,35 @@ impl Control {
 
     /// Waits until the node stops. Cancellation safe.
     ///
-    /// It may do so by itself, with a line in the log: when it was removed from the cluster, and when another control node knows a later
-    /// boot of it, as where its clock is behind and its store forgets. Watch this, and start anew.
+    /// The node can stop on its own, and logs the reason. This happens if it is removed from the cluster, or
+    /// if another control node knows a later boot of it, for example because its clock is behind and its
+    /// store is not persistent. Applications should wait on this and restart the node.
     pub async fn stopped(&self) {
         self.node.spawn.stopped().await;
     }
 
-    /// What programs publish, and what they subscribe to, at any control node.
+    /// Returns a handle for publishing and subscribing to topics, which span all control nodes.
     #[must_use]
     pub fn topics(&self) -> Topics {
         self.handles.topics.clone()
     }
 
-    /// What servers of metrics such as Prometheus want to know of this node.
+    /// Returns a handle to this node's metrics, for Prometheus and similar systems.
     #[must_use]
     pub fn metrics(&self) -> NodeMetrics {
         NodeMetrics::of_control(&self.node, &self.handles)
     }
 
-    /// Where the part of the program that serves operators counts them, for [`metrics`](Self::metrics).
+    /// Returns the counters in which the application's operator server records connections and actions for
+    /// [`metrics`](Self::metrics).
     #[must_use]
     pub fn operator_counts(&self) -> Arc<OperatorCounts> {
         self.node.operator_counts.clone()
     }
 
-    /// The words with which a part of the framework has panicked, if one has: a fault of this library, to be reported. The node
-    /// ends then by itself, in order as far as it still can, and [`stopped`](Self::stopped) returns. Start it anew.
+    /// Returns the panic message if a framework task has panicked. That is a bug in this library; please
+    /// report it. The node then shuts down as gracefully as it can, [`stopped`](Self::stopped) returns, and
+    /// the application should restart the node.
     #[must_use]
     pub fn panic(&self) -> Option<String> {
         self.node.spawn.panic().cloned()

@@ -7,8 +7,8 @@ use super::Control;
 use crate::runtime::notice::Notice;
 
 impl Control {
-    /// The workers that operators [`forget`](Self::forget) from now on, at any control node. A name may repeat, and may be that of a
-    /// worker which is connected to another control node.
+    /// Subscribes to the workers that operators [`forget`](Self::forget) from now on, at any control node. A
+    /// name may repeat, and may belong to a worker that is connected to another control node.
     #[doc(hidden)]
     #[must_use]
     pub fn subscribe_forgotten(&self) -> broadcast::Receiver<NodeId> {

@@ -1,4 +1,5 @@
-//! Keeps this control node's share of the sets: looks at the workers, and does what the keeper's core decides.
+//! Drives the repair coordinator for this control node's share of the sets: polls the workers, and runs the
+//! steps that the core plans.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -23,25 +24,26 @@ use crate::shared::cluster::Ownership;
 use crate::shared::knowledge::Knowledge;
 use crate::shared::labelling::as_written;
 
-/// How often the workers are looked at while nothing is to be done; and how much less often for each worker with data.
+/// The interval between polls of the workers while no repair is needed. In large clusters it grows with the
+/// number of storage workers.
 const LOOK_INTERVAL: Duration = Duration::from_secs(10);
 const LOOK_INTERVAL_PER_WORKER: Duration = Duration::from_millis(5);
 
-/// How soon after something has changed they are looked at again.
+/// The delay between a change and the next poll of the workers.
 const LOOK_SOON: Duration = Duration::from_millis(500);
 
-/// How many steps are taken at one time, and how many of them concern one worker: it has others to serve.
+/// The maximum number of repair steps in flight, in total and per worker. Workers also have to serve clients.
 const STEPS_MAX: usize = 32;
 const STEPS_OF_WORKER_MAX: usize = 4;
 
-/// What was done.
+/// The result of one of the repair driver's asynchronous operations.
 enum Done {
     Looked(Nodes, BTreeMap<NodeId, Report>),
     Placed(SetName),
     Worked(Box<Work>, Result<Outcome, NoAnswer>),
 }
 
-/// The task that keeps sets.
+/// The task that monitors and repairs the sets assigned to this control node.
 pub(crate) struct Keeping {
     around: Arc<Surroundings>,
     ownership: watch::Receiver<Ownership>,
@@ -59,7 +61,7 @@ pub(crate) struct Keeping {
     work: FuturesUnordered<BoxFuture<'static, Done>>,
     look_at: Option<Instant>,
     is_looking: bool,
-    /// Whether copies have changed since the last look, so that more may follow from it.
+    /// Whether replicas have changed since the last poll, so that further steps may be possible.
     has_changed: bool,
 }
 
@@ -88,7 +90,7 @@ impl Keeping {
         }
     }
 
-    /// Keeps sets until the node stops.
+    /// Runs until the node stops.
     pub(crate) async fn run(mut self) {
         while self.turn().await {}
     }
@@ -101,7 +103,7 @@ impl Keeping {
                 Ok(()) => self.look_soon(),
                 Err(_) => return false,
             },
-            // Before it knows what the others know no set falls to it.
+            // The node is assigned no sets until its metadata is in sync.
             changed = self.knowledge.changed() => match changed {
                 Ok(()) => self.look_soon(),
                 Err(_) => return false,
@@ -124,7 +126,8 @@ impl Keeping {
         self.look_at = Some(self.look_at.map_or(soon, |at| at.min(soon)));
     }
 
-    /// The sets that fall to this node: none without a majority, and none before it knows what the others know.
+    /// Returns the sets assigned to this node. There are none while it lacks a majority or has not synced its
+    /// metadata.
     fn share(&self) -> BTreeSet<SetName> {
         let serves = self.view.borrow().majority && self.around.metadata.knowledge().borrow().has_asked;
         let (ownership, me) = (self.ownership.borrow(), &self.view.borrow().local.node);
@@ -132,7 +135,7 @@ impl Keeping {
         self.around.known.list().into_iter().map(|(name, _)| name).filter(is_mine).collect()
     }
 
-    /// Asks the cluster which workers there are, and those with data what they have.
+    /// Starts listing the cluster's workers, and querying those that store data for their replicas.
     fn look(&mut self) {
         let mine = self.share();
         for let_go in self.mine.difference(&mine) {
@@ -143,7 +146,7 @@ impl Keeping {
             self.around.kept.handle_seen(BTreeMap::new());
         }
         if self.is_looking || self.mine.is_empty() {
-            // A change of the share wakes it.
+            // A change of the assigned sets triggers an earlier poll.
             self.look_at = (!self.is_looking).then(|| Instant::now() + LOOK_INTERVAL);
             return;
         }
@@ -178,7 +181,7 @@ impl Keeping {
         let Work { of, orders, worker, action } = work;
         match outcome {
             Ok(Outcome::Received(from, given)) => {
-                // A former replica with nothing left to give is released next.
+                // A former replica with nothing left to transfer is released next.
                 self.has_changed |= given.entries > 0 || !orders.places.present.contains(&from);
                 self.core.handle_given(of, &from, worker, given.number, given.entries);
                 self.around.kept.handle_given(given.entries);
@@ -187,7 +190,8 @@ impl Keeping {
                 self.has_changed |= entries > 0;
                 if let Action::Fill(sources) = action {
                     self.has_changed = true;
-                    // A former replica takes no writes, so it has nothing left for the replica that it has just filled.
+                    // A former replica takes no writes, so it has nothing left for the replica that it has
+                    // just filled.
                     for former in sources.iter().filter(|source| orders.places.former.contains(*source)) {
                         self.core.handle_given(of, former, worker, orders.places.number, 0);
                     }
@@ -216,7 +220,7 @@ impl Keeping {
     fn handle_looked(&mut self, nodes: Nodes, reports: BTreeMap<NodeId, Report>) {
         let workers = u32::try_from(reports.len()).unwrap_or(u32::MAX);
         self.look_at = Some(Instant::now() + LOOK_INTERVAL.max(LOOK_INTERVAL_PER_WORKER * workers));
-        // The workers of a control node that does not answer are elsewhere in a moment, and not lost.
+        // The workers of an unreachable control node will soon fail over, so they must not count as lost.
         let is_whole = {
             let view = self.view.borrow();
             !nodes.silent.iter().any(|control| view.is_alive(control))
@@ -259,7 +263,7 @@ impl Keeping {
         self.around.kept.handle_seen(seen);
     }
 
-    /// Puts the steps of a set where they wait, and writes new places down.
+    /// Queues the repair steps of a set, and starts publishing its new replica sets.
     fn plan(&mut self, set: SetName, known: &KnownSet, steps: Vec<Step>) {
         let mut placement = Placement::default();
         for step in steps {
@@ -277,7 +281,7 @@ impl Keeping {
                 Step::Heal { of, from, to } => (of, to, Action::Heal(from)),
                 Step::Tell { of, worker } => (of, worker, Action::Tell),
                 Step::Release { of, worker } => (of, worker, Action::Release),
-                // What a later core decides too is not for this driver.
+                // Ignore steps that a newer version of the core may add.
                 _ => continue,
             };
             let orders = known.orders(of.part);
@@ -295,7 +299,8 @@ impl Keeping {
         }
     }
 
-    /// Begins what waits, as far as its workers have time. After the last of it the workers are looked at again, if that has changed them.
+    /// Starts queued steps, within the concurrency limits. Once all have finished, schedules a poll if they
+    /// changed any replica.
     fn go_on(&mut self) {
         let mut left = VecDeque::new();
         while let Some(work) = self.waiting.pop_front() {
@@ -324,7 +329,8 @@ impl Keeping {
     }
 }
 
-/// Where a set is in the ring: its name as if it were a node's, so that each set has a keeper, and standbys, as a worker has.
+/// Hashes a set's name to a node ID on the ring, so that the set gets a repair coordinator and standbys just
+/// as a worker gets an owner.
 fn place_of(set: &SetName) -> NodeId {
     let mut hasher = blake3::Hasher::new();
     hasher.update(b"data ").update(set.as_str().as_bytes());

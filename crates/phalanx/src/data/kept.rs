@@ -1,20 +1,20 @@
-//! How the sets are that this control node keeps, as it has seen them last.
+//! The latest statistics of the sets that this control node coordinates, for metrics and warnings.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use phalanx_data::{SetName, Tally};
 
-/// The sets that a control node keeps.
+/// The statistics that the repair driver updates and the metrics read.
 #[derive(Default)]
 pub(crate) struct KeptSets(Mutex<Kept>);
 
-/// What is known of them.
+/// A snapshot of the statistics of the sets that this node coordinates.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Kept {
-    /// Each set.
+    /// The counts for each set at the last poll.
     pub(crate) sets: BTreeMap<SetName, Tally>,
-    /// How many entries copies have got from other ones since the start of the node.
+    /// The number of entries copied between replicas since the node started.
     pub(crate) repaired: u64,
 }
 
@@ -27,12 +27,13 @@ impl KeptSets {
         self.lock().clone()
     }
 
-    /// One copy has given another one so many entries.
+    /// Records that `entries` entries were copied between replicas.
     pub(super) fn handle_given(&self, entries: u64) {
         self.lock().repaired += entries;
     }
 
-    /// Takes what was seen in the place of what was there, and warns once of each set whose copies have no place.
+    /// Replaces the statistics of all sets. Logs a warning when a set starts to have unavailable shards or to
+    /// lack capacity for its replicas.
     pub(super) fn handle_seen(&self, sets: BTreeMap<SetName, Tally>) {
         let mut kept = self.lock();
         for (set, tally) in &sets {
@@ -43,12 +44,13 @@ impl KeptSets {
             }
             let parts = tally.parts_without_room;
             let has_room = |before: &Tally| before.parts_without_room == 0;
-            // A set that is new here has no copies yet.
+            // A set that is seen for the first time may have no replicas yet.
             if parts > 0 && kept.sets.get(set).is_some_and(has_room) {
                 tracing::warn!(
                     %set,
                     parts,
-                    "no worker has room for all copies of these parts: start another worker with data, or raise its bytes-max"
+                    "no worker has capacity for all replicas of some shards; add a worker that stores \
+                     data, or raise bytes-max on one"
                 );
             }
         }

@@ -1,4 +1,5 @@
-//! What all control nodes know of sets: their policies, and where the copies are. This node keeps it at hand, since each write needs it.
+//! An in-memory mirror of each set's policy and replica sets. Every write needs them, so they are kept
+//! decoded.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -11,16 +12,18 @@ use tokio::sync::watch;
 
 use crate::shared::tables::{Declared, Mirror};
 
-/// The policy of each set: the last writer wins.
+/// The metadata table of each set's policy. The last writer wins.
 pub(crate) const POLICIES: Declared = ("data-sets", Rule::LastWriter);
-/// The places of each set: the last writer wins, and workers know better where it is behind.
+/// The metadata table of each set's replica sets. The last writer wins. If it is outdated, the workers report
+/// newer replica sets.
 pub(crate) const PLACES: Declared = ("data-places", Rule::LastWriter);
 
-/// The places of all parts of a set as they are written down: each name once.
+/// The stored encoding of the replica sets of all shards of a set. Each worker's name appears only once.
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct PlacesRecord {
     workers: Vec<NodeId>,
-    /// For each part the number, and the indexes of its present and former workers.
+    /// For each shard, the number of its replica set, and the indexes in `workers` of its current and former
+    /// members.
     parts: Vec<(PlacesNumber, Vec<u16>, Vec<u16>)>,
 }
 
@@ -51,7 +54,7 @@ impl PlacesRecord {
     }
 }
 
-/// The places as they are written down.
+/// Encodes the replica sets of all shards for the metadata table.
 pub(super) fn encode_places(parts: &[Places]) -> Vec<u8> {
     let record = postcard::to_stdvec(&PlacesRecord::new(parts));
     record.expect("names and numbers always encode")
@@ -61,11 +64,11 @@ pub(super) fn encode_places(parts: &[Places]) -> Vec<u8> {
 struct Tables {
     policies: BTreeMap<SetName, Policy>,
     places: BTreeMap<SetName, Vec<Places>>,
-    /// Both together, made when they are asked for.
+    /// A cache of each set's policy combined with its replica sets, filled on demand.
     joined: BTreeMap<SetName, Arc<KnownSet>>,
 }
 
-/// All sets, as this control node knows them.
+/// This control node's mirror of the policies and replica sets of all sets.
 pub(crate) struct KnownSets {
     tables: Mutex<Tables>,
     changes: watch::Sender<u64>,
@@ -76,17 +79,17 @@ impl KnownSets {
         Arc::new(Self { tables: Mutex::default(), changes: watch::Sender::new(0) })
     }
 
-    /// The copy of one of the two tables.
+    /// Returns the mirror that applies changes of the policy table to this catalog.
     pub(crate) fn mirror_of_policies(self: &Arc<Self>) -> Arc<dyn Mirror> {
         Arc::new(PoliciesMirror(self.clone()))
     }
 
-    /// The copy of the other one.
+    /// Returns the mirror that applies changes of the replica set table to this catalog.
     pub(crate) fn mirror_of_places(self: &Arc<Self>) -> Arc<dyn Mirror> {
         Arc::new(PlacesMirror(self.clone()))
     }
 
-    /// Changes with every change of what is known.
+    /// Returns a watch on a counter that increases with every change of the catalog.
     pub(super) fn changes(&self) -> watch::Receiver<u64> {
         self.changes.subscribe()
     }
@@ -119,7 +122,7 @@ impl KnownSets {
     }
 }
 
-/// What stands in an entry; `None` for what a later version has written.
+/// Decodes the value of a metadata entry. Returns `None` for the format of a newer version.
 fn read<T: for<'de> Deserialize<'de>>(entry: &Entry<'_>) -> Option<T> {
     postcard::from_bytes(entry.value).ok()
 }

@@ -1,7 +1,8 @@
-//! Data with copies: sets of objects that outlive the workers that keep them.
+//! Replicated object storage: sets of objects that survive the loss of the workers that store them.
 //!
-//! What was asked for, and where the copies are, stands in the metadata of all control nodes. One of them keeps each set, and another one
-//! when that is lost; any of them reads and writes.
+//! Each set's policy and replica sets are in the metadata that all control nodes share. One control node is
+//! the set's repair coordinator, and another takes over if it fails. Any control node can read and write
+//! objects.
 
 mod keeping;
 mod kept;
@@ -30,27 +31,27 @@ pub(crate) use near::Near;
 pub(crate) use questions::Questions;
 pub(crate) use surroundings::Surroundings;
 
-/// How many sets a cluster has, removed ones among them.
+/// The maximum number of sets in a cluster, including removed ones.
 const SETS_MAX: usize = 1_000;
 
-/// Why a change of a set failed. Nothing has changed, except with [`NotDurable`](Self::NotDurable).
+/// An error from changing a set. Nothing has changed, except with [`NotDurable`](Self::NotDurable).
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum SetChangeError {
-    /// There is no such set.
+    /// The set does not exist.
     #[error("there is no set {0}")]
     NotFound(SetName),
-    /// There is one already, with another policy.
-    #[error("there is a set {0} already, with another policy: change it, or take another name")]
+    /// A set of this name already exists with a different policy.
+    #[error("the set {0} already exists with a different policy: change its policy, or use another name")]
     Exists(SetName),
-    /// No set can be so.
+    /// The replication policy is invalid.
     #[error(transparent)]
     Policy(#[from] PolicyError),
-    /// There are as many sets as a cluster can have.
-    #[error("the cluster has {} sets, which is the most: put more into each", SETS_MAX)]
+    /// The cluster has reached the maximum number of sets.
+    #[error("the cluster has reached the limit of {} sets: store the objects in an existing set", SETS_MAX)]
     TooMany,
-    /// It cannot be written down.
-    #[error("the set cannot be written down: {0}")]
+    /// The change could not be written to the cluster's metadata.
+    #[error("cannot write the set to the cluster metadata: {0}")]
     NotWritten(String),
     /// The set cannot be adopted safely, because some of its workers are unreachable.
     #[error(
@@ -59,7 +60,7 @@ pub enum SetChangeError {
         workers.iter().map(NodeId::as_str).collect::<Vec<_>>().join(", ")
     )]
     WorkersUnreachable {
-        /// The set.
+        /// The set that was to be adopted.
         set: SetName,
         /// The unreachable workers.
         workers: Vec<NodeId>,
@@ -70,9 +71,9 @@ pub enum SetChangeError {
          missing workers, or adopt it with --force, which treats these shards as empty"
     )]
     ShardsMissing {
-        /// The set.
+        /// The set that was to be adopted.
         set: SetName,
-        /// The number of these shards.
+        /// The number of shards without a reachable replica.
         shards: usize,
     },
     /// The set cannot be adopted safely, because some workers hold a removed set of the same name.
@@ -83,7 +84,7 @@ pub enum SetChangeError {
         workers.iter().map(NodeId::as_str).collect::<Vec<_>>().join(", ")
     )]
     RemovedSetHeld {
-        /// The set.
+        /// The set that was to be adopted.
         set: SetName,
         /// The workers that missed the removal.
         workers: Vec<NodeId>,
@@ -108,43 +109,44 @@ impl From<SetError> for SetChangeError {
     }
 }
 
-/// The sets of a cluster, by any control node. Cheap to clone.
+/// A handle for managing the cluster's data sets through any control node. Cheap to clone.
 ///
-/// A change returns once this node's store has it, and reaches the other control nodes a moment later.
+/// A change returns once this node has persisted it, and reaches the other control nodes shortly afterwards.
 #[derive(Clone)]
 pub struct DataSets(pub(crate) Arc<Surroundings>);
 
 impl DataSets {
-    /// The objects of a set.
+    /// Returns a handle to the objects of a set, without checking that the set exists.
     #[must_use]
     pub fn set(&self, name: &SetName) -> DataSet {
         DataSet::new(self.0.clone(), name.clone())
     }
 
-    /// Every set with its policy, in the order of their names.
+    /// Returns every set with its policy, sorted by name.
     #[must_use]
     pub fn list(&self) -> Vec<(SetName, Policy)> {
         self.0.known.list().into_iter().filter(|(_, policy)| !policy.is_removed).collect()
     }
 
-    /// What this control node knows of a set.
+    /// Returns this node's copy of a set's policy and replica sets, or `None` if the set does not exist.
     #[must_use]
     pub fn known(&self, set: &SetName) -> Option<Arc<KnownSet>> {
         self.0.known.set(set).filter(|known| !known.policy.is_removed)
     }
 
-    /// Makes a set. One that is there with the same policy is left as it is. Dropping the future may leave it done or not.
+    /// Creates a set. Succeeds without a change if the set exists with the same policy. If the future is
+    /// dropped, the set may or may not be created.
     ///
     /// # Errors
-    /// [`SetChangeError`].
+    /// Returns [`SetChangeError`] if the change is invalid or cannot be stored.
     pub async fn create(&self, set: &SetName, policy: Policy) -> Result<(), SetChangeError> {
         self.write(set, policy, false).await
     }
 
-    /// Makes a set, or changes the policy of the one that is there. The copies follow.
+    /// Creates a set, or changes the policy of an existing one. Replicas are adjusted in the background.
     ///
     /// # Errors
-    /// As [`create`](Self::create).
+    /// See [`create`](Self::create).
     pub async fn apply(&self, set: &SetName, policy: Policy) -> Result<(), SetChangeError> {
         self.write(set, policy, true).await
     }
@@ -152,7 +154,7 @@ impl DataSets {
     async fn write(&self, set: &SetName, mut policy: Policy, may_change: bool) -> Result<(), SetChangeError> {
         policy.check()?;
         let before = self.0.known.set(set).map(|known| known.policy.clone());
-        // What was removed with an earlier set of this name stays dead.
+        // Objects of a removed set with the same name must stay deleted.
         policy.floor = before.as_ref().map_or(Stamp::ZERO, |before| before.floor);
         policy.is_removed = false;
         match &before {
@@ -172,22 +174,23 @@ impl DataSets {
         self.persist(set).await
     }
 
-    /// Waits for this node's store. A request that changes nothing needs this too: it may repeat one that was not stored.
+    /// Waits until this node has persisted its metadata. A request that changes nothing needs this too,
+    /// because it may be the retry of one that was not persisted.
     async fn persist(&self, set: &SetName) -> Result<(), SetChangeError> {
         self.0.metadata.store().await.then_some(()).ok_or_else(|| SetChangeError::NotDurable(set.clone()))
     }
 
-    /// Lets a set that is created again start with new replica sets. The workers of the removed set may be gone.
+    /// Resets the replica sets when a removed set is created again, because its former workers may be gone.
     async fn clear_places(&self, set: &SetName) -> Result<(), SetError> {
         let Some(known) = self.0.known.set(set) else { return Ok(()) };
         let clear = |orders: &Orders| orders.places.next(self.0.lot(), BTreeSet::new(), &BTreeSet::new());
         self.0.write_places(set, &known.parts.iter().map(clear).collect::<Vec<_>>()).await
     }
 
-    /// Removes a set with all that is in it. Its name may be used again: nothing of before comes back.
+    /// Removes a set and all its objects. The name can be reused, and the old objects do not reappear.
     ///
     /// # Errors
-    /// As [`create`](Self::create).
+    /// See [`create`](Self::create).
     pub async fn remove(&self, set: &SetName) -> Result<(), SetChangeError> {
         let Some(known) = self.known(set) else {
             if self.0.known.set(set).is_some() {
@@ -202,10 +205,11 @@ impl DataSets {
         self.commit(set, &policy).await
     }
 
-    /// Keeps a set on a worker no longer, or allows it again. New copies come first: [`status`](Self::status) says how far they are.
+    /// Moves a set's replicas off a worker, or allows them there again if `avoid` is false. New replicas are
+    /// filled before the old ones are deleted. [`status`](Self::status) shows the progress.
     ///
     /// # Errors
-    /// As [`create`](Self::create).
+    /// See [`create`](Self::create).
     pub async fn avoid(&self, set: &SetName, worker: &NodeId, avoid: bool) -> Result<(), SetChangeError> {
         let known = self.known(set).ok_or_else(|| SetChangeError::NotFound(set.clone()))?;
         let mut policy = known.policy.clone();
@@ -218,18 +222,18 @@ impl DataSets {
         self.persist(set).await
     }
 
-    /// How each part of a set is kept: its workers are asked.
+    /// Queries the workers of a set, and returns the replication status of each shard.
     ///
     /// # Errors
-    /// [`SetChangeError::NotFound`].
+    /// Returns [`SetChangeError::NotFound`] if the set does not exist.
     pub async fn status(&self, set: &SetName) -> Result<Vec<PartStatus>, SetChangeError> {
         Ok(self.health(set).await?.shards.into_iter().map(PartStatus::from).collect())
     }
 
-    /// Asks the workers of a set for the state of each replica.
+    /// Queries the workers of a set for the state of each replica.
     ///
     /// # Errors
-    /// [`SetChangeError::NotFound`].
+    /// Returns [`SetChangeError::NotFound`] if the set does not exist.
     pub async fn health(&self, set: &SetName) -> Result<SetHealth, SetChangeError> {
         let known = self.known(set).ok_or_else(|| SetChangeError::NotFound(set.clone()))?;
         Ok(self.health_of(set, &known).await)
@@ -240,7 +244,8 @@ impl DataSets {
         self.survey(workers.collect()).await.health(set, known)
     }
 
-    /// A keeper that knows the current reports of these workers.
+    /// Queries `workers` for their replicas, and returns a temporary repair coordinator that holds the
+    /// reports.
     async fn survey(&self, workers: BTreeSet<NodeId>) -> Keeper {
         let mut keeper = Keeper::default();
         surroundings::record(&mut keeper, surroundings::reports(self.0.as_ref(), workers).await);

@@ -1,4 +1,4 @@
-//! Tasks beside an object of data: which workers may run one, and how it finds the object there.
+//! Data locality: finds the workers that hold an object, and pins it there for a task.
 
 use std::collections::BTreeSet;
 
@@ -9,38 +9,38 @@ use phalanx_jobs::{NodeSummary, Reason, WorkerHandle};
 
 use super::DataSets;
 
-/// An object that a task is to have beside it, and where it is now.
+/// An object that a task must run next to, and the workers that hold it.
 #[derive(Clone)]
 pub(crate) struct Near {
-    /// `SET/NAME`.
+    /// The object's name, as `SET/NAME`.
     object: String,
     at: Option<(DataSet, Whereabouts)>,
 }
 
 impl Near {
-    /// Looks where an object is. One that is nowhere is at no worker.
+    /// Looks up which workers hold an object. If the lookup fails, no worker counts as holding it.
     pub(crate) async fn look(sets: &DataSets, object: &str) -> Self {
         let at = match place(sets, object).await {
             Ok(at) => Some(at),
             Err(error) => {
-                tracing::debug!(object, %error, "no task starts beside this object");
+                tracing::debug!(object, %error, "cannot locate the object; tasks that need it cannot start");
                 None
             }
         };
         Self { object: object.to_owned(), at }
     }
 
-    /// Looks where several objects are.
+    /// Locates several objects concurrently.
     pub(crate) async fn look_all(sets: &DataSets, objects: BTreeSet<String>) -> Vec<Self> {
         join_all(objects.iter().map(|object| Self::look(sets, object))).await
     }
 
-    /// `SET/NAME`.
+    /// Returns the object's name, as `SET/NAME`.
     pub(crate) fn object(&self) -> &str {
         &self.object
     }
 
-    /// Labels workers for a choice: those that have the object.
+    /// Adds the locality label to the workers that hold the object, so that scheduling can select them.
     pub(crate) fn label<'n>(&self, nodes: impl IntoIterator<Item = &'n mut NodeSummary>) {
         for node in nodes.into_iter().filter(|node| self.has(&node.node)) {
             node.labels = std::mem::take(&mut node.labels).near([self.object.as_str()]);
@@ -51,10 +51,10 @@ impl Near {
         self.at.as_ref().is_some_and(|(_, at)| at.workers.contains(worker))
     }
 
-    /// The handle of a worker for one task, which finds the object beside it.
+    /// Pins the object on `worker`, and returns a handle that gives the next task access to it.
     ///
     /// # Errors
-    /// Why the worker does not hold it: nothing was started.
+    /// Returns the reason if the worker cannot pin the object. No task has been started.
     pub(crate) async fn hold(&self, worker: WorkerHandle) -> Result<WorkerHandle, Reason> {
         let Some((set, at)) = &self.at else {
             return Err(Reason::not_held(&format!("no worker has the object {}", self.object)));

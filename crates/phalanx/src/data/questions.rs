@@ -1,4 +1,4 @@
-//! What operators and programs ask about sets, through any control node.
+//! Serves requests about sets from operators and applications, on any control node.
 
 use bytes::Bytes;
 use phalanx_data::sets::{SETS_MAX, SetAnswer, SetQuestion, SetReply, SetRequest};
@@ -6,7 +6,7 @@ use phalanx_jobs::{DataQuestions, JobHandler, Nothing, RequestContext};
 
 use super::{DataSets, SetChangeError};
 
-/// Answers them.
+/// The handler of requests to list, inspect and change sets.
 pub(crate) struct Questions(pub(crate) DataSets);
 
 impl JobHandler<DataQuestions> for Questions {
@@ -19,7 +19,7 @@ impl JobHandler<DataQuestions> for Questions {
         }
         match SetQuestion::decode(&question) {
             Some(question) => Ok(self.answer(question).await.encode()),
-            // It is of a later version.
+            // The request comes from a newer version.
             None => cx.refuse().await,
         }
     }

@@ -42,7 +42,7 @@ impl DataSets {
         }
         let mut policy = orphan.policy.clone();
         policy.keep_ms = None;
-        // The keeper learns the replica sets from the workers.
+        // The repair coordinator learns the replica sets from the workers.
         self.commit(set, &policy).await?;
         Ok(Some(orphan))
     }
@@ -52,7 +52,7 @@ impl DataSets {
     /// Writes that only unreachable or emptied replicas had are missing afterwards. They reappear if such a worker returns with its disk.
     ///
     /// # Errors
-    /// As [`create`](Self::create).
+    /// See [`create`](Self::create).
     pub async fn accept_loss(&self, set: &SetName) -> Result<Vec<Part>, SetChangeError> {
         let known = self.known(set).ok_or_else(|| SetChangeError::NotFound(set.clone()))?;
         let health = self.health_of(set, &known).await;

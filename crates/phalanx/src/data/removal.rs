@@ -9,13 +9,15 @@ use phalanx_data::{Cluster, KnownSet, NoAnswer, Orders, Part, PartOf, SetName, a
 
 const MINUTE_MS: u64 = 60_000;
 
-/// The minutes of a day.
+/// The number of minutes in a day.
 const DAY: u64 = 24 * 60;
 
-/// The number of pages read of the newest minute. Beyond that, the end of the minute is used.
+/// The maximum number of pages to read from the newest minute. If there are more, the end of that minute is
+/// used.
 const PAGES_MAX: usize = 8;
 
-/// The newest timestamp at any reachable replica, if it is not in the past. A writer's clock may have been ahead.
+/// Returns the newest timestamp on any reachable replica, from the current minute on, or 0. It can be in the
+/// future if a writer's clock was ahead.
 pub(super) async fn newest_ms(cluster: &dyn Cluster, set: &SetName, known: &KnownSet) -> u64 {
     let mut by_worker: BTreeMap<&NodeId, Vec<(Part, &Orders)>> = BTreeMap::new();
     for (part, orders) in Part::all().zip(&known.parts) {
@@ -72,7 +74,8 @@ impl Replica<'_> {
         Ok(minutes.1.saturating_mul(MINUTE_MS))
     }
 
-    /// The first minute of the last step that has entries.
+    /// Divides `minutes` into intervals of `step` minutes, and returns the start of the last one that has
+    /// entries.
     async fn last(&self, minutes: (u64, u64), step: u64) -> Result<Option<u64>, NoAnswer> {
         let question = CopyQuestion::Sums { of: self.of.clone(), orders: self.orders.clone(), minutes, step };
         match ask(self.cluster, self.worker, question).await? {

@@ -1,4 +1,5 @@
-//! The cluster as writers, readers and keepers of data see it from a control node.
+//! The [`Cluster`] implementation through which a control node reads, writes and repairs data, and the
+//! collection of workers' replica reports.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,13 +22,13 @@ use crate::runtime::environment::WallClock;
 use crate::shared::metadata::{MetadataHandle, SetError};
 use crate::shared::tables::table;
 
-/// How many workers are asked at one time what they have.
+/// The maximum number of workers that are queried for their replicas concurrently.
 const REPORTS_AT_ONCE: usize = 32;
 
-/// How many copies a worker is believed to have: one of each part of every set.
+/// The most replicas that a worker can legitimately report: one of each shard of every set.
 const COPIES_MAX: usize = SETS_MAX * PARTS as usize;
 
-/// What data needs of its control node.
+/// The control node's services that replicated storage uses.
 pub(crate) struct Surroundings {
     pub(crate) service: ControlService,
     pub(crate) metadata: MetadataHandle,
@@ -40,8 +41,8 @@ pub(crate) struct Surroundings {
 
 impl Surroundings {
     pub(super) async fn write_policy(&self, set: &SetName, policy: &Policy) -> Result<(), SetError> {
-        let value =
-            postcard::to_stdvec(policy).expect("a policy is made of texts and numbers, which always encode");
+        let value = postcard::to_stdvec(policy)
+            .expect("a policy contains only strings and numbers, which always encode");
         self.metadata.set(key(POLICIES.0, set), value.into()).await
     }
 
@@ -76,7 +77,7 @@ impl Cluster for Surroundings {
     }
 }
 
-/// What a worker has said of all its copies.
+/// A worker's report of its replicas and its storage capacity.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Report {
     pub(super) copies: Vec<CopyReport>,
@@ -85,7 +86,7 @@ pub(super) struct Report {
     pub(super) states: ReplicaStates,
 }
 
-/// Hands the workers' reports to a keeper.
+/// Passes the workers' reports to a repair coordinator.
 pub(super) fn record(keeper: &mut Keeper, reports: BTreeMap<NodeId, Report>) {
     for (worker, Report { copies, bytes, bytes_max, states }) in reports {
         keeper.handle_report(&worker, copies, bytes, bytes_max);
@@ -118,7 +119,7 @@ async fn states(cluster: &dyn Cluster, worker: &NodeId) -> Result<ReplicaStates,
     Err(NoAnswer::Unexpected)
 }
 
-/// Asks workers what they have. One that does not answer is missing.
+/// Queries `workers` for their replicas. Workers that do not respond are left out of the result.
 pub(super) async fn reports(cluster: &dyn Cluster, workers: BTreeSet<NodeId>) -> BTreeMap<NodeId, Report> {
     let asked = stream::iter(workers).map(|worker| async move {
         let report = report(cluster, &worker).await?;
@@ -135,7 +136,7 @@ async fn report(cluster: &dyn Cluster, worker: &NodeId) -> Option<Report> {
     loop {
         let after = report.copies.last().map(|last| last.of.clone());
         match ask(cluster, worker, CopyQuestion::Report { after }).await {
-            // Else it could fill this node's memory.
+            // Without this limit, a worker could exhaust this node's memory.
             Ok(CopyAnswer::Report { .. }) if report.copies.len() > COPIES_MAX => return None,
             Ok(CopyAnswer::Report { copies, bytes, bytes_max }) => {
                 let is_whole = copies.len() < NAMES_MAX;
@@ -146,7 +147,7 @@ async fn report(cluster: &dyn Cluster, worker: &NodeId) -> Option<Report> {
             }
             Ok(_) => return None,
             Err(error) => {
-                tracing::debug!(%worker, %error, "a worker does not say what data it has");
+                tracing::debug!(%worker, %error, "cannot read a worker's replica report");
                 return None;
             }
         }

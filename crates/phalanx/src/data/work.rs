@@ -1,4 +1,4 @@
-//! Carries out the keeper's steps against the workers.
+//! Runs the repair coordinator's steps on the workers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use phalanx_data::{
 use super::surroundings::Surroundings;
 use crate::shared::metadata::SetError;
 
-/// A step that concerns one replica, with the orders under which it was decided.
+/// A repair step for one replica, with the replica set and policy under which it was planned.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Work {
     pub(super) of: PartOf,
@@ -32,7 +32,7 @@ pub(super) enum Action {
     Fill(Vec<NodeId>),
     /// Replace the quarantined objects, trying this worker first.
     Heal(NodeId),
-    /// Send the orders, and learn the replica set that the worker knows.
+    /// Send the current replica set and policy, and learn the replica set that the worker knows.
     Tell,
     /// Verify the present replicas, and then delete this one.
     Release,
@@ -44,7 +44,7 @@ pub(super) enum Outcome {
     /// The replica was filled or healed with this many entries.
     Repaired(u64),
     Released,
-    /// The worker knows this replica set.
+    /// The worker responded with the replica set that it knows.
     Told(Places),
     /// Verification found damage, so the former replica stays.
     Damaged,
@@ -52,7 +52,7 @@ pub(super) enum Outcome {
 }
 
 impl Work {
-    /// The workers that carry most of the step's load.
+    /// Returns the workers that carry most of the step's load.
     pub(super) fn workers(&self) -> impl Iterator<Item = &NodeId> {
         let source = match &self.action {
             Action::Receive(from) | Action::Heal(from) => Some(from),
@@ -76,7 +76,7 @@ impl Work {
             Action::Fill(from) => self.fill(&around, from).await,
             Action::Heal(from) => Ok(Outcome::Repaired(self.comparison(&around, from).heal().await?.entries)),
             Action::Tell => {
-                // A request for the sums of no minute only delivers the orders.
+                // A request for the checksums of an empty range only delivers the replica set and policy.
                 let (of, orders) = (self.of.clone(), self.orders.clone());
                 let question = CopyQuestion::Sums { of, orders, minutes: (0, 0), step: 1 };
                 match ask(around.as_ref(), &self.worker, question).await? {
@@ -97,7 +97,8 @@ impl Work {
         )
     }
 
-    /// The token ties the final mark to the store that received the entries: a worker that restarts meanwhile forgets it.
+    /// Fills the replica from `sources`, and marks it as in sync. A token ties the mark to the store that
+    /// received the entries: a worker that restarts meanwhile forgets the token.
     async fn fill(&self, around: &Arc<Surroundings>, sources: &[NodeId]) -> Result<Outcome, NoAnswer> {
         let (cluster, token) = (around.as_ref(), around.lot());
         maintenance::request(cluster, &self.worker, Request::BeginFill { of: self.of.clone(), token })
@@ -143,7 +144,7 @@ impl Work {
     }
 }
 
-/// Changes to the replica sets of one set.
+/// Pending changes to the replica sets of one set.
 #[derive(Default)]
 pub(super) struct Placement {
     pub(super) places: BTreeMap<Part, Places>,

@@ -1,7 +1,8 @@
-//! The last events of a node, numbered: each reader goes on where it was, and is told what it missed.
+//! A bounded log of a node's latest events. Events are numbered, so that a subscriber can resume and detect
+//! what it missed.
 //!
-//! One ring for all readers instead of a queue for each: what is kept is bounded whatever they do, and a reader that comes
-//! back finds what happened meanwhile.
+//! All subscribers share one ring buffer instead of having a queue each. This bounds memory however slow they
+//! are, and lets a subscriber that reconnects catch up.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -14,23 +15,24 @@ use tokio::sync::watch;
 use super::events::{ClusterEvent, ClusterEvents, NumberedEvent};
 use crate::runtime::environment::WallClock;
 
-/// How many events are kept: some for every worker of a large control node.
+/// The maximum number of buffered events: a few for every worker of a large control node.
 const EVENTS_MAX: usize = 16_384;
 
-/// How many bytes of the users' own events are kept in all.
+/// The maximum total size of the buffered application-defined events.
 const PAYLOAD_BYTES_MAX: usize = 8 << 20;
 
-/// How many numbers there are for each millisecond between two boots. A node that has more events than that, for as long as
-/// it lives, repeats numbers of its next boot; and products stay below 2^53, which JSON carries, until the year 2255.
+/// How many event numbers each millisecond of a boot's start time is worth. A node's numbers overlap with
+/// those of its next boot only if it averages more events per millisecond than this. Numbers stay below 2^53,
+/// the exact range of JSON numbers, until the year 2255.
 const NUMBERS_PER_MS: u64 = 1_000;
 
-/// The last events of a node. Cheap to clone.
+/// The log of a node's latest events. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct EventLog(Arc<Inner>);
 
 struct Inner {
     ring: Mutex<Ring>,
-    /// The number of the last event; closed when there will be no further one.
+    /// The number of the latest event. Subscribers wait on it for new events and for the log to close.
     last: watch::Sender<u64>,
     wall_clock: Arc<dyn WallClock>,
 }
@@ -38,21 +40,21 @@ struct Inner {
 struct Ring {
     events: VecDeque<NumberedEvent>,
     payload_bytes: usize,
-    /// The number below the first one of this boot.
+    /// One less than the first event number of this boot.
     floor: u64,
     last: u64,
     is_closed: bool,
     counts: EventCounts,
 }
 
-/// How often something has happened since the start of the node.
+/// Counters of selected events since the node started, for metrics.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct EventCounts {
-    /// A control node did not answer, and was suspected.
+    /// How often a control node was suspected of failure.
     pub(crate) suspicions: u64,
-    /// An event of a task came twice.
+    /// The number of task events that were delivered twice.
     pub(crate) redelivered: u64,
-    /// An instance of a job was started.
+    /// The number of attempts of job instances that were started.
     pub(crate) attempts: u64,
 }
 
@@ -69,22 +71,22 @@ impl EventCounts {
     }
 }
 
-/// What a reader finds.
+/// The result of reading the next event from the log.
 pub(crate) enum Read {
     Event(NumberedEvent),
-    /// All has been read.
+    /// The subscriber has read all events so far.
     Nothing,
-    /// There will be no further event.
+    /// The log is closed, and the subscriber has read all events.
     Closed,
 }
 
 impl EventLog {
-    /// A log for one boot. Its numbers are above those of every boot before.
-    /// The time by the clock that stamps events.
+    /// Returns the current time of the clock that timestamps events.
     pub(crate) fn unix_ms(&self) -> u64 {
         self.0.wall_clock.unix_ms()
     }
 
+    /// Creates the log of one boot. Its event numbers are higher than those of all earlier boots.
     pub(crate) fn new(generation: Generation, wall_clock: Arc<dyn WallClock>) -> Self {
         let floor = generation.unix_ms().saturating_mul(NUMBERS_PER_MS);
         let (events, counts) = (VecDeque::new(), EventCounts::default());
@@ -114,36 +116,36 @@ impl EventLog {
         self.0.last.send_replace(number);
     }
 
-    /// How often things have happened.
+    /// Returns the event counters.
     pub(crate) fn counts(&self) -> EventCounts {
         self.ring().counts
     }
 
-    /// No event comes any more.
+    /// Marks the log as closed, so that subscribers end after the last event.
     pub(crate) fn close(&self) {
         self.ring().is_closed = true;
-        // Readers look again.
+        // Wake the subscribers.
         self.0.last.send_modify(|_| {});
     }
 
-    /// The events from now on.
+    /// Subscribes to future events.
     pub(crate) fn subscribe(&self) -> ClusterEvents {
         let last = self.ring().last;
         ClusterEvents::new(self.clone(), self.0.last.subscribe(), last)
     }
 
-    /// The events after a number; with a gap first, where there may have been others.
+    /// Subscribes to the events after `number`. If some may be missing, the first event reports the gap.
     pub(crate) fn subscribe_since(&self, number: u64) -> ClusterEvents {
         ClusterEvents::new(self.clone(), self.0.last.subscribe(), number)
     }
 
-    /// The event after a number.
+    /// Returns the event that follows number `after`, or an event that reports a gap.
     pub(crate) fn read(&self, after: u64) -> Read {
         let ring = self.ring();
         let unix_ms = self.0.wall_clock.unix_ms();
         let oldest = ring.events.front().map_or(ring.last + 1, |event| event.number);
         if after > ring.last || (after < ring.floor && after > 0) {
-            // Of another boot, or of another node.
+            // The number comes from another boot or another node.
             let event = ClusterEvent::Gap { after };
             return Read::Event(NumberedEvent { number: oldest - 1, unix_ms, event });
         }
@@ -202,7 +204,11 @@ mod tests {
         log.close();
         assert_eq!(next(&mut again).await.event, user(2));
         assert_eq!(again.next_numbered().await, None);
-        assert_eq!(next(&mut log.subscribe_since(0)).await.event, user(0), "all that is kept");
+        assert_eq!(
+            next(&mut log.subscribe_since(0)).await.event,
+            user(0),
+            "0 subscribes to all buffered events"
+        );
     }
 
     #[tokio::test]

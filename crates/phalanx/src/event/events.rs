@@ -1,4 +1,4 @@
-//! What happens in the cluster, as one node sees it.
+//! The cluster event types, and the tasks that record them in a node's event log.
 
 use bytes::Bytes;
 use phalanx_base::{Fence, NodeId, NodeStatus};
@@ -13,101 +13,108 @@ use tokio::time::Instant;
 use super::event_log::{EventLog, Read};
 use super::severed::Severed;
 
-/// Something that has happened.
+/// An event in the cluster, as observed by one node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ClusterEvent {
-    /// To a control node, or to the roster.
+    /// The state of a control node or the roster changed.
     Member(MemberEvent),
-    /// To a worker whose proxy this node hosts or hosted; at a worker, to itself.
+    /// The status of a worker that this node hosts or hosted changed. On a worker, this reports its own
+    /// status.
     Worker {
-        /// Which worker.
+        /// The worker whose status changed.
         worker: NodeId,
-        /// How it is now.
+        /// The worker's new status.
         status: NodeStatus,
-        /// Under which fence this node hosts its proxy, if it does.
+        /// The fence under which this node hosts the worker, or `None` if it does not host it.
         hosted: Option<Fence>,
     },
-    /// A worker whose proxy this node hosts has new labels.
+    /// The labels of a worker that this node hosts changed.
     Labelled {
-        /// Which worker.
+        /// The worker whose labels changed.
         worker: NodeId,
     },
-    /// A worker has a task. Each owner of the worker tells it once, when it starts the task or first learns of it: so the next
-    /// owner tells it again after a move. The task's id says whether it is the same one.
+    /// A task is running on a worker. Each owner of the worker reports this once, when it starts the task or
+    /// first learns of it. So the event is repeated after the worker moves; use the task's ID to detect
+    /// duplicates.
     TaskStarted {
-        /// Which worker.
+        /// The worker that runs the task.
         worker: NodeId,
-        /// Which task.
+        /// The task's ID.
         task: TaskId,
-        /// Its class.
+        /// The task's job class.
         class: ClassId,
-        /// Which attempt of which instance of a job it is, if it is one.
+        /// The job, instance and attempt of the task, if it belongs to a job.
         instance: Option<Instance>,
     },
-    /// A task has ended, which was told to have started. The control node that hosts the worker then tells it; no node can
-    /// tell it of a worker that is lost for good.
+    /// A task that was reported as started has ended. The control node that hosts the worker at that time
+    /// reports this. It is never reported for a worker that is permanently lost.
     TaskStopped {
-        /// Which worker.
+        /// The worker that ran the task.
         worker: NodeId,
-        /// Which task.
+        /// The task's ID.
         task: TaskId,
-        /// Its class.
+        /// The task's job class.
         class: ClassId,
-        /// Which attempt of which instance of a job it was, if it was one.
+        /// The job, instance and attempt of the task, if it belonged to a job.
         instance: Option<Instance>,
-        /// How it has ended: with the text of a panic, where it was one.
+        /// How the task ended, including the message if it panicked.
         end: EndSummary,
     },
-    /// Events of tasks came twice after a lost link or a move, and were dropped by their number.
+    /// Task events were delivered again after a lost link or a worker's move, and were dropped as duplicates.
     Redelivered {
-        /// How many.
+        /// The number of duplicates.
         count: u64,
     },
-    /// More than half of the workers that this node hosts, of four or more, were lost within thirty seconds without having
-    /// said that they stop: rather the way to them is lost than they are, and they run on. It is said once.
+    /// More than half of the workers that this node hosts (at least four) were lost within 30 seconds without
+    /// stopping gracefully. A network failure is the likely cause, so they are probably still running.
+    /// Reported once per mass failure.
     MassFailure {
-        /// How many were lost.
+        /// The number of lost workers.
         lost: usize,
-        /// Of how many.
+        /// The number of workers that this node knew, including the lost ones.
         known: usize,
     },
-    /// Most of the workers that were lost in a mass failure are back, or have been lost for so long that they are forgotten.
+    /// Most of the workers that were lost in a mass failure have returned, or have been gone long enough to
+    /// be forgotten.
     MassFailureEnded,
-    /// Two or more other control nodes went down within ten seconds without having left: rather the way to them is lost than
-    /// they are. Told on each side of a partition that sees it so; who sees no more than half of all knows it for certain, and
-    /// tells [`MemberEvent::PartitionOccurred`] too.
+    /// Two or more other control nodes went down within ten seconds without leaving gracefully, which
+    /// suggests a network partition. Each side that observes this reports it. A side without a majority is
+    /// certain of the partition, and also reports [`MemberEvent::PartitionOccurred`].
     PartitionSuspected {
-        /// Which; who goes down a little later is not named.
+        /// The control nodes that went down. Nodes that go down later are not included.
         away: Vec<NodeId>,
     },
-    /// After [`ClusterEvent::PartitionSuspected`]: all of those are back, or have been removed.
+    /// All control nodes that went down in a [suspected partition](ClusterEvent::PartitionSuspected) have
+    /// returned or been removed.
     PartitionEnded,
-    /// To a job that this node supervises.
+    /// A job that this node supervises changed.
     Job(phalanx_supervision::JobEvent),
-    /// A control node has published something of the user's own to every node.
+    /// A control node broadcast an application-defined message with
+    /// [`Control::publish`](crate::Control::publish).
     User {
-        /// Which control node.
+        /// The control node that published the message.
         from: NodeId,
-        /// What it is about.
+        /// The name under which the message was published.
         name: String,
-        /// The rest.
+        /// The body of the message.
         payload: Bytes,
     },
-    /// The reader was too slow, or came back too late: so many events are not kept any more.
+    /// Events were evicted from the log before this subscriber read them, because it was too slow or resumed
+    /// too late.
     Missed {
-        /// How many.
+        /// The number of missed events.
         count: u64,
     },
-    /// The reader asked for what came after a number that this boot of this node has not given out. What happened between
-    /// that and the next event is not known here.
+    /// The subscriber resumed from an event number that this boot of this node did not issue. Any number of
+    /// events may be missing before the next one.
     Gap {
-        /// The number that was asked for.
+        /// The event number from which the subscriber tried to resume.
         after: u64,
     },
 }
 
 impl ClusterEvent {
-    /// How much of the users' own it holds.
+    /// Returns the size of the event's application-defined name and payload, or 0 for other events.
     pub(crate) fn payload_bytes(&self) -> usize {
         match self {
             Self::User { name, payload, .. } => name.len() + payload.len(),
@@ -143,20 +150,20 @@ impl From<WorkerChange> for ClusterEvent {
     }
 }
 
-/// An event with its number at the node that tells it: later ones have greater numbers, also after a restart of the node
-/// with its store. Other nodes number for themselves.
+/// An event with its sequence number on the reporting node. Numbers increase, also across restarts of a node
+/// that keeps its store. Each node numbers its events independently.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NumberedEvent {
-    /// Its number; below 2^53.
+    /// The event's sequence number, which is below 2^53.
     pub number: u64,
-    /// When the node learnt of it, in milliseconds since the Unix epoch by its clock.
+    /// When the node learned of the event, in milliseconds since the Unix epoch by its clock.
     pub unix_ms: u64,
-    /// What has happened.
+    /// The event itself.
     pub event: ClusterEvent,
 }
 
-/// The events of a cluster as one node sees them, in their order. Each reader has a place of its own, and may be as slow as it
-/// likes: the node keeps the last 16,384 events, and says how many a reader has missed.
+/// A subscription to one node's cluster events, in order. Each subscription has its own position, and a slow
+/// one blocks nothing: the node buffers the last 16,384 events and reports how many were missed.
 pub struct ClusterEvents {
     log: EventLog,
     last: watch::Receiver<u64>,
@@ -168,13 +175,14 @@ impl ClusterEvents {
         Self { log, last, after }
     }
 
-    /// The next event; `None` once the node has stopped. Cancellation safe.
+    /// Waits for the next event. Returns `None` once the node has stopped. Cancellation safe.
     pub async fn next(&mut self) -> Option<ClusterEvent> {
         Some(self.next_numbered().await?.event)
     }
 
-    /// The next event with its number, which [`subscribe_since`](crate::Control::subscribe_since) takes; `None` once the node
-    /// has stopped. Cancellation safe.
+    /// Waits for the next event and its number, which can be passed to
+    /// [`subscribe_since`](crate::Control::subscribe_since). Returns `None` once the node has stopped.
+    /// Cancellation safe.
     pub async fn next_numbered(&mut self) -> Option<NumberedEvent> {
         loop {
             self.last.mark_unchanged();
@@ -184,14 +192,14 @@ impl ClusterEvents {
                     return Some(event);
                 }
                 Read::Closed => return None,
-                // The log lives as long as this reader, so that this waits until something has changed.
+                // This subscription keeps the sender alive, so `changed` cannot fail.
                 Read::Nothing => drop(self.last.changed().await),
             }
         }
     }
 }
 
-/// Writes down what happens at a control node, until it stops.
+/// Records a control node's membership and worker changes in `log` until the node stops.
 pub(crate) async fn record_control(
     log: EventLog,
     mut members: Events,
@@ -217,7 +225,7 @@ pub(crate) async fn record_control(
     }
 }
 
-/// Writes down how a worker is, until it stops.
+/// Records a worker's status changes in `log` until the worker stops.
 pub(crate) async fn record_worker(log: EventLog, worker: NodeId, mut view: watch::Receiver<WorkerView>) {
     let _closes = CloseOnDrop(log.clone());
     let mut told = None;
@@ -232,7 +240,7 @@ pub(crate) async fn record_worker(log: EventLog, worker: NodeId, mut view: watch
     }
 }
 
-/// The task that writes the log closes it, also where it is ended in the middle.
+/// Closes the log when the recording task ends, even if it is cancelled.
 struct CloseOnDrop(EventLog);
 
 impl Drop for CloseOnDrop {

@@ -1,6 +1,6 @@
-//! What has happened, as one node sees it, and kept for its readers.
+//! Cluster events as one node observes them, and the log that buffers them for subscribers.
 //!
-//! News, which control nodes pass on to each other, are in `link`.
+//! News, the messages that control nodes broadcast, is implemented in `link`.
 
 pub(crate) mod event_log;
 pub(crate) mod events;

@@ -1,7 +1,7 @@
-//! Whether other control nodes went away together: then the way to them is lost rather than they are.
+//! Detects a likely network partition from several control nodes going down together.
 //!
-//! A node that sees no more than half of the roster knows that it is cut off, and says so (`PartitionOccurred`). The larger side
-//! of a partition cannot know: to it the others are silent, as if they had died. But machines seldom die by twos.
+//! A node that sees at most half of the roster knows that it is cut off, and reports `PartitionOccurred`. The
+//! majority side cannot tell a partition from crashes. But two machines rarely crash at the same time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -12,24 +12,24 @@ use tokio::time::Instant;
 
 use super::events::ClusterEvent;
 
-/// Within which time control nodes go away together: as long as the detector takes to declare two of a cut down, one after
-/// the other.
+/// The window within which failures count as simultaneous. It is as long as the failure detector takes to
+/// declare two partitioned nodes down, one after the other.
 const WINDOW: Duration = Duration::from_secs(10);
 
-/// How many must go away within it.
+/// The minimum number of control nodes that must go down within [`WINDOW`] to suspect a partition.
 const AWAY_MIN: usize = 2;
 
-/// Who is away, and what was told of it.
+/// Tracks which control nodes are down, to report the start and end of a suspected partition.
 #[derive(Debug, Default)]
 pub(crate) struct Severed {
-    /// Who went down, and when, and is not back. As many as the roster has at most.
+    /// The control nodes that are down, and since when. Bounded by the size of the roster.
     down: BTreeMap<NodeId, Instant>,
-    /// Who was told to be away, and is not back.
+    /// The control nodes of the reported partition that have not returned.
     told: BTreeSet<NodeId>,
 }
 
 impl Severed {
-    /// What follows from an event of membership.
+    /// Handles a membership event, and returns the partition event that it causes, if any.
     pub(crate) fn handle(&mut self, now: Instant, event: &MemberEvent) -> Option<ClusterEvent> {
         match event {
             MemberEvent::Down(boot) => {
@@ -50,7 +50,7 @@ impl Severed {
         if together.len() < AWAY_MIN && self.told.is_empty() {
             return None;
         }
-        // Who follows soon belongs to what was told.
+        // Nodes that go down soon afterwards belong to the partition that was already reported.
         let is_news = self.told.is_empty();
         self.told.extend(together);
         let away = self.told.iter().cloned().collect();
@@ -84,7 +84,7 @@ mod tests {
         let away = vec![boot("a").node, boot("b").node];
         let told = severed.handle(now + WINDOW / 2, &down("b"));
         assert_eq!(told, Some(ClusterEvent::PartitionSuspected { away }));
-        assert_eq!(severed.handle(now + WINDOW / 2, &down("c")), None, "it is told once");
+        assert_eq!(severed.handle(now + WINDOW / 2, &down("c")), None, "a partition is reported only once");
         assert_eq!(severed.handle(now, &MemberEvent::Up(boot("a"))), None);
         assert_eq!(severed.handle(now, &MemberEvent::Removed(boot("b"))), None);
         assert_eq!(severed.handle(now, &MemberEvent::Up(boot("c"))), Some(ClusterEvent::PartitionEnded));
@@ -97,6 +97,10 @@ mod tests {
         assert_eq!(severed.handle(now, &down("a")), None);
         assert_eq!(severed.handle(now + WINDOW, &down("b")), None);
         assert_eq!(severed.handle(now + WINDOW, &MemberEvent::Up(boot("b"))), None);
-        assert_eq!(severed.handle(now + WINDOW + WINDOW, &down("b")), None, "the first is long gone");
+        assert_eq!(
+            severed.handle(now + WINDOW + WINDOW, &down("b")),
+            None,
+            "the first failure is outside the window"
+        );
     }
 }

@@ -1,4 +1,5 @@
-//! What a supervisor wants done, done: tasks are started, stopped, followed to their end, and listed.
+//! The job supervisor's calls to workers: starting tasks, waiting for them to end, checking their health, and
+//! listing them.
 
 use phalanx_base::{Generation, NodeStatus, planted};
 use phalanx_jobs::wire::{ClassId, Instance, OnDisconnect, TaskId};
@@ -15,7 +16,7 @@ use tokio::time::{Duration, Instant, sleep, timeout};
 use super::records::{instance_name, instance_text};
 use crate::data::Near;
 
-/// How long a worker that does not answer is left alone before the end of a task is asked for again.
+/// The delay before a failed call about a task is retried.
 const FOLLOW_PAUSE: Duration = Duration::from_secs(2);
 
 /// How long to wait for the details of a task that did not succeed. Its worker may have to find another control node first.
@@ -23,20 +24,20 @@ const EXPLAINED_MAX: Duration = Duration::from_secs(10);
 
 const WORKER_STOPPED: &str = "its worker was told to stop";
 
-/// How long a worker may take to say whether a task does its work.
+/// The timeout for querying a task's health.
 const HEALTH_MAX: Duration = Duration::from_secs(5);
 
-/// How long one worker may take to say all that it runs.
+/// The timeout for listing all tasks of one worker.
 const LISTING_MAX: Duration = Duration::from_secs(60);
 
-/// A start in the words of a worker.
+/// The parameters for starting one attempt of an instance on a worker.
 pub(crate) struct Start {
     pub(crate) tag: Tag,
     pub(crate) generation: Generation,
     pub(crate) class: Class,
     pub(crate) body: bytes::Bytes,
     pub(crate) stop_after: Option<Duration>,
-    /// The object that it is to have beside it.
+    /// The object that the task must run next to, if any.
     pub(crate) near: Option<Near>,
 }
 
@@ -44,12 +45,13 @@ pub(crate) fn name_of(task: &TaskId) -> TaskName {
     TaskName(super::records::encode(task))
 }
 
-/// The task of a name; `None` for what another version of the program has written.
+/// Decodes a task's ID from its stored name. Returns `None` for the format of another version.
 pub(crate) fn task_of(name: &TaskName) -> Option<TaskId> {
     postcard::from_bytes(&name.0).ok()
 }
 
-/// The tag as a worker knows it. The names of a job and of an instance are within a worker's caps.
+/// Converts a tag to the form that workers use. Valid job and instance names always fit the worker's length
+/// limits.
 fn instance_of(tag: &Tag) -> Result<Instance, String> {
     Instance::new(tag.job.as_str(), instance_text(&tag.instance), tag.attempt.0)
         .map_err(|error| error.to_string())
@@ -60,14 +62,14 @@ fn tag_of(instance: &Instance) -> Option<Tag> {
     Some(Tag { job, instance: name, attempt: Attempt(instance.attempt()) })
 }
 
-/// A start that failed.
+/// A failure to start a task.
 pub(crate) struct NotStarted {
     pub(crate) failure: StartFailure,
-    /// The worker has as many tasks as it takes.
+    /// Whether the worker refused the task because it is at its task limit.
     pub(crate) is_full: bool,
 }
 
-/// Starts a task.
+/// Starts a task on `worker`, after pinning its input object if it has one.
 pub(crate) async fn start(worker: WorkerHandle, start: Start) -> Result<TaskId, NotStarted> {
     let surely_not = |reason: String| NotStarted {
         failure: StartFailure { kind: StartFailureKind::Refused, reason },
@@ -96,13 +98,14 @@ pub(crate) async fn start(worker: WorkerHandle, start: Start) -> Result<TaskId, 
     })
 }
 
-/// Follows a task to its end.
+/// Waits for a task to end, and returns its exit status.
 pub(crate) async fn follow(worker: WorkerHandle, task: TaskId, generation: Generation) -> End {
     let outcome = loop {
         match worker.task_outcome(&task, generation).await {
             Ok(outcome) => break outcome,
-            Err(TaskError::Lost) => return ended(EndKind::Lost, "its worker has started anew"),
-            // Whether the worker is lost is not decided here: this waits until it is back, or the supervisor aborts it.
+            Err(TaskError::Lost) => return ended(EndKind::Lost, "its worker restarted"),
+            // Only the supervisor decides that a worker is lost. Keep retrying until it returns or this
+            // future is aborted.
             Err(_) => sleep(FOLLOW_PAUSE).await,
         }
     };
@@ -129,7 +132,8 @@ pub(crate) async fn send_stop_grace(worker: WorkerHandle, task: TaskId, grace: D
     }
 }
 
-/// What the last check of a task has said; `None` also where its worker does not answer.
+/// Returns the result of a task's last health check, or `None` if there is none or the worker does not
+/// respond.
 pub(crate) async fn health(worker: WorkerHandle, task: &TaskName) -> Option<bool> {
     let task = task_of(task)?;
     timeout(HEALTH_MAX, worker.task_health(&task)).await.ok()?.ok().flatten()
@@ -139,19 +143,20 @@ fn ended(kind: EndKind, reason: &str) -> End {
     End { reason: reason.to_owned(), ..End::new(kind) }
 }
 
-/// Asks how a task has ended. A worker that is about to go waits for the last of these questions.
+/// Fetches the details of how a task ended. A worker that is shutting down waits for the last of these
+/// requests.
 async fn explain(worker: &WorkerHandle, task: &TaskId) -> Result<Option<End>, OperationError> {
     let info = worker.info().await?;
     let ending = ending(worker, task).await?;
     Ok(worker.task_details(task).await?.and_then(|details| end_of(&info, details, ending)))
 }
 
-/// What the worker says of the end in one line, as far as its version does.
+/// Fetches a task's exit status. Returns `None` if the worker's version does not report one.
 async fn ending(worker: &WorkerHandle, task: &TaskId) -> Result<Option<TaskEnding>, OperationError> {
     Ok(worker.task_note(task).await?.and_then(|note| note.ending))
 }
 
-/// The end of a task whose details are not available.
+/// Derives how a task ended from its outcome alone, for when its details are not available.
 fn unexplained(outcome: &EndSummary) -> End {
     match outcome {
         EndSummary::Done => {
@@ -161,7 +166,7 @@ fn unexplained(outcome: &EndSummary) -> End {
     }
 }
 
-/// How a task has ended, if it has.
+/// Derives how a task ended from its details. Returns `None` if it is still running.
 fn end_of(worker: &NodeInfo, details: TaskDetails, ending: Option<TaskEnding>) -> Option<End> {
     let summary = details.end?;
     let is_stopping = matches!(worker.status, NodeStatus::Stopping | NodeStatus::Stopped);
@@ -170,7 +175,8 @@ fn end_of(worker: &NodeInfo, details: TaskDetails, ending: Option<TaskEnding>) -
         EndSummary::Done | EndSummary::Failed if is_stopping && !tells_stops(worker) => {
             (EndKind::Killed, WORKER_STOPPED.to_owned())
         }
-        // The state is that of the task: its caller has said whether its program's exit is a failure of it.
+        // Use the task's state, not its program's exit code: the caller decides which exits count as
+        // failures.
         summary => {
             let words = ending.map_or_else(|| summary.to_string(), |ending| ending.words);
             (kind_of(details.state), words)
@@ -179,13 +185,14 @@ fn end_of(worker: &NodeInfo, details: TaskDetails, ending: Option<TaskEnding>) -
     Some(End { kind, reason, last_lines: details.log })
 }
 
-/// Whether a task has ended with its worker, which takes no other one.
+/// Whether a task ended because its worker is stopping, which means that the worker accepts no new tasks.
 pub(crate) fn tells_that_worker_stops(end: &End) -> bool {
     end.kind == EndKind::Killed && end.reason == WORKER_STOPPED
 }
 
-/// Whether a worker says of a task that it was told to stop. One of a version before 0.1.1, which does not have this class, says that it
-/// has succeeded, or failed: what ends while such a worker stops was told to, but for the few that end by themselves then.
+/// Whether a worker reports stopped tasks as stopped. Workers older than 0.1.1, which lack this class, report
+/// them as succeeded or failed. So every task that ends while such a worker is stopping counts as stopped,
+/// although a few may have ended on their own.
 fn tells_stops(worker: &NodeInfo) -> bool {
     worker.classes.iter().any(|class| class.name == TaskQuestions::NAME)
 }
@@ -199,8 +206,8 @@ fn kind_of(state: TaskState) -> EndKind {
     }
 }
 
-/// Lists a worker's running tasks, and the ends of those in `known` and `unanswered` that have ended. Returns `None` if the worker
-/// could not be asked.
+/// Lists a worker's running tasks, and the exit status of those in `known` and `unanswered` that have ended.
+/// Returns `None` if the worker could not be queried.
 pub(crate) async fn list(
     worker: WorkerHandle,
     mut known: Vec<(Tag, TaskName)>,
@@ -226,19 +233,19 @@ pub(crate) async fn list(
                 }
             }
         }
-        // Asked in between it may have started anew.
+        // The worker may have restarted between the requests.
         let info = worker.info().await?;
         if info.boot.generation != generation {
             return Ok(None);
         }
-        // Last of all, since a worker that is about to go waits for these questions and for no other.
+        // These requests come last, because a worker that is shutting down waits only for them.
         for (tag, name) in known {
             let Some(task) = task_of(&name).filter(|_| tasks.iter().all(|found| found.task != name)) else {
                 continue;
             };
             let ending = ending(&worker, &task).await?;
             match worker.task_details(&task).await? {
-                // It was kept, and goes on in a later boot.
+                // The task survived a restart of the worker, and continues in a later boot.
                 Some(details) if details.end.is_none() => return Ok(None),
                 Some(details) => tasks.push(Found { tag, task: name, end: end_of(&info, details, ending) }),
                 None => {}
@@ -246,15 +253,15 @@ pub(crate) async fn list(
         }
         Ok::<_, OperationError>(Some(Listing { generation, tasks }))
     };
-    // One that answers slowly page by page keeps a place that others wait for.
+    // A worker that returns its pages slowly would hold a listing slot that other workers wait for.
     timeout(LISTING_MAX, listing).await.ok()?.ok().flatten()
 }
 
-/// What a worker's ended tasks show of an attempt that is not running there.
+/// The result of searching a worker's ended tasks for an attempt that is not running there.
 #[derive(Debug, PartialEq, Eq)]
 enum Trace<'t> {
     Ended(&'t TaskId),
-    /// The worker has dropped ends since the start was sent, so the attempt may have run.
+    /// The worker has dropped records of ended tasks since the start was sent, so the attempt may have run.
     Forgotten,
     NeverStarted,
 }
@@ -342,7 +349,7 @@ mod tests {
             (NodeStatus::Stopping, later, EndSummary::Stopped, EndKind::Killed, WORKER_STOPPED),
             (NodeStatus::Stopped, earlier, EndSummary::Done, EndKind::Killed, WORKER_STOPPED),
             (NodeStatus::Stopping, earlier, EndSummary::Failed, EndKind::Killed, WORKER_STOPPED),
-            // It has ended by itself, a moment before.
+            // The task ended on its own just before the worker stopped.
             (
                 NodeStatus::Stopped,
                 later,

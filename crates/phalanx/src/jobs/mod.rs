@@ -1,7 +1,7 @@
-//! Jobs: tasks that the cluster keeps at the number that was asked for.
+//! Jobs: declarations that the cluster keeps a number of tasks running.
 //!
-//! What was asked for, and what became of it, stands in the metadata of all control nodes; each job is supervised by one of
-//! them, and by another one when that is lost.
+//! Job specs and the state of their instances are in the metadata that all control nodes share. One control
+//! node supervises each job, and another takes over if it fails.
 
 mod acting;
 mod placed;
@@ -31,29 +31,29 @@ use records::Stored;
 pub(crate) use records::TABLES;
 pub(crate) use supervising::{Supervising, is_supervised_by};
 
-/// How many workers that will not come back wait to be forgotten.
+/// The capacity of the queue of forgotten workers that the supervisor has yet to process.
 const FORGOTTEN_MAX: usize = 64;
 
-/// A job as it is.
+/// A snapshot of a job's spec and instances.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Job {
-    /// What was asked for.
+    /// The job's definition.
     pub spec: JobSpec,
-    /// Its instances, in the order of their names, as its supervisor has written them down last.
+    /// The job's instances as its supervisor last recorded them, sorted by name.
     pub instances: Vec<InstanceRecord>,
-    /// Whether it was removed, and its tasks are about to end.
+    /// Whether the job has been removed and is waiting for its tasks to end.
     pub is_being_removed: bool,
 }
 
 impl Job {
-    /// How many of its instances run.
+    /// Returns the number of running instances.
     #[must_use]
     pub fn running(&self) -> usize {
         let runs = |record: &&InstanceRecord| record.state == phalanx_supervision::InstanceState::Running;
         self.instances.iter().filter(runs).count()
     }
 
-    /// How many there are to be; `None` for one on each matching node.
+    /// Returns the desired number of instances, or `None` if the job runs one on each matching node.
     #[must_use]
     pub fn desired(&self) -> Option<u32> {
         match self.spec.count {
@@ -63,27 +63,28 @@ impl Job {
         }
     }
 
-    /// The job's status by its records. [`Jobs::state`] is more precise.
+    /// Returns the job's status, derived from its instance records. [`Jobs::state`] is more precise.
     #[must_use]
     pub fn status(&self) -> JobStatus {
         JobState::of(&self.spec, &self.instances, None).into()
     }
 }
 
-/// Why a job was not changed. Nothing has changed.
+/// An error from changing a job. Nothing has changed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum JobChangeError {
-    /// There is no such job.
+    /// The job does not exist.
     #[error("there is no job {0}")]
     NotFound(JobName),
-    /// It was removed, and its tasks have not ended yet.
-    #[error("job {0} was removed, and its tasks end: wait until it is gone, or take another name")]
+    /// The job has been removed, but its tasks have not ended yet.
+    #[error("job {0} is being removed: wait until its tasks have ended, or use another name")]
     BeingRemoved(JobName),
-    /// It cannot be.
+    /// The job spec is invalid.
     #[error(transparent)]
     Spec(#[from] SpecError),
-    /// It cannot be written down: too large, or the metadata of this node is full, or its clock is far behind.
-    #[error("the job cannot be written down: {0}")]
+    /// The job cannot be written to the metadata, because it is too large, this node's metadata is full, or
+    /// this node's clock is far behind.
+    #[error("cannot write the job to the cluster metadata: {0}")]
     NotWritten(String),
 }
 
@@ -93,10 +94,10 @@ impl From<SetError> for JobChangeError {
     }
 }
 
-/// The jobs of a cluster, by any control node. Cheap to clone.
+/// A handle for managing the cluster's jobs through any control node. Cheap to clone.
 ///
-/// A change is written here and reaches the other control nodes a moment later; two changes of one job at one time at two
-/// control nodes leave the later one.
+/// A change is written on this node and reaches the other control nodes shortly afterwards. Of two concurrent
+/// changes to a job, the later one wins.
 #[derive(Clone)]
 pub struct Jobs(Arc<Inner>);
 
@@ -106,16 +107,17 @@ struct Inner {
     forgotten: mpsc::Sender<phalanx_base::NodeId>,
 }
 
-/// Why a task that cannot travel makes no job. What does not encode has no length that would fit.
+/// Converts a failure to serialize a job's task input into a [`SpecError`]. Failures other than the size
+/// limit are logged, and reported as an unbounded length.
 fn unsendable(job: &JobName, error: &PayloadError) -> SpecError {
     if let PayloadError::TooLarge { bytes, .. } = error {
         return SpecError::Body { length: *bytes };
     }
-    tracing::error!(%job, "a job cannot be made: {error}");
+    tracing::error!(%job, "cannot create the job: {error}");
     SpecError::Body { length: usize::MAX }
 }
 
-/// What supervising needs of a control node.
+/// The control node's services that the job supervisor uses.
 pub(crate) struct Surroundings {
     pub(crate) service: ControlService,
     pub(crate) ownership: watch::Receiver<Ownership>,
@@ -126,7 +128,7 @@ pub(crate) struct Surroundings {
 }
 
 impl Jobs {
-    /// The jobs of a cluster, and the work of supervising this node's share of them.
+    /// Creates the jobs handle, and the driver that supervises this node's share of the jobs.
     pub(crate) fn new(
         metadata: MetadataHandle,
         around: Surroundings,
@@ -138,12 +140,13 @@ impl Jobs {
         (Self(Arc::new(Inner { metadata, view, forgotten })), supervising)
     }
 
-    /// A job of a class, with the usual policies: change what should be otherwise, then [`apply`](Self::apply) it. Among these, what runs
-    /// at a worker that is lost is waited for, and started elsewhere only where [`JobSpec::on_lost`] says so.
+    /// Returns a spec for a job of class `C` with the default policies. Adjust it as needed, then
+    /// [`apply`](Self::apply) it. By default, the job waits for a lost worker to return, and replaces its
+    /// tasks only if [`JobSpec::on_lost`] allows it.
     ///
     /// # Errors
-    /// [`SpecError`] when the task is too large for a job, or cannot travel: the log names the type and the likely cause then, as
-    /// [`check_payload`](crate::check_payload) does.
+    /// Returns [`SpecError`] if the task input is too large for a job or cannot be serialized. In the latter
+    /// case, the type and the likely cause are logged, as in [`check_payload`](crate::check_payload).
     pub fn spec<C: JobClass>(name: JobName, task: &C::Task, count: Count) -> Result<JobSpec, SpecError> {
         let body = EncodedTask::<C>::new(task).map_err(|error| unsendable(&name, &error))?.into_body();
         let class = Class { name: C::NAME.to_owned(), version: C::VERSION };
@@ -152,25 +155,26 @@ impl Jobs {
         Ok(spec)
     }
 
-    /// What the tasks of a job start with, as [`spec`](Self::spec) was given it; `None` where the job is of another class, or of another
-    /// version of it.
+    /// Decodes the task input that was passed to [`spec`](Self::spec). Returns `None` if the job has another
+    /// class or class version than `C`.
     #[must_use]
     pub fn body<C: JobClass>(spec: &JobSpec) -> Option<C::Task> {
         let is_it = spec.class.name == C::NAME && spec.class.version == C::VERSION;
         postcard::from_bytes(&spec.body).ok().filter(|_| is_it)
     }
 
-    /// The task of an instance's present attempt, by the name that its worker knows it by; `None` while it has none.
+    /// Returns the ID of the task of an instance's current attempt, or `None` if it has no task.
     #[must_use]
     pub fn task(record: &InstanceRecord) -> Option<TaskId> {
         acting::task_of(record.place.as_ref()?.task.as_ref()?)
     }
 
-    /// Makes a job, or changes the one of that name to this; what its versions are follows from what is there. Says what was
-    /// written. Dropping the future may leave it done or not.
+    /// Creates a job, or replaces the spec of the job with the same name. Returns the stored spec, whose
+    /// versions are derived from the previous one. If the future is dropped, the change may or may not be
+    /// applied.
     ///
     /// # Errors
-    /// [`JobChangeError`]; nothing has changed.
+    /// Returns [`JobChangeError`] if the change is rejected. Nothing has changed in that case.
     pub async fn apply(&self, spec: JobSpec) -> Result<JobSpec, JobChangeError> {
         let spec = match self.stored(&spec.name).await {
             Some(Stored::Removing(_)) => return Err(JobChangeError::BeingRemoved(spec.name)),
@@ -186,10 +190,10 @@ impl Jobs {
         Ok(spec)
     }
 
-    /// Changes one thing of a job, as [`apply`](Self::apply) does.
+    /// Modifies a job's current spec with `change`, and [applies](Self::apply) the result.
     ///
     /// # Errors
-    /// [`JobChangeError`]; nothing has changed.
+    /// Returns [`JobChangeError`] if the change is rejected. Nothing has changed in that case.
     pub async fn change(
         &self,
         name: &JobName,
@@ -204,14 +208,15 @@ impl Jobs {
     /// Runs every instance again, as a rolling update to an unchanged task. It also starts a stopped job.
     ///
     /// # Errors
-    /// [`JobChangeError`]; nothing has changed.
+    /// Returns [`JobChangeError`] if the change is rejected. Nothing has changed in that case.
     pub async fn restart(&self, name: &JobName) -> Result<JobSpec, JobChangeError> {
         let spec = self.current(name).await?;
         let version = spec.version.saturating_add(1);
         self.write(JobSpec { version, task_version: version, stopped: false, ..spec }).await
     }
 
-    /// Gives each instance that has failed for good a new attempt, and resumes a paused update. Other instances are not affected.
+    /// Gives each instance that has failed permanently a new attempt, and resumes a paused update. Other
+    /// instances are not affected.
     ///
     /// # Errors
     /// [`JobChangeError`]. After `NotWritten`, some instances may have been retried.
@@ -227,10 +232,10 @@ impl Jobs {
         self.change(name, |_| {}).await
     }
 
-    /// Removes a job: its tasks are stopped, and then it is forgotten.
+    /// Removes a job. Its tasks are stopped in the background, and then its records are deleted.
     ///
     /// # Errors
-    /// [`JobChangeError`]; nothing has changed.
+    /// Returns [`JobChangeError`] if the change is rejected. Nothing has changed in that case.
     pub async fn remove(&self, name: &JobName) -> Result<(), JobChangeError> {
         match self.stored(name).await {
             None => Err(JobChangeError::NotFound(name.clone())),
@@ -241,7 +246,7 @@ impl Jobs {
         }
     }
 
-    /// Every job, in the order of their names, as this control node knows them.
+    /// Returns every job in this node's metadata, sorted by name.
     pub async fn list(&self) -> Vec<Job> {
         let (jobs, mut instances) = records::read(&self.0.metadata).await;
         let with_instances = |(name, stored): (JobName, Stored)| {
@@ -256,12 +261,12 @@ impl Jobs {
         jobs.into_iter().map(with_instances).collect()
     }
 
-    /// One job, as this control node knows it.
+    /// Returns the named job from this node's metadata, if it exists.
     pub async fn job(&self, name: &JobName) -> Option<Job> {
         self.list().await.into_iter().find(|job| job.spec.name == *name)
     }
 
-    /// The state of a job, including that of its rolling update.
+    /// Returns the state of a job, taking its rolling update into account.
     pub async fn state(&self, job: &Job) -> JobState {
         if job.is_being_removed {
             return JobState::Removing;
@@ -273,25 +278,25 @@ impl Jobs {
         }
     }
 
-    /// The state of a job's rolling update; `None` if there is none, or it has completed.
+    /// Returns the state of a job's rolling update, or `None` if there is none or it has completed.
     pub async fn update_state(&self, job: &Job) -> Option<UpdateState> {
         let value = self.0.metadata.value(records::job_record_key(&job.spec.name)).await?;
         records::decode_job_record(&value)?.update(&job.spec)
     }
 
-    /// Changes whenever this control node has learnt anything of jobs.
+    /// Returns a watch that is notified whenever this node's job metadata may have changed.
     #[must_use]
     pub fn changes(&self) -> watch::Receiver<u64> {
         self.0.metadata.changes()
     }
 
-    /// A worker will not come back: what ran there is lost for good.
+    /// Notifies the supervisor that a worker, and every task on it, is permanently lost.
     pub(crate) fn forget(&self, worker: phalanx_base::NodeId) {
-        // A wish that finds no room is repeated by the person whose it is.
+        // If the queue is full, the request is dropped and the operator has to repeat it.
         let _ = self.0.forgotten.try_send(worker);
     }
 
-    /// The spec of a job that may be changed.
+    /// Returns the current spec of a job. Fails if the job does not exist or is being removed.
     async fn current(&self, name: &JobName) -> Result<JobSpec, JobChangeError> {
         match self.stored(name).await {
             None => Err(JobChangeError::NotFound(name.clone())),

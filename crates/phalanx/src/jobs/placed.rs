@@ -1,4 +1,4 @@
-//! Which tasks of jobs were on workers that cannot be asked, by what is written down.
+//! Finds the job tasks that were on unreachable workers, using the instance records.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +12,7 @@ use super::records::{self, instance_text};
 use crate::shared::metadata::MetadataHandle;
 use crate::shared::missing::MissingTask;
 
-/// The tasks of jobs that ran on these workers, or may have: some of each.
+/// Returns the job tasks that ran, or may have run, on `workers`, up to a limit per worker.
 pub(crate) async fn placed_on(
     metadata: &MetadataHandle,
     workers: &BTreeSet<NodeId>,
@@ -34,7 +34,7 @@ pub(crate) async fn placed_on(
     placed
 }
 
-/// Where attempts of an instance run or may run, and how their workers call them.
+/// Returns the worker, attempt and task ID of each attempt of an instance that is or may still be running.
 fn places(
     record: &InstanceRecord,
 ) -> impl Iterator<Item = (&NodeId, Attempt, Option<phalanx_jobs::wire::TaskId>)> {

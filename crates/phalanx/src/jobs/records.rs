@@ -1,4 +1,4 @@
-//! Jobs and their instances as they stand in the metadata.
+//! The keys and encodings of jobs and their instances in the metadata.
 
 use std::collections::BTreeMap;
 
@@ -19,16 +19,16 @@ const JOB_RECORDS: &str = "job-records";
 /// The format number that begins each value in [`JOB_RECORDS`].
 const JOB_RECORD_FORMAT: u8 = 1;
 
-/// The tables of this module: the last writer wins.
+/// The metadata tables of jobs. The last writer wins.
 pub(crate) const TABLES: [Declared; 3] =
     [(JOBS, Rule::LastWriter), (INSTANCES, Rule::LastWriter), (JOB_RECORDS, Rule::LastWriter)];
 
-/// What stands under the name of a job.
+/// The value that is stored under a job's name.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Stored {
-    /// It is to be so.
+    /// An active job with this spec.
     Job(JobSpec),
-    /// It was so, and is to go.
+    /// A removed job whose tasks have yet to end.
     Removing(JobSpec),
 }
 
@@ -46,16 +46,16 @@ impl Stored {
 
 pub(crate) fn encode<T: Serialize>(value: &T) -> Bytes {
     postcard::to_stdvec(value)
-        .expect("a record is made of numbers, strings and bytes, which always encode")
+        .expect("a record contains only numbers, strings and bytes, which always encode")
         .into()
 }
 
-/// The key of a job.
+/// Returns the metadata key of a job's spec.
 pub(crate) fn job_key(name: &JobName) -> Key {
     key(JOBS, name.as_str())
 }
 
-/// The key of a supervisor's record of a job.
+/// Returns the metadata key of the supervisor's record of a job.
 pub(crate) fn job_record_key(name: &JobName) -> Key {
     key(JOB_RECORDS, name.as_str())
 }
@@ -69,17 +69,17 @@ pub(crate) fn decode_job_record(value: &[u8]) -> Option<JobRecord> {
     postcard::from_bytes(value.strip_prefix(&[JOB_RECORD_FORMAT])?).ok()
 }
 
-/// The key of an instance of a job: no job has a space in its name.
+/// Returns the metadata key of a job's instance. A space is a safe separator, because job names contain none.
 pub(crate) fn instance_key(job: &JobName, instance: &InstanceName) -> Key {
     key(INSTANCES, &format!("{job} {}", instance_text(instance)))
 }
 
 fn key(of: &'static str, name: &str) -> Key {
-    Key::new(table(of), name)
-        .expect("a name of a job and one of a node fit a key, and hold no control character")
+    Key::new(table(of), name).expect("job and node names fit in a key and contain no control characters")
 }
 
-/// An instance in the words of a worker: no node has a number sign in its name.
+/// Formats an instance name for workers. The `#` before an index is unambiguous, because node names cannot
+/// contain it.
 pub(crate) fn instance_text(instance: &InstanceName) -> String {
     match instance {
         InstanceName::Index(index) => format!("#{index}"),
@@ -87,7 +87,7 @@ pub(crate) fn instance_text(instance: &InstanceName) -> String {
     }
 }
 
-/// What [`instance_text`] has said.
+/// Parses the output of [`instance_text`].
 pub(crate) fn instance_name(text: &str) -> Option<InstanceName> {
     match text.strip_prefix('#') {
         Some(index) => index.parse().ok().map(InstanceName::Index),
@@ -95,7 +95,8 @@ pub(crate) fn instance_name(text: &str) -> Option<InstanceName> {
     }
 }
 
-/// Everything that is written of jobs. What cannot be read, as from a later version of the program, is left alone.
+/// Reads all job specs and instance records. Skips values that cannot be decoded, such as those from a newer
+/// version.
 pub(crate) async fn read(
     metadata: &MetadataHandle,
 ) -> (BTreeMap<JobName, Stored>, BTreeMap<JobName, Vec<InstanceRecord>>) {
@@ -113,7 +114,7 @@ pub(crate) async fn read(
     (jobs, instances)
 }
 
-/// Everything that a supervisor reads.
+/// All job metadata that a supervisor reads.
 pub(crate) struct Snapshot {
     pub(crate) jobs: BTreeMap<JobName, Stored>,
     pub(crate) instances: BTreeMap<JobName, Vec<InstanceRecord>>,
@@ -130,7 +131,7 @@ impl Snapshot {
     }
 }
 
-/// One job.
+/// Reads the stored spec of one job.
 pub(crate) async fn find(metadata: &MetadataHandle, name: &JobName) -> Option<Stored> {
     postcard::from_bytes(&metadata.value(job_key(name)).await?).ok()
 }
@@ -154,7 +155,7 @@ mod tests {
         fn what_a_worker_says_of_an_instance_is_understood(index: u32, node in "[a-zA-Z0-9._-]{1,64}") {
             for name in [InstanceName::Index(index), InstanceName::Node(NodeId::new(&node).unwrap())] {
                 prop_assert_eq!(instance_name(&instance_text(&name)), Some(name.clone()));
-                // The longest names have a key.
+                // Even the longest names fit in a key.
                 let _ = instance_key(&"j".repeat(JobName::LENGTH_MAX).parse().unwrap(), &name);
             }
         }

@@ -1,4 +1,5 @@
-//! The workers as supervision sees them: who is there, who is lost, and whether so many are lost that it is one failure.
+//! The job supervisor's view of the workers: which are connected, which are lost, and whether the losses
+//! amount to a mass failure.
 
 use std::collections::BTreeMap;
 
@@ -10,55 +11,58 @@ use phalanx_placement::{Class, Metrics};
 use phalanx_supervision::NodeReport;
 use tokio::time::{Duration, Instant};
 
-/// How long a worker may be missing because its control node is gone, and another one takes it in: one that is away for longer
-/// is lost by itself.
+/// How long a worker may take to fail over after its control node is lost. A worker that is gone for longer
+/// counts as lost itself.
 const REHOSTED_AFTER: Duration = Duration::from_secs(10);
 
-/// What has changed with a look at the whole cluster.
+/// The changes that one listing of the cluster's workers revealed.
 #[derive(Debug, Default)]
 pub(crate) struct Changes {
     pub(crate) there: Vec<NodeReport>,
     pub(crate) lost: Vec<NodeId>,
-    /// Those that had stopped, and had no task left.
+    /// The workers that disconnected after stopping gracefully with no task left.
     pub(crate) left: Vec<NodeId>,
 }
 
-/// A worker as it was seen last.
+/// The last observed state of a worker.
 #[derive(Debug)]
 struct Known {
-    /// Which control node hosted it.
+    /// The control node that hosted the worker.
     owner: NodeId,
     status: NodeStatus,
     tasks: u32,
-    /// Since when it is gone, if it is.
+    /// When the worker disappeared, or `None` while it is connected.
     gone_at: Option<Instant>,
 }
 
 impl Known {
-    /// Whether it said before it went that it stops. It counts for no failure.
+    /// Whether the worker was stopping or stopped when last seen. Such a worker does not count toward a mass
+    /// failure.
     fn has_stopped(&self) -> bool {
         matches!(self.status, NodeStatus::Stopping | NodeStatus::Stopped)
     }
 
-    /// Since when it is missing, if it is.
+    /// Returns when the worker disappeared, unless it is connected or stopped gracefully.
     fn missing_since(&self) -> Option<Instant> {
         self.gone_at.filter(|_| !self.has_stopped())
     }
 }
 
-/// The workers at the last look.
+/// The state of the cluster's workers as of the last listing.
 #[derive(Debug, Default)]
 pub(crate) struct Workers {
-    /// One that stays away is forgotten here after a while, and is lost still.
+    /// The connected and recently lost workers. A lost one is dropped after a while, but the supervisor still
+    /// treats it as lost.
     known: BTreeMap<NodeId, Known>,
     mass: MassFailure,
 }
 
 impl Workers {
-    /// The cluster was looked at. While a control node does not answer, no worker counts as lost that it may host.
+    /// Applies a listing of the cluster's workers. While any control node is unreachable, no worker is
+    /// declared lost, because that node may host it.
     ///
-    /// That a worker has left is certain where the control node is alive that hosted it. With another one it may be out of sight,
-    /// ready again, and have tasks: it counts as lost.
+    /// A worker counts as having left only if its last owner is alive. Otherwise it may be running tasks
+    /// again under an owner that this node cannot see, so it counts as lost.
     pub(crate) fn look(&mut self, now: Instant, nodes: Nodes, is_alive: impl Fn(&NodeId) -> bool) -> Changes {
         let mut changes = Changes::default();
         let is_whole = nodes.silent.is_empty();
@@ -69,7 +73,7 @@ impl Workers {
             |node: &NodeId, known: &Known| is_whole && known.gone_at.is_none() && !seen.contains_key(node);
         for (node, known) in self.known.iter_mut().filter(|(node, known)| is_gone(node, known)) {
             known.gone_at = Some(now);
-            // The own worker of a control node goes with it.
+            // A control node's local worker always disappears with it.
             let is_certain = known.owner == *node || is_alive(&known.owner);
             let has_left = is_certain && known.status == NodeStatus::Stopped && known.tasks == 0;
             if has_left { &mut changes.left } else { &mut changes.lost }.push(node.clone());
@@ -85,7 +89,7 @@ impl Workers {
         changes
     }
 
-    /// Who is lost, without those whose control node may only just have gone.
+    /// Counts the hosted and lost workers. Workers that may still be failing over are not counted as lost.
     fn counts(&self, now: Instant) -> LossCounts {
         let missing = || self.known.values().filter_map(Known::missing_since);
         let lost = || missing().filter(|at| now >= *at + REHOSTED_AFTER);
@@ -104,7 +108,8 @@ impl Workers {
         self.known.values().filter_map(Known::missing_since).count()
     }
 
-    /// Whether most workers of the cluster were lost at one time, and are not back; or are missing at this moment.
+    /// Whether most of the cluster's workers are missing right now, or were lost together and have not
+    /// returned.
     pub(crate) fn has_mass_failure(&self) -> bool {
         let missing = self.missing();
         let expected = self.hosted() + missing;
@@ -147,8 +152,8 @@ mod tests {
         Nodes { nodes: names.iter().map(node).collect(), silent: Vec::new() }
     }
 
-    /// A control node is killed with its own worker and the three that it hosted, and then one worker more: the three are back
-    /// at once, and what the other two ran is to be replaced.
+    /// A control node is killed with its local worker and the three that it hosted, and one more worker dies.
+    /// The three fail over at once, so the tasks of the other two must be replaced.
     #[tokio::test(start_paused = true)]
     async fn workers_that_only_change_their_control_node_are_no_mass_failure() {
         let all = ["a", "b", "c", "d", "e", "f", "g", "h"];
@@ -156,14 +161,14 @@ mod tests {
         workers.look(start, nodes(&all), |_| true);
         let at = |seconds| start + Duration::from_secs(seconds);
         assert_eq!(workers.look(at(1), nodes(&all[5..]), |_| true).lost.len(), 5);
-        assert!(workers.has_mass_failure(), "at that moment nobody knows");
+        assert!(workers.has_mass_failure(), "a failover cannot be told from a loss yet");
         workers.look(at(3), nodes(&all[2..]), |_| true);
         assert!(!workers.has_mass_failure());
         workers.look(at(30), nodes(&all[2..]), |_| true);
         assert!(!workers.has_mass_failure());
     }
 
-    /// In a restart of all workers one after the other each says that it stops.
+    /// In a rolling restart, each worker reports that it is stopping.
     #[tokio::test(start_paused = true)]
     async fn workers_that_have_stopped_are_no_mass_failure_and_have_no_task_left() {
         let all = ["a", "b", "c", "d", "e"];
@@ -183,7 +188,8 @@ mod tests {
         assert!(!workers.has_mass_failure());
     }
 
-    /// A control node that is cut off sees all workers go, also one that has stopped and may be ready again.
+    /// A partitioned control node sees all workers disappear, including a stopped one that may be ready
+    /// again.
     #[tokio::test(start_paused = true)]
     async fn that_a_worker_has_left_is_certain_with_its_owner_only() {
         for is_alive in [true, false] {
@@ -207,7 +213,7 @@ mod tests {
             assert!(workers.has_mass_failure());
         }
         workers.look(at(20), nodes(&all[4..]), |_| true);
-        assert!(workers.has_mass_failure(), "one that is back is not most of them");
+        assert!(workers.has_mass_failure(), "the mass failure lasts until most workers have returned");
         workers.look(at(21), nodes(&all[1..]), |_| true);
         assert!(!workers.has_mass_failure());
     }

@@ -1,4 +1,5 @@
-//! What a node answers to others that ask for its metrics. It is asked before the node is whole.
+//! Serves other nodes' requests for this node's metrics. The handler is registered before the node is fully
+//! built.
 
 use std::sync::{Arc, OnceLock};
 
@@ -6,17 +7,18 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use phalanx_jobs::{JobHandler, MetricsQuestions, Nothing, RequestContext};
 
-/// Gathers the answer.
+/// A function that collects and encodes the node's metrics.
 type Tell = Box<dyn Fn() -> BoxFuture<'static, Bytes> + Send + Sync>;
 
-/// Tells other nodes the metrics of this one, once it has some. Cheap to clone.
+/// The handler of metrics requests from other nodes. It refuses them until [`set`](Self::set) is called.
+/// Cheap to clone.
 #[derive(Clone, Default)]
 pub(crate) struct MetricsAnswers(Arc<OnceLock<Tell>>);
 
 impl MetricsAnswers {
-    /// The node is whole.
+    /// Installs the function that collects the metrics, once the node is fully built.
     pub(crate) fn set(&self, tell: Tell) {
-        // A node is made once.
+        // This is called only once per node.
         let _ = self.0.set(tell);
     }
 }

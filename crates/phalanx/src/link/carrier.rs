@@ -1,4 +1,4 @@
-//! Lets the job layer use a transport's link: frames on one side are frames on the other.
+//! Adapts a transport link to the job layer's `Carrier` interface, passing frames through unchanged.
 
 use std::sync::{Arc, LazyLock};
 
@@ -9,15 +9,15 @@ use phalanx_jobs::wire::{FRAME_RULES, Frame};
 use phalanx_jobs::{Carrier, CarrierLost, FrameSink, FrameSource, LinkNumber, Stream};
 use phalanx_transport::{CloseReason, FrameCaps, FrameReceiver, FrameSender, Link};
 
-/// The caps of the table of verbs, in the transport's form.
+/// The size limit of each frame kind in the job protocol, in the transport's format.
 static CAPS: LazyLock<FrameCaps> = LazyLock::new(|| {
     FRAME_RULES.iter().fold(FrameCaps::new(), |caps, rule| {
-        let bytes_max = u32::try_from(rule.bytes_max).expect("the caps of the table are far below 4 GiB");
+        let bytes_max = u32::try_from(rule.bytes_max).expect("frame size limits are far below 4 GiB");
         caps.with(rule.kind as u8, bytes_max)
     })
 });
 
-/// The code with which the job layer closes a link; the text says why.
+/// The close code for a link that the job layer closes. The detail text gives the reason.
 const CLOSED_BY_JOBS: u16 = 1;
 
 struct LinkCarrier {
@@ -25,12 +25,12 @@ struct LinkCarrier {
     link: Link,
 }
 
-/// A link as the job layer knows it.
+/// Wraps a link for use by the job layer.
 pub(crate) fn carrier(link: Link) -> Arc<dyn Carrier> {
     Arc::new(LinkCarrier { id: link_id(&link), link })
 }
 
-/// A link's number, as the job layer knows it.
+/// Returns the number by which the job layer identifies a link.
 pub(crate) fn link_id(link: &Link) -> LinkNumber {
     LinkNumber(link.id().as_u64())
 }
@@ -86,7 +86,7 @@ impl FrameSink for Sink {
     }
 
     fn finish(&mut self) {
-        // A stream that is over already needs no end.
+        // This fails only if the stream has already ended.
         let _ = self.0.finish();
     }
 }

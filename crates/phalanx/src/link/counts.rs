@@ -1,16 +1,16 @@
-//! How dials, handshakes and links have ended, in words.
+//! Counts the outcomes of dials, handshakes and links by reason, for metrics.
 
 use phalanx_transport::{CloseReason, DialError, HandshakeError, LinkLost};
 
 use crate::runtime::tally::Tally;
 
-/// What a node counts of its links.
+/// A node's counters of lost links, dials and failed handshakes.
 pub(crate) struct LinkCounts {
-    /// Links that were lost, by the reason.
+    /// Lost links, by reason.
     pub(crate) lost: Tally,
-    /// Dials of this node, by what came of them.
+    /// Outgoing dials, by result.
     pub(crate) dialled: Tally,
-    /// Handshakes without a link, by the reason.
+    /// Failed incoming handshakes, by reason.
     pub(crate) refused: Tally,
 }
 
@@ -97,7 +97,7 @@ impl LinkCounts {
             HandshakeError::WrongSecret => "wrong_secret",
             HandshakeError::RoleNotProven { .. } => "role_not_proven",
             HandshakeError::TimedOut => "timed_out",
-            // A list of all nodes names this one too.
+            // A list of all nodes includes this one, so dialling itself is expected.
             HandshakeError::Myself => return,
             HandshakeError::NoControl | HandshakeError::Refused(_) => "refused",
         });

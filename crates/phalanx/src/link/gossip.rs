@@ -1,4 +1,5 @@
-//! Carries membership's messages over the links between control nodes: datagrams as they are, the rest on a stream.
+//! Carries membership messages over the links between control nodes: datagrams directly, and state syncs on a
+//! stream.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -12,10 +13,12 @@ use phalanx_membership::{Channel, LinkLoss};
 use phalanx_transport::{Link, LinkLost};
 use tokio::sync::{Mutex as AsyncMutex, mpsc};
 
-/// How many messages wait to be handled. Gossip repeats itself: what does not fit is dropped.
+/// The capacity of the queue of incoming messages. Excess datagrams are dropped, because gossip is repeated
+/// anyway.
 const INCOMING_MAX: usize = 1_024;
 
-/// How many messages wait for the stream to one peer. A peer that does not read misses an exchange, and gets the next.
+/// The capacity of the queue of state syncs to one peer. A peer that does not read them misses one and gets a
+/// later one.
 const SYNCS_WAITING_MAX: usize = 16;
 
 struct Peer {
@@ -23,12 +26,12 @@ struct Peer {
     syncs: mpsc::Sender<Bytes>,
 }
 
-/// The links that carry gossip. Cheap to clone.
+/// The transport for membership gossip, over the links to other control nodes. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Gossip(Arc<Inner>);
 
 struct Inner {
-    /// A table for routing, changed when a link comes or goes.
+    /// The current link to each other control node.
     peers: Mutex<BTreeMap<NodeId, Peer>>,
     incoming: mpsc::Sender<Incoming>,
     inbox: AsyncMutex<mpsc::Receiver<Incoming>>,
@@ -44,7 +47,8 @@ impl Gossip {
         self.0.peers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A link to a control node is up. Returns the work of sending to it, which ends with the link.
+    /// Registers a new link to a control node. Returns the future that sends state syncs over it, which ends
+    /// with the link.
     pub(crate) async fn link_up(
         &self,
         link: Link,
@@ -57,7 +61,7 @@ impl Gossip {
         send_syncs(carrier, waiting)
     }
 
-    /// A link is lost.
+    /// Unregisters a lost link. Reports the peer as unreachable, unless a newer link has replaced this one.
     pub(crate) async fn link_lost(&self, peer: &Boot, link: LinkNumber, lost: &LinkLost) {
         let removed = {
             let mut peers = self.peers();
@@ -74,17 +78,17 @@ impl Gossip {
         }
     }
 
-    /// The links to all other control nodes, now.
+    /// Returns the current links to all other control nodes.
     pub(crate) fn links(&self) -> Vec<Link> {
         self.peers().values().map(|peer| peer.link.clone()).collect()
     }
 
-    /// A datagram has come. One that finds the inbox full is lost, as a datagram may be.
+    /// Queues a received datagram for membership, or drops it if the queue is full.
     pub(crate) fn datagram(&self, from: &NodeId, bytes: Bytes) {
         let _ = self.0.incoming.try_send(Incoming::Datagram { from: from.clone(), bytes });
     }
 
-    /// Reads a stream that a peer has opened for its messages, until it ends.
+    /// Reads state syncs from a stream that a peer has opened, until the stream ends.
     pub(crate) async fn read(self, from: NodeId, mut stream: Stream) {
         while let Ok(Some(frame)) = stream.source.next().await {
             if frame.kind != Kind::Gossip as u8 {
@@ -95,7 +99,7 @@ impl Gossip {
     }
 
     async fn tell(&self, incoming: Incoming) {
-        // The receiver lives as long as this value.
+        // This cannot fail, because `self` owns the receiver.
         let _ = self.0.incoming.send(incoming).await;
     }
 }
@@ -125,12 +129,12 @@ impl DatagramSocket for Gossip {
         match channel {
             Channel::Datagram => {
                 if let Err(error) = peer.link.send_datagram(payload) {
-                    tracing::debug!(%to, %error, "a gossip datagram was not sent");
+                    tracing::debug!(%to, %error, "cannot send a gossip datagram");
                 }
             }
             Channel::Sync => {
                 if peer.syncs.try_send(payload).is_err() {
-                    tracing::debug!(%to, "an exchange was not sent: the peer does not read");
+                    tracing::debug!(%to, "dropping a state sync because the peer's queue is full");
                 }
             }
         }

@@ -1,6 +1,6 @@
-//! The links that a node has: which of two stays, where others reach the node, and what goes over them to every peer.
+//! A node's links: the link table, its advertised addresses, and the gossip and news that go to every peer.
 //!
-//! What is here takes links as they come. The parts that make links, and let peers in, build on it.
+//! This module manages established links. `peering`, which dials and admits peers, builds on it.
 
 pub(crate) mod answers;
 pub(crate) mod carrier;

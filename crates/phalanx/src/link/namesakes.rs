@@ -1,7 +1,8 @@
-//! Nodes that share one name: how the people of both hear of it, and how long a node rests that was refused for it.
+//! Reports name conflicts to operators, and applies a dial backoff to a node that was refused because of one.
 //!
-//! Which of two boots has a name is decided where a link comes in (`links`, `entrance`). The node that has decided tells every other node
-//! by news of a name that no user gives, which earlier versions show as an event. All who have heard keep a notice while the two go on.
+//! `links` and `admission` decide which of two boots keeps a name. The deciding node broadcasts the conflict
+//! as news with a reserved name, which older versions show as an ordinary event. The control nodes and the
+//! nodes with that name show a notice while the conflict lasts.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -15,27 +16,27 @@ use crate::runtime::environment::WallClock;
 use crate::runtime::notice::{Notice, NoticeBoard};
 use crate::runtime::spawn::NodeSpawn;
 
-/// Begins the name of such news; the boot that was refused follows.
+/// The prefix of the name of news about a name conflict. The refused boot follows it.
 const NEWS_PREFIX: &str = "=one-name-twice ";
 
-/// The pauses between the dials of a node that was refused.
+/// The initial dial backoff of a node that was refused. The maximum follows.
 const REST_MIN: Duration = Duration::from_secs(5);
 const REST_MAX: Duration = Duration::from_secs(20);
 
-/// How long a name counts as given twice after that was heard last: the node that is refused tries again before.
+/// How long a conflict is kept after it was last reported. The refused node retries sooner than this.
 const KEPT: Duration = Duration::from_secs(60);
 
-/// The least time between two news of one name: thousands of copies of one machine may share it.
+/// The minimum interval between broadcasts about one name, which thousands of cloned machines may share.
 const NEWS_PAUSE: Duration = Duration::from_secs(10);
 
-/// How many names a node tells of.
+/// The maximum number of conflicts that a node tracks and reports.
 const NAMES_MAX: usize = 8;
 
-/// What is to be done about it.
+/// The advice that ends each message about a name conflict.
 const REMEDY: &str =
-    "end one of them, or give it another name (`node`); a copied machine needs a data folder of its own too";
+    "stop one of them, or give it another name (`node`); a cloned machine also needs its own data directory";
 
-/// The names that two nodes have, as one node knows it. Cheap to clone.
+/// The name conflicts that a node knows of, and its own backoff after a refusal. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Namesakes(Arc<Inner>);
 
@@ -50,14 +51,15 @@ struct Inner {
 #[derive(Default)]
 struct State {
     names: BTreeMap<NodeId, Shared>,
-    /// Whether a task forgets them in time: one for all, since a copy may dial as often as it likes.
+    /// Whether the task that expires conflicts is running. There is only one, because a clone can dial any
+    /// number of times.
     is_swept: bool,
-    /// How often this node was refused since it was taken last.
+    /// How often this node has been refused since it was last admitted.
     refusals: u32,
     rests_until: Option<Instant>,
 }
 
-/// A name that two nodes have.
+/// A name that two nodes use.
 struct Shared {
     who: String,
     since_unix_ms: u64,
@@ -79,8 +81,8 @@ impl Namesakes {
         self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Two nodes have this name: `who` says where each of them is. People hear of it once in the log, and by a notice for as long as it
-    /// is so.
+    /// Records a conflict over `name`. `details` gives the locations of both nodes. Logs it once, and shows a
+    /// notice while it lasts.
     pub(crate) fn note(&self, name: &NodeId, who: &str) {
         let (now, unix_ms) = (Instant::now(), self.0.wall_clock.unix_ms());
         let (is_news, is_swept) = {
@@ -105,7 +107,7 @@ impl Namesakes {
         }
     }
 
-    /// Forgets each name a while after it was heard of last, until there is none.
+    /// Expires each conflict [`CONFLICT_TTL`] after its last report, and returns when none is left.
     async fn forget_old(self) {
         while let Some(until) = self.next_to_forget() {
             sleep_until(until).await;
@@ -115,7 +117,8 @@ impl Namesakes {
         }
     }
 
-    /// When the next name is to be forgotten. Where there is none, the next one that comes needs a new task.
+    /// Returns when the next conflict expires. If there is none, marks the expiry task as finished, so that
+    /// the next conflict starts a new one.
     fn next_to_forget(&self) -> Option<Instant> {
         let mut state = self.state();
         let until = state.names.values().map(|shared| shared.until).min();
@@ -123,7 +126,7 @@ impl Namesakes {
         until
     }
 
-    /// Puts up what is known, as one notice.
+    /// Updates the single notice that lists all conflicts, or clears it if there are none.
     fn show(&self) {
         let state = self.state();
         let since_unix_ms = state.names.values().map(|shared| shared.since_unix_ms).min();
@@ -139,7 +142,8 @@ impl Namesakes {
         self.0.notices.put_up(Notice::NameTwice { since_unix_ms, reason });
     }
 
-    /// The news to publish of it, unless other nodes have heard them a moment ago.
+    /// Returns the name of the news that reports a refused boot. Returns `None` if the conflict is unknown or
+    /// was broadcast recently.
     pub(crate) fn news(&self, refused: &Boot) -> Option<String> {
         let now = Instant::now();
         let mut state = self.state();
@@ -151,20 +155,22 @@ impl Namesakes {
         Some(format!("{NEWS_PREFIX}{}@{:x}", refused.node, refused.generation.as_u64()))
     }
 
-    /// The boot that news of this name are about, where they are such.
+    /// Parses the refused boot from a news name. Returns `None` if the news is not about a name conflict.
     pub(crate) fn refused(news: &str) -> Option<Boot> {
         let (node, generation) = news.strip_prefix(NEWS_PREFIX)?.rsplit_once('@')?;
         let generation = Generation::from_u64(u64::from_str_radix(generation, 16).ok()?);
         Some(Boot { node: NodeId::new(node).ok()?, generation })
     }
 
-    /// A control node has refused this node, since another one with its name lives: it dials no node for a while, and longer each time.
+    /// Handles this node's refusal because a live node has its name: records the conflict, and backs off
+    /// exponentially from dialling.
     pub(crate) fn handle_refused(&self, who: &str) {
         self.rest();
         self.note(&self.0.me, who);
     }
 
-    /// A control node has refused this worker, since it may not have its name: it rests in the same way.
+    /// Handles this worker's refusal because it is not authorized to use its name: shows a notice, and backs
+    /// off exponentially from dialling.
     pub(crate) fn handle_not_let_in(&self, why: &str) {
         self.rest();
         let is_known = self.0.notices.take_down(|notice| matches!(notice, Notice::NotLetIn { .. }));
@@ -182,17 +188,17 @@ impl Namesakes {
         state.rests_until = Some(Instant::now() + rest);
     }
 
-    /// Until when this node dials no other.
+    /// Returns the end of the current dial backoff, if there is one.
     pub(crate) fn rests_until(&self) -> Option<Instant> {
         self.state().rests_until.filter(|until| *until > Instant::now())
     }
 
-    /// Whether this node was refused, and not taken since.
+    /// Whether this node was refused and has not been admitted since.
     pub(crate) fn is_refused(&self) -> bool {
         self.state().refusals > 0
     }
 
-    /// A control node has taken this node: its name is its own.
+    /// Clears the backoff and the notices about this node's own name, after a control node has admitted it.
     pub(crate) fn handle_taken(&self) {
         {
             let mut state = self.state();
@@ -234,7 +240,7 @@ mod tests {
     async fn a_name_is_forgotten_a_while_after_it_was_heard_of_last() {
         let (namesakes, notices) = namesakes();
         let node = NodeId::new("camera-8").unwrap();
-        // The node's own threads go by another clock than this test.
+        // The node's threads do not use this test's paused clock, so the test runs the expiry task itself.
         namesakes.state().is_swept = true;
         let begin = Instant::now();
         namesakes.note(&node, "who");
@@ -246,7 +252,7 @@ mod tests {
         assert_eq!(begin.elapsed().as_secs(), (KEPT + KEPT / 2).as_secs());
         assert!(
             notices.read().borrow().is_empty() && !namesakes.state().is_swept,
-            "the next name needs a task"
+            "the next conflict must start a new expiry task"
         );
     }
 
@@ -255,11 +261,11 @@ mod tests {
         let (namesakes, _) = namesakes();
         let node = NodeId::new("camera-8").unwrap();
         let refused = Boot { node: node.clone(), generation: Generation::from_u64(0xabcd) };
-        assert_eq!(namesakes.news(&refused), None, "nothing is known of it");
+        assert_eq!(namesakes.news(&refused), None, "the conflict is not known yet");
         namesakes.note(&node, "who");
         let news = namesakes.news(&refused).unwrap();
         assert_eq!(Namesakes::refused(&news), Some(refused.clone()));
-        assert_eq!(namesakes.news(&refused), None, "a moment ago");
+        assert_eq!(namesakes.news(&refused), None, "the conflict was just broadcast");
         assert_eq!(Namesakes::refused("deployed"), None);
     }
 }

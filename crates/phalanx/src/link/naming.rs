@@ -1,4 +1,5 @@
-//! Remembers for a node's endpoint by which names its peers were given, wherever in the node a name is looked up.
+//! Records the host name behind each resolved IP address in the node's endpoint, whichever component does the
+//! lookup.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -7,7 +8,7 @@ use phalanx_base::DnsName;
 use phalanx_discovery::{BoxFuture, IpAnswers, NaptrRecord, RecordName, ResolveError, Resolver, SrvRecord};
 use phalanx_transport::HostNames;
 
-/// A resolver that tells the endpoint what it has found.
+/// A resolver wrapper that records each name and its IP addresses in the endpoint's [`HostNames`].
 pub(crate) struct Naming {
     inner: Arc<dyn Resolver>,
     names: HostNames,
@@ -65,7 +66,7 @@ mod tests {
     use super::*;
     use crate::{Config, Control, Environment, Secret, SystemEntropy, Worker};
 
-    /// The real network, and for which names it was asked whether a proxy is on the way.
+    /// The real network, but it records the host name of each web proxy lookup.
     #[derive(Clone, Default)]
     struct Asked(Arc<Mutex<Vec<Option<String>>>>);
 
@@ -81,11 +82,11 @@ mod tests {
 
     impl Tcp for Asked {
         fn listen(&self, listen: SocketAddr) -> io::Result<Box<dyn TcpListener>> {
-            TokioNetwork.tcp().expect("it has TCP").listen(listen)
+            TokioNetwork.tcp().expect("the tokio network supports TCP").listen(listen)
         }
 
         fn connect(&self, from: IpAddr, address: SocketAddr) -> Connecting {
-            TokioNetwork.tcp().expect("it has TCP").connect(from, address)
+            TokioNetwork.tcp().expect("the tokio network supports TCP").connect(from, address)
         }
 
         fn web_proxy(&self, name: Option<&str>, _: SocketAddr) -> FindingProxy {
@@ -105,7 +106,9 @@ mod tests {
         let worker = Worker::builder("named", secret.worker_credential()).id("w").listen("127.0.0.1:0");
         let worker = worker.discover(address.parse::<StaticPeers>().unwrap()).environment(environment);
         let worker = worker.config(Config::local()).start().await.unwrap();
-        timeout(Duration::from_secs(60), worker.wait_for(NodeStatus::Ready)).await.expect("it has an owner");
+        timeout(Duration::from_secs(60), worker.wait_for(NodeStatus::Ready))
+            .await
+            .expect("the worker finds an owner");
         assert_eq!(asked.0.lock().unwrap().first(), Some(&Some("localhost".to_owned())));
         worker.shutdown().await;
         control.shutdown().await;

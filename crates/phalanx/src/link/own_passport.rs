@@ -1,7 +1,8 @@
-//! The passport of a worker: where it is kept, and how the worker takes the next one from a control node.
+//! A worker's own certificate: how it is stored, and how the worker gets the next one from a control node.
 //!
-//! A worker that was invited proves itself by the invitation at first. Its control node then asks for a key, and the worker makes one,
-//! which never leaves it. The passport for that key is stored before the worker says that it has it: until then the invitation is good.
+//! An invited worker first authenticates with its invitation. Its control node then requests a public key,
+//! and the worker generates a key pair whose private key never leaves it. The worker persists the certificate
+//! for that key before it confirms receipt. The invitation stays valid until then.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -16,40 +17,42 @@ use crate::runtime::store::{Store, StoreError};
 use crate::runtime::stored;
 use crate::runtime::storing::Storing;
 
-/// What each question and answer begins with. Another form gets another number.
+/// The format number that begins each request and response. A new format needs a new number.
 const FORM: u8 = 1;
 
-/// What a control node asks a worker about its passport. The order of the variants is the wire form: add at the end.
+/// A control node's request to a worker about the worker's certificate. The variant order is part of the wire
+/// format, so add new ones at the end.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum PassportAsked {
-    /// For which key it wants one.
+    /// Requests the public key that the next certificate should be issued for.
     Key,
-    /// To take this one, as it was signed.
+    /// Installs this signed certificate.
     Take(Vec<u8>),
-    /// To take this one, which a new secret of the cluster has signed.
+    /// Installs a certificate that is signed with a new cluster secret.
     TakeByNextSecret {
-        /// As it was signed.
+        /// The signed certificate.
         passport: Vec<u8>,
         /// The public key of the new secret.
         control_public: [u8; 32],
-        /// The word for it of the secret that the worker knows.
+        /// The old secret's signature over the new public key.
         word: Vec<u8>,
     },
 }
 
-/// What the worker answers. The order of the variants is the wire form: add at the end.
+/// A worker's response to a [`CertificateRequest`]. The variant order is part of the wire format, so add new
+/// ones at the end.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum PassportTold {
-    /// For this one.
+    /// The key that the next certificate should be issued for.
     Key {
-        /// The public half.
+        /// The public key.
         key: [u8; 32],
-        /// The word of the key that the worker has shown last.
+        /// A signature over `key`, made with the key that the worker currently authenticates with.
         proof: Vec<u8>,
     },
-    /// It has stored the passport.
+    /// The worker has persisted the certificate.
     Taken,
-    /// It has not: why.
+    /// The worker did not install the certificate, for this reason.
     Refused(String),
 }
 
@@ -58,7 +61,7 @@ macro_rules! message {
         impl $type {
             pub(crate) fn encode(&self) -> Bytes {
                 postcard::to_extend(self, vec![FORM])
-                    .expect("it is made of bytes and texts, which always encode")
+                    .expect("the message contains only bytes and strings, which always encode")
                     .into()
             }
 
@@ -71,7 +74,7 @@ macro_rules! message {
 
 message!(PassportAsked, PassportTold);
 
-/// What a worker has of its own to prove itself with. Cheap to clone.
+/// A worker's own login, and the handler of requests to renew its certificate. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct OwnPassport(Arc<Inner>);
 
@@ -84,13 +87,13 @@ struct Inner {
 
 struct State {
     login: Login,
-    /// The key that a passport was asked for and has not come.
+    /// The generated key for which no certificate has arrived yet.
     wanted: Option<PassportKey>,
 }
 
 impl OwnPassport {
-    /// The passport of a worker that starts with this invitation. `credential` is what the node proves itself with: it changes with the
-    /// passport.
+    /// Loads the login of a worker that starts with `invitation`. Updates `credential`, with which the node
+    /// authenticates, now and whenever the certificate changes.
     pub(crate) fn begin(
         invitation: Login,
         credential: &Credential,
@@ -111,7 +114,8 @@ impl OwnPassport {
         self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A worker with a passport keeps its key.
+    /// Returns the key for the next certificate. A worker that already has a certificate keeps its key, and
+    /// an invited one generates a new key.
     fn key(&self) -> PassportTold {
         let mut state = self.state();
         let key = match state.login.passport().kind {
@@ -127,20 +131,21 @@ impl OwnPassport {
         self.0.storing.keep(stored::LOGIN, text);
         self.0.storing.attempted().await;
         if self.0.storing.is_behind(stored::LOGIN) {
-            return Err("the worker cannot store it: see its notices".to_owned());
+            return Err("the worker cannot store the certificate: see its notices".to_owned());
         }
         let mut state = self.state();
         let credential = Credential::from(&next);
-        // Some control nodes may not know a new secret yet.
+        // Some control nodes may not know the new secret yet, so keep the old credential as a fallback.
         let former = by.map(|_| credential.or(&Credential::from(&state.login)));
         self.0.credential.replace(former.as_ref().unwrap_or(&credential));
         (state.login, state.wanted) = (next, None);
         Ok(())
     }
 
-    /// The login with this passport, where a control node of the cluster has signed it for this worker, and not before the present one.
+    /// Verifies a certificate and returns the login that uses it. It must be signed by the cluster, name this
+    /// worker, and be no older than the current one.
     fn read(&self, passport: &[u8], by: Option<(&[u8; 32], &[u8])>) -> Result<Login, String> {
-        let signed = SignedPassport::from_bytes(passport).ok_or("it is too long")?;
+        let signed = SignedPassport::from_bytes(passport).ok_or("the certificate is too long")?;
         let state = self.state();
         let (present, wanted) = (&state.login, &state.wanted);
         let next = match (by, wanted) {
@@ -152,7 +157,7 @@ impl OwnPassport {
         let (old, new) = (present.passport(), next.passport());
         let is_mine = (&old.name, old.role, PassportKind::Passport) == (&new.name, new.role, new.kind);
         if !is_mine || new.issued_unix_ms < old.issued_unix_ms {
-            return Err("it is none for this worker, or an old one".to_owned());
+            return Err("the certificate is not for this worker, or is older than its current one".to_owned());
         }
         Ok(next)
     }
@@ -176,8 +181,8 @@ fn taken(outcome: Result<(), String>) -> PassportTold {
     outcome.map_or_else(PassportTold::Refused, |()| PassportTold::Taken)
 }
 
-/// The login by which a worker with this invitation starts: the passport that it has got since, where its store has that. A later
-/// invitation takes the place of an earlier passport, as after that was revoked.
+/// Returns the login that a worker starts with: its stored certificate if it has one, or else the given
+/// invitation. A newer invitation replaces an older certificate, for example after a revocation.
 fn present(given: Login, store: &dyn Store) -> Result<Login, StoreError> {
     let (name, cluster) = (given.passport().name.clone(), given.cluster().to_owned());
     let kept = kept_login(store)?.filter(|kept| kept.cluster() == cluster && kept.passport().name == name);
@@ -185,11 +190,11 @@ fn present(given: Login, store: &dyn Store) -> Result<Login, StoreError> {
     Ok(kept.filter(is_later).unwrap_or(given))
 }
 
-/// The login that a worker with this store has got from its cluster: it starts by it, also where its invitation is gone. `None` where it
-/// has none, or a later version has stored it.
+/// Reads the login that a worker got from its cluster and saved in `store`. The worker can start with it even
+/// if its invitation is gone. Returns `None` if there is none, or if it is in the format of a newer version.
 ///
 /// # Errors
-/// [`StoreError`] where the store cannot be read.
+/// Returns [`StoreError`] if the store cannot be read.
 pub fn kept_login(store: &dyn Store) -> Result<Option<Login>, StoreError> {
     let text = store.read(stored::LOGIN)?.and_then(|bytes| String::from_utf8(bytes).ok());
     Ok(text.and_then(|text| text.parse().ok()))
@@ -228,7 +233,7 @@ mod tests {
         }
 
         fn key(&self) -> [u8; 32] {
-            let PassportTold::Key { key, proof } = self.own.key() else { panic!("it was asked for a key") };
+            let PassportTold::Key { key, proof } = self.own.key() else { panic!("expected a key response") };
             assert!(self.own.state().login.passport().has_chosen(&key, &proof));
             key
         }
@@ -249,7 +254,7 @@ mod tests {
     async fn it_takes_and_keeps_what_a_control_node_has_signed_for_it() {
         let stage = Stage::new();
         let key = stage.key();
-        assert_eq!(stage.key(), key, "each control node that asks hears of one key");
+        assert_eq!(stage.key(), key, "every request returns the same key");
         let passport = |name, key, issued| {
             signed(&stage.control, name, PassportKind::Passport, key, issued).as_bytes().to_vec()
         };
@@ -270,7 +275,7 @@ mod tests {
             stage.own.take(&passport("camera-7", key, issued), None).await.unwrap();
             let kept = kept_login(stage.environment.store.as_ref()).unwrap().unwrap();
             assert_eq!((kept.passport().key, kept.passport().issued_unix_ms), (key, issued));
-            assert_eq!(stage.key(), key, "it stays");
+            assert_eq!(stage.key(), key, "the key does not change");
         }
         assert!(stage.credential.may_be(Role::Worker));
         let next = present(stage.invitation.clone(), stage.environment.store.as_ref()).unwrap();
@@ -279,7 +284,11 @@ mod tests {
         let again = signed(&stage.control, "camera-7", PassportKind::Invitation, other.public(), 103);
         let again = stage.invitation.with_passport(again, other).unwrap();
         let next = present(again, stage.environment.store.as_ref()).unwrap();
-        assert_eq!(next.passport().kind, PassportKind::Invitation, "it was invited anew");
+        assert_eq!(
+            next.passport().kind,
+            PassportKind::Invitation,
+            "a newer invitation replaces the certificate"
+        );
     }
 
     #[tokio::test]
@@ -298,7 +307,7 @@ mod tests {
         stage.own.take(passport.as_bytes(), Some((&next, &word))).await.unwrap();
         assert_eq!((stage.credential.present_public(), stage.credential.secrets()), (next, 2));
         let kept = kept_login(stage.environment.store.as_ref()).unwrap().unwrap();
-        assert_eq!(Credential::from(&kept).present_public(), next, "it starts by the new one");
+        assert_eq!(Credential::from(&kept).present_public(), next, "the stored login uses the new secret");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! The metrics of a node in a registry of `prometheus-client`.
+//! Exposes a node's metrics through a `prometheus-client` registry.
 
 use std::fmt;
 
@@ -8,7 +8,8 @@ use prometheus_client::metrics::MetricType;
 
 use super::{MetricFamily, MetricKind, MetricValue, NodeMetrics};
 
-/// For `Registry::register_collector`. Each scrape asks the node, as [`read_blocking`](NodeMetrics::read_blocking) does.
+/// Allows passing the metrics to `Registry::register_collector`. Each scrape calls
+/// [`read_blocking`](NodeMetrics::read_blocking).
 impl Collector for NodeMetrics {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         self.read_blocking().iter().try_for_each(|family| encode_family(&mut encoder, family))
@@ -16,7 +17,7 @@ impl Collector for NodeMetrics {
 }
 
 fn encode_family(encoder: &mut DescriptorEncoder<'_>, family: &MetricFamily) -> fmt::Result {
-    // It adds the end itself.
+    // The encoder appends `_total` itself.
     let name = family.name.strip_suffix("_total").unwrap_or(&family.name);
     let kind = match family.kind {
         MetricKind::Counter => MetricType::Counter,
@@ -43,7 +44,7 @@ fn encode_value(encoder: &mut MetricEncoder<'_>, kind: MetricKind, value: &Metri
         }
         MetricValue::Number(number) => encoder.encode_gauge(number),
         MetricValue::Steps { steps, count, sum } => {
-            // It adds them up itself.
+            // The encoder expects a count per bucket, and makes the counts cumulative itself.
             let mut before = 0;
             let mut own =
                 |(step, up_to): &(f64, u64)| (*step, up_to - std::mem::replace(&mut before, *up_to));
@@ -65,7 +66,7 @@ mod tests {
     use super::*;
     use crate::{Config, Control, Secret, SystemEntropy};
 
-    /// Metrics that stay as they are.
+    /// A collector of fixed metrics.
     #[derive(Debug)]
     struct Still(Vec<MetricFamily>);
 
@@ -75,7 +76,8 @@ mod tests {
         }
     }
 
-    /// What the lines say, in whatever order of lines and labels, and with whole numbers in one form.
+    /// Parses a text exposition for comparison, ignoring the order of lines and labels, and a trailing `.0`
+    /// on numbers.
     fn said(text: &str) -> BTreeSet<(&str, BTreeSet<&str>, &str)> {
         let said = text.lines().map(|line| match line.split_once('{').zip(line.rsplit_once("} ")) {
             Some(((name, _), (all, value))) => (name, all[name.len() + 1..].split(',').collect(), value),
@@ -85,7 +87,7 @@ mod tests {
         said.map(|(name, labels, value)| (&name[..whole(name)], labels, &value[..whole(value)])).collect()
     }
 
-    /// It is the judge of our own text, too.
+    /// This also validates this crate's text formats against `prometheus-client`.
     #[tokio::test]
     async fn a_registry_writes_what_the_node_writes_itself() {
         let secret = Secret::generate(&SystemEntropy::new());
@@ -99,7 +101,8 @@ mod tests {
         text::encode(&mut open, &registry).unwrap();
         prometheus_text::encode(&mut plain, &registry).unwrap();
         assert_eq!(said(&MetricsFormat::OpenMetrics.write(&families)), said(&open));
-        // Its steps are whole numbers there. Ours are the same in both forms, so that series go on where a reader changes the form.
+        // In this format, `prometheus-client` writes whole bucket bounds without `.0`. This crate writes them
+        // the same in both formats, so that series continue if a scraper switches format.
         let ours = MetricsFormat::Prometheus.write(&families).replace(".0\"", "\"");
         assert_eq!(said(&ours), said(&plain.replace(".0\"", "\"")));
 

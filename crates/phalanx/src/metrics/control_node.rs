@@ -1,4 +1,4 @@
-//! What a control node tells besides: calls and workers, the other control nodes, jobs and topics.
+//! Collects the metrics that only control nodes have: calls, workers, membership, jobs, data sets and topics.
 
 use std::collections::BTreeMap;
 
@@ -14,10 +14,10 @@ use crate::data::Kept;
 use crate::jobs::{Job, is_supervised_by};
 use crate::topics::TopicsStatus;
 
-/// How many jobs are told apart. All others are summed up as `other`.
+/// The maximum number of jobs with their own series. The rest are summed under the name `other`.
 const JOBS_MAX: usize = 1_000;
 
-/// Tells of the calls that come through here, and of the workers that are hosted here.
+/// Adds the metrics of the calls that pass through this node, and of the workers that it hosts.
 pub(super) fn tell_calls(told: &mut Families, counts: &ControlCounts) {
     for ((kind, class), calls) in &counts.calls {
         for (outcome, count) in [
@@ -50,7 +50,7 @@ pub(super) fn tell_calls(told: &mut Families, counts: &ControlCounts) {
     told.durations(names::HANDOVER_DURATIONS, &[], &counts.handovers.durations);
 }
 
-/// Tells how the control nodes are, as this one sees them, and what they have in common.
+/// Adds the metrics of membership and of the shared metadata, as this node sees them.
 pub(super) async fn tell_cluster(told: &mut Families, handles: &Handles, me: &NodeId) {
     let view = handles.membership.view().borrow().clone();
     for (word, liveness) in [
@@ -81,7 +81,7 @@ pub(super) async fn tell_cluster(told: &mut Families, handles: &Handles, me: &No
     told.tell(names::CLOCK_AHEAD, &[], ahead as f64 * 60.0);
 }
 
-/// Tells of the jobs that this node supervises: in the whole cluster each counts once.
+/// Adds the metrics of the jobs that this node supervises, so that each job is counted once in the cluster.
 pub(super) async fn tell_jobs(told: &mut Families, handles: &Handles, me: &NodeId) {
     let ownership = handles.ownership.borrow().clone();
     let mut jobs = handles.jobs.list().await;
@@ -115,13 +115,13 @@ const JOB_STATES: [JobState; 11] = [
     JobState::Unknown,
 ];
 
-/// The instances of a job, or of all that are not told apart.
+/// The instance counts of one job, or of all jobs that are summed as `other`.
 struct Instances {
     wanted: u64,
     states: Vec<(InstanceState, u64)>,
 }
 
-/// The states that instances are told in.
+/// The instance states that are reported as label values.
 const STATES: [InstanceState; 9] = [
     InstanceState::Pending,
     InstanceState::Starting,
@@ -149,7 +149,7 @@ fn summed(jobs: &[Job]) -> BTreeMap<&str, Instances> {
     sums
 }
 
-/// Tells of the sets that this node keeps: in the whole cluster each counts once.
+/// Adds the metrics of the sets that this node coordinates, so that each set is counted once in the cluster.
 pub(super) fn tell_data(told: &mut Families, kept: &Kept) {
     for (set, tally) in &kept.sets {
         let set = [set.as_str()];
@@ -163,7 +163,7 @@ pub(super) fn tell_data(told: &mut Families, kept: &Kept) {
     told.count(names::DATA_REPAIRED, &[], kept.repaired);
 }
 
-/// Tells what programs and MQTT clients publish and subscribe to.
+/// Adds the metrics of topics and MQTT clients.
 pub(super) fn tell_topics(told: &mut Families, status: &TopicsStatus) {
     let exchange = &status.exchange;
     told.count(names::TOPIC_FILTERS, &[], exchange.routes);

@@ -1,4 +1,4 @@
-//! What each node tells of itself: its machine, its work and its links.
+//! Collects the metrics that every node has: its machine, its tasks and its links.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ use super::names;
 use crate::peering::mesh::DiscoveryView;
 use crate::peering::node::Node;
 
-/// Tells what the node is, and how its machine does.
+/// Adds the node's version, readiness, store, thread and operator metrics.
 pub(super) fn tell_node(told: &mut Families, node: &Node, is_ready: bool) {
     let role = if node.control.is_some() { "control" } else { "worker" };
     told.count(names::BUILD_INFO, &[env!("CARGO_PKG_VERSION"), role], 1);
@@ -27,7 +27,7 @@ pub(super) fn tell_node(told: &mut Families, node: &Node, is_ready: bool) {
     }
 }
 
-/// Tells what the node's own worker does.
+/// Adds the metrics of the node's local worker.
 pub(super) fn tell_work(told: &mut Families, counts: &WorkerCounts) {
     for (class, durations) in &counts.handlers {
         told.durations(names::HANDLERS, &[class], durations);
@@ -62,7 +62,7 @@ pub(super) fn tell_work(told: &mut Families, counts: &WorkerCounts) {
     }
 }
 
-/// Tells how the node is linked to others, and finds them.
+/// Adds the metrics of the node's links and discovery.
 pub(super) fn tell_links(told: &mut Families, node: &Node, discovery: &DiscoveryView) {
     let mut links: BTreeMap<(TransportKind, Role), u64> = BTreeMap::new();
     for transport in TransportKind::ALL {
@@ -92,7 +92,7 @@ pub(super) fn tell_links(told: &mut Families, node: &Node, discovery: &Discovery
             told.count(name, &[word], count);
         }
     }
-    // Two strategies may be of one kind.
+    // Several strategies may have the same name, so their results are merged.
     let mut strategies: BTreeMap<&str, (u64, bool)> = BTreeMap::new();
     for strategy in &discovery.strategies {
         let (found, has_failed) = strategies.entry(strategy.name).or_default();

@@ -1,4 +1,4 @@
-//! Metrics as they are told: families of series, each with the values of its labels.
+//! The data model of metrics: families of series, each series identified by its label values.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,82 +8,82 @@ use serde::{Deserialize, Serialize};
 
 use super::names::{DEFINITIONS, Definition, Nodes};
 
-/// What kind of number a family has.
+/// The type of a metric family.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum MetricKind {
-    /// It only grows, from the start of the node on.
+    /// A value that only increases, from the start of the node.
     Counter,
-    /// It is what it is now.
+    /// A current value, which can go up and down.
     Gauge,
-    /// Counts by steps.
+    /// A distribution of observations, counted in buckets.
     Histogram,
 }
 
-/// Series with one name.
+/// All series of one metric name.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct MetricFamily {
-    /// Its name, such as `phalanx_calls_total`.
+    /// The metric's name, such as `phalanx_calls_total`.
     pub name: String,
-    /// What kind of number it has.
+    /// The metric's type.
     pub kind: MetricKind,
-    /// What it says, in a sentence.
+    /// A one-sentence description of the metric.
     pub help: String,
-    /// The names of its labels.
+    /// The names of the metric's labels.
     pub labels: Vec<String>,
-    /// The series. There may be none yet.
+    /// The metric's series, one per combination of label values. May be empty.
     pub series: Vec<MetricSeries>,
 }
 
 impl MetricFamily {
-    /// A family without series.
+    /// Creates a family without series.
     #[must_use]
     pub fn new(name: &str, kind: MetricKind, help: &str, labels: &[&str]) -> Self {
         let labels = labels.iter().map(|label| (*label).to_owned()).collect();
         Self { name: name.to_owned(), kind, help: help.to_owned(), labels, series: Vec::new() }
     }
 
-    /// Adds a series, with the values of its labels in the order of their names.
+    /// Adds a series. `labels` holds the label values, in the same order as the family's label names.
     pub fn add(&mut self, labels: &[&str], value: MetricValue) {
-        debug_assert_eq!(self.labels.len(), labels.len(), "the labels of {}", self.name);
+        debug_assert_eq!(self.labels.len(), labels.len(), "wrong number of label values for {}", self.name);
         let labels = labels.iter().map(|label| (*label).to_owned()).collect();
         self.series.push(MetricSeries { labels, value });
     }
 }
 
-/// One series, as it is now.
+/// One series of a metric family, with its current value.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct MetricSeries {
-    /// The values of its labels, in the order of their names.
+    /// The label values, in the same order as the family's label names.
     pub labels: Vec<String>,
-    /// Its value.
+    /// The series' current value.
     pub value: MetricValue,
 }
 
-/// The value of a series.
+/// The value of a metric series.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum MetricValue {
-    /// Of a counter or a gauge.
+    /// The value of a counter or gauge.
     Number(f64),
-    /// Of a histogram.
+    /// The value of a histogram.
     Steps {
-        /// Each step, and how many are at most as great.
+        /// Each bucket's upper bound, and the cumulative number of observations up to that bound.
         steps: Vec<(f64, u64)>,
-        /// How many there are.
+        /// The total number of observations.
         count: u64,
-        /// All of them together.
+        /// The sum of all observations.
         sum: f64,
     },
 }
 
-/// The families of a node while they are gathered. Each is there from the start.
+/// A node's metric families while they are being collected. All are present from the start.
 pub(super) struct Families(BTreeMap<&'static str, MetricFamily>);
 
 impl Families {
-    /// Those of a control node or a worker, without series.
+    /// Creates the empty families of a control node or a worker.
     pub(super) fn new(is_control: bool) -> Self {
         let told = DEFINITIONS.iter().filter(|family| is_control || family.nodes == Nodes::All);
         let family = |of: &Definition| (of.name, MetricFamily::new(of.name, of.kind, of.help, of.labels));
@@ -91,24 +91,24 @@ impl Families {
     }
 
     fn add(&mut self, name: &str, labels: &[&str], value: MetricValue) {
-        // A worker does not have those of control nodes.
+        // A worker has none of the families that are specific to control nodes.
         if let Some(family) = self.0.get_mut(name) {
             family.add(labels, value);
         }
     }
 
-    /// Tells a number.
+    /// Adds a series with a floating-point value.
     pub(super) fn tell(&mut self, name: &str, labels: &[&str], value: f64) {
         self.add(name, labels, MetricValue::Number(value));
     }
 
-    /// Tells a count.
+    /// Adds a series with an integer value.
     pub(super) fn count(&mut self, name: &str, labels: &[&str], value: u64) {
         // Exact up to 2^53.
         self.tell(name, labels, value as f64);
     }
 
-    /// Tells how long things took.
+    /// Adds a histogram series of durations, in seconds.
     pub(super) fn durations(&mut self, name: &str, labels: &[&str], durations: &Durations) {
         let seconds = |time: Duration| time.as_secs_f64();
         let steps = durations.steps().map(|(step, count)| (seconds(step), count)).collect();
@@ -116,7 +116,7 @@ impl Families {
         self.add(name, labels, MetricValue::Steps { steps, count, sum });
     }
 
-    /// All of them, in the order of their names.
+    /// Returns all families, sorted by name.
     pub(super) fn into_list(self) -> Vec<MetricFamily> {
         self.0.into_values().collect()
     }

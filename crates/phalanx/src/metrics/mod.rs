@@ -1,7 +1,7 @@
-//! What servers of metrics want to know of a node.
+//! A node's metrics, for Prometheus and similar systems.
 //!
-//! Nothing is gathered until a reader asks. Then each part says what it has counted, and `each_node` and `control_node` put that into the
-//! families that `names` lists. `text` writes them down, and `questions` carries them from one node to another.
+//! Metrics are collected only on demand. `common` and `control_node` read each component's counters into the
+//! families that `names` defines. `text` formats them, and `remote` fetches them from another node.
 
 #[cfg(feature = "prometheus-client-0_26")]
 mod collector;
@@ -32,8 +32,8 @@ use crate::peering::mesh::DiscoveryView;
 use crate::peering::node::Node;
 use families::Families;
 
-/// The metrics of a node: see [`Control::metrics`](crate::Control::metrics) and [`Worker::metrics`](crate::Worker::metrics). Cheap to
-/// clone. It does not keep the node running.
+/// A handle to a node's metrics, from [`Control::metrics`](crate::Control::metrics) or
+/// [`Worker::metrics`](crate::Worker::metrics). Cheap to clone. It does not keep the node running.
 ///
 /// ```no_run
 /// # use phalanx::{Control, MetricsFormat};
@@ -45,7 +45,7 @@ use families::Families;
 #[derive(Clone)]
 pub struct NodeMetrics(Arc<Sources>);
 
-/// How long a caller is held up that cannot wait.
+/// The longest that [`NodeMetrics::read_blocking`] blocks its caller.
 const BLOCKED_MAX: Duration = Duration::from_secs(1);
 
 impl fmt::Debug for NodeMetrics {
@@ -54,11 +54,11 @@ impl fmt::Debug for NodeMetrics {
     }
 }
 
-/// Where they come from.
+/// The components from which a node's metrics are read.
 struct Sources {
     node: Weak<Node>,
     discovery: watch::Receiver<Arc<DiscoveryView>>,
-    /// What only a control node has.
+    /// The components of a control node, or `None` on a worker.
     control: Option<Handles>,
 }
 
@@ -72,8 +72,8 @@ impl NodeMetrics {
         Self(Arc::new(Sources { node: Arc::downgrade(node), discovery, control: None }))
     }
 
-    /// All metrics as they are now, in the order of their names; none once the node has stopped. Each family is there from the start.
-    /// Cancellation safe.
+    /// Returns the current metrics, sorted by name, or an empty list once the node has stopped. Every family
+    /// is present from the start. Cancellation safe.
     pub async fn read(&self) -> Vec<MetricFamily> {
         let Sources { node, discovery, control } = &*self.0;
         let Some(node) = node.upgrade() else { return Vec::new() };
@@ -91,23 +91,23 @@ impl NodeMetrics {
         told.into_list()
     }
 
-    /// As [`read`](Self::read), for a registry that cannot wait: it holds up the thread of its caller, for a fraction of a millisecond mostly.
-    /// None where the node does not answer within a second.
+    /// Like [`read`](Self::read), for a synchronous registry. Blocks the calling thread, usually for less
+    /// than a millisecond. Returns an empty list if the node does not respond within a second.
     #[must_use]
     pub fn read_blocking(&self) -> Vec<MetricFamily> {
         let Some(node) = self.0.node.upgrade() else { return Vec::new() };
         let (sender, families) = sync_channel(1);
         let metrics = self.clone();
         node.spawn.spawn(Box::pin(async move {
-            // The caller may have had enough.
+            // The caller may have timed out.
             let _ = sender.try_send(metrics.read().await);
         }));
         drop(node);
         families.recv_timeout(BLOCKED_MAX).unwrap_or_default()
     }
 
-    /// Whether the node serves: a control node when its cluster has formed and it knows what the others know, a worker when a control node
-    /// hosts it.
+    /// Whether the node is ready. A control node is ready once its cluster has formed and its metadata is in
+    /// sync, until it drains. A worker is ready while a control node hosts it.
     fn is_ready(&self, node: &Node) -> bool {
         let Some(handles) = &self.0.control else {
             let view = node.worker.view().borrow().clone();

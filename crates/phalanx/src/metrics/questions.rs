@@ -1,4 +1,5 @@
-//! How one node gets the metrics of another: as a call to that one's own worker, wherever it is linked to.
+//! Fetches the metrics of another node, with a call to that node's local worker, whichever control node hosts
+//! it.
 
 use std::borrow::Borrow;
 
@@ -11,23 +12,26 @@ use super::{MetricFamily, NodeMetrics};
 use crate::control::Control;
 use crate::link::answers::MetricsAnswers;
 
-/// What the first form of an answer begins with: a list of families in postcard follows.
+/// The format number that begins a metrics response. A postcard-encoded list of families follows it.
 const FORMAT: u8 = 1;
 
-/// Why another node's metrics are not known.
+/// An error from fetching another node's metrics.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum MetricsError {
-    /// The node did not answer; one of version 0.1.5 or before has no answer.
+    /// The call to the node failed. Nodes of version 0.1.5 or older do not support it.
     #[error(transparent)]
     Call(#[from] OperationError),
-    /// The answer is in a form of a later version.
-    #[error("the node tells its metrics in the form of a later version: ask a control node of that version")]
+    /// The response is in the format of a newer version.
+    #[error(
+        "the node's metrics are in the format of a newer version: query them through a control node of \
+         that version"
+    )]
     Unreadable,
 }
 
 impl MetricsError {
-    /// Whether the node runs another version, so that asking again is of no use.
+    /// Whether the error is due to a version mismatch, so that a retry cannot succeed.
     #[must_use]
     pub fn is_of_other_version(&self) -> bool {
         match self {
@@ -39,7 +43,7 @@ impl MetricsError {
 
 fn encode(families: &[MetricFamily]) -> Bytes {
     postcard::to_extend(families, vec![FORMAT])
-        .expect("metrics are made of numbers and strings, which always encode")
+        .expect("metrics contain only numbers and strings, which always encode")
         .into()
 }
 
@@ -49,7 +53,7 @@ fn decode(answer: &[u8]) -> Result<Vec<MetricFamily>, MetricsError> {
 }
 
 impl NodeMetrics {
-    /// Lets other nodes have them.
+    /// Starts serving these metrics to other nodes through `handler`.
     pub(crate) fn answer(self, answers: &MetricsAnswers) {
         answers.set(Box::new(move || {
             let metrics = self.clone();
@@ -57,21 +61,22 @@ impl NodeMetrics {
         }));
     }
 
-    /// The metrics of another node, by the handle of its worker: as [`read`](Self::read) gives them there. Dropping the future cancels the
-    /// question.
+    /// Fetches the metrics of the node that `worker` belongs to, as [`read`](Self::read) returns them there.
+    /// Dropping the future cancels the request.
     ///
     /// # Errors
-    /// [`MetricsError`].
+    /// Returns [`MetricsError`] if the call fails or the response cannot be decoded.
     pub async fn ask(worker: &WorkerHandle) -> Result<Vec<MetricFamily>, MetricsError> {
         decode(&worker.request::<MetricsQuestions>(Bytes::new()).await?)
     }
 }
 
 impl Control {
-    /// The metrics of any node of the cluster, for servers of metrics that cannot reach it. Dropping the future cancels the question.
+    /// Fetches the metrics of any node in the cluster, for scrapers that cannot reach it directly. Dropping
+    /// the future cancels the request.
     ///
     /// # Errors
-    /// [`MetricsError`].
+    /// Returns [`MetricsError`] if the call fails or the response cannot be decoded.
     pub async fn metrics_of(&self, node: impl Borrow<NodeId>) -> Result<Vec<MetricFamily>, MetricsError> {
         NodeMetrics::ask(&self.worker(node.borrow())).await
     }
@@ -82,7 +87,7 @@ mod tests {
     use super::super::{MetricKind, MetricValue};
     use super::*;
 
-    /// What is added comes behind these, and these never change.
+    /// These bytes must never change. New variants go after the existing ones.
     #[test]
     fn the_first_form_is_pinned() {
         let mut family = MetricFamily::new("n", MetricKind::Histogram, "h", &["l"]);

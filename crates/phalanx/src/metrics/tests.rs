@@ -1,4 +1,4 @@
-//! The list of names, its page, and what nodes tell.
+//! Tests of the metric definitions, their reference page, and the metrics that nodes export.
 
 use std::fmt::Write;
 use std::path::Path;
@@ -10,27 +10,27 @@ use super::names::{DEFINITIONS, Nodes};
 use super::*;
 use crate::{Config, Control, Secret, SystemEntropy, Worker, job_class, request_fn};
 
-/// How long anything here may take on a busy machine.
+/// The timeout for each step of a test, generous enough for a busy machine.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 #[test]
 fn names_say_what_they_count() {
     let mut names: Vec<&str> = DEFINITIONS.iter().map(|family| family.name).collect();
     names.sort_unstable();
-    assert!(names.windows(2).all(|pair| pair[0] != pair[1]), "each name stands once");
+    assert!(names.windows(2).all(|pair| pair[0] != pair[1]), "metric names must be unique");
     for family in DEFINITIONS {
         let name = family.name;
         assert!(name.starts_with("phalanx_") && !name.contains("__"), "{name}");
         assert_eq!(name.ends_with("_total"), family.kind == MetricKind::Counter, "{name}");
         assert!(family.kind != MetricKind::Histogram || name.ends_with("_seconds"), "{name}");
-        // A quote would need one form in Prometheus' text and another one in OpenMetrics.
+        // A quote would need different escaping in the Prometheus and OpenMetrics formats.
         assert!(family.help.ends_with('.') && !family.help.contains(['"', '\\', '\n']), "{name}");
-        // Prometheus gives these to each series itself.
+        // Prometheus reserves these labels.
         assert!(!family.labels.iter().any(|label| ["job", "instance", "le"].contains(label)), "{name}");
     }
 }
 
-/// Around what this test writes.
+/// The marker before the generated tables in the reference page.
 const BEGIN: &str =
     "<!-- made of the list of names by the test metrics::tests; write anew with PHALANX_WRITE_PAGES=1 -->\n";
 const END: &str = "<!-- end of the names -->\n";
@@ -53,19 +53,19 @@ fn tables() -> String {
 fn the_page_lists_the_names() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/metrics.md");
     let page = std::fs::read_to_string(&path).unwrap();
-    let (before, rest) = page.split_once(BEGIN).expect("the page has the place of the names");
-    let (present, after) = rest.split_once(END).expect("and its end");
+    let (before, rest) = page.split_once(BEGIN).expect("the page has the start marker");
+    let (present, after) = rest.split_once(END).expect("the page has the end marker");
     let wanted = tables();
     if std::env::var_os("PHALANX_WRITE_PAGES").is_some() {
         std::fs::write(&path, format!("{before}{BEGIN}{wanted}{END}{after}")).unwrap();
     } else {
-        assert_eq!(present, wanted, "run this test once with PHALANX_WRITE_PAGES=1, and look at the change");
+        assert_eq!(present, wanted, "run this test with PHALANX_WRITE_PAGES=1, and review the diff");
     }
 }
 
 job_class! { struct Double = "double", version 1 { request: u64 => u64 } }
 
-/// The sum of the series of a name that have these values of labels.
+/// Sums the series of the metric `name` that have all of these label values.
 fn sum(families: &[MetricFamily], name: &str, labels: &[&str]) -> f64 {
     let family = families.iter().find(|family| family.name == name).expect(name);
     let has_all =
@@ -87,7 +87,7 @@ async fn nodes_tell_all_names_from_the_start_and_count_each_call_once() {
     let worker = worker.start().await.unwrap();
     timeout(PATIENCE, worker.wait_ready()).await.unwrap().unwrap();
 
-    // What has a label that only time brings.
+    // Families with these labels have no series until a label value occurs.
     let later = ["name", "set", "strategy", "resource", "class", "peer"];
     for (metrics, nodes) in [(control.metrics(), 2), (worker.metrics(), 1)] {
         let families = timeout(PATIENCE, metrics.read()).await.unwrap();
@@ -107,7 +107,7 @@ async fn nodes_tell_all_names_from_the_start_and_count_each_call_once() {
     assert_eq!(sum(&of_control, "phalanx_workers", &["ready"]), 2.0);
     assert_eq!(sum(&of_control, "phalanx_links", &["quic", "worker"]), 1.0);
     assert_eq!(sum(&of_control, "phalanx_ready", &[]), 1.0);
-    // Over the link, as for a server of metrics that cannot reach the worker.
+    // Fetch over the link, as for a scraper that cannot reach the worker.
     let of_worker = timeout(PATIENCE, control.metrics_of(worker.id())).await.unwrap().unwrap();
     assert_eq!(sum(&of_worker, "phalanx_handler_duration_seconds", &["double"]), 1.0);
     assert_eq!(sum(&of_worker, "phalanx_build_info", &["worker"]), 1.0);
@@ -117,5 +117,5 @@ async fn nodes_tell_all_names_from_the_start_and_count_each_call_once() {
     let metrics = worker.metrics();
     worker.shutdown().await;
     drop(worker);
-    assert!(metrics.read().await.is_empty(), "it does not keep the node");
+    assert!(metrics.read().await.is_empty(), "the metrics handle must not keep the node running");
 }

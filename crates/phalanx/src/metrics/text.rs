@@ -1,25 +1,25 @@
-//! Metrics as text, in the two forms that servers of metrics read.
+//! Formats metrics in the Prometheus and OpenMetrics text formats.
 
 use std::fmt::{self, Write};
 
 use super::families::{MetricFamily, MetricKind, MetricSeries, MetricValue};
 
-/// A form of metrics as text.
+/// A text exposition format for metrics.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum MetricsFormat {
-    /// Prometheus' own, version 0.0.4.
+    /// The Prometheus text format, version 0.0.4.
     Prometheus,
-    /// OpenMetrics, version 1.0.0.
+    /// The OpenMetrics text format, version 1.0.0.
     OpenMetrics,
 }
 
-/// What a reader says that wants OpenMetrics, and what it says otherwise.
+/// The media type with which a scraper requests OpenMetrics. That of the Prometheus format follows.
 const OPEN_METRICS: &str = "application/openmetrics-text";
 const PLAIN: &str = "text/plain";
 
 impl MetricsFormat {
-    /// The form that a reader wants, by the header `Accept` of its request.
+    /// Returns the format that a scraper prefers, given the `Accept` header of its request.
     #[must_use]
     pub fn accepted(accept: &str) -> Self {
         let weight = |wanted: &str| {
@@ -36,7 +36,7 @@ impl MetricsFormat {
         if open > 0.0 && open >= plain { Self::OpenMetrics } else { Self::Prometheus }
     }
 
-    /// What the answer says that it is, in its header `Content-Type`.
+    /// Returns the value of the `Content-Type` header for a response in this format.
     #[must_use]
     pub fn content_type(self) -> &'static str {
         match self {
@@ -45,7 +45,7 @@ impl MetricsFormat {
         }
     }
 
-    /// These metrics as text.
+    /// Renders `families` in this format.
     #[must_use]
     pub fn write(self, families: &[MetricFamily]) -> String {
         let mut text = String::new();
@@ -61,7 +61,7 @@ impl MetricsFormat {
 
     fn write_family(self, text: &mut String, family: &MetricFamily) -> fmt::Result {
         let MetricFamily { name, kind, help, .. } = family;
-        // There a family of counters is called without the end that its series have.
+        // In OpenMetrics, a counter family's name omits the `_total` suffix of its series.
         let of_family = match self {
             Self::OpenMetrics => name.strip_suffix("_total").unwrap_or(name),
             Self::Prometheus => name,
@@ -107,7 +107,7 @@ fn write_series(text: &mut String, family: &MetricFamily, series: &MetricSeries)
     }
 }
 
-/// A text within a line, or between quotes.
+/// Displays a string with the escapes that help texts and label values need.
 struct Escaped<'a>(&'a str);
 
 impl fmt::Display for Escaped<'_> {

@@ -1,4 +1,4 @@
-//! Dialling: addresses become places, places become links.
+//! Resolves addresses to dial targets and dials them. Also has a worker's search for control nodes.
 
 use std::net::SocketAddr;
 use std::pin::pin;
@@ -25,18 +25,18 @@ use crate::runtime::store::Store;
 use crate::runtime::stored;
 use crate::runtime::storing::Storing;
 
-/// How often a worker without an owner looks why it has none.
+/// How often a worker without an owner updates its report of why it has none.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How many sockets one address may stand for.
+/// The maximum number of sockets that are dialled for one address.
 const SOCKETS_PER_ADDRESS_MAX: usize = 8;
 
-/// The place of an address, where that is an IP address.
+/// Returns the dial target of an address if its host is an IP address.
 pub(crate) fn place(address: &Address) -> Option<Place> {
     address.socket_addr().map(|socket| Place { socket, transport: address.transport() })
 }
 
-/// The places of an address; a name that cannot be resolved has none.
+/// Resolves an address to its dial targets. Returns none if the name does not resolve.
 pub(crate) async fn places(address: &Address, resolver: &dyn Resolver) -> Vec<Place> {
     let place = |ip| {
         let socket = SocketAddr::new(ip, address.port());
@@ -47,14 +47,15 @@ pub(crate) async fn places(address: &Address, resolver: &dyn Resolver) -> Vec<Pl
         Host::Name(name) => match resolver.resolve(name).await {
             Ok(found) => found.into_iter().take(SOCKETS_PER_ADDRESS_MAX).map(place).collect(),
             Err(error) => {
-                tracing::warn!(%address, %error, "an address cannot be resolved");
+                tracing::warn!(%address, %error, "cannot resolve an address");
                 Vec::new()
             }
         },
     }
 }
 
-/// Says in the log why a dial has failed, as loudly as it deserves: `is_news` where people have not been told yet.
+/// Logs a failed dial. It is a warning only if the peer refused for an unexpected reason and `is_new` is set,
+/// meaning that this was not reported before.
 pub(crate) fn log_failure(place: Place, error: &DialError, is_news: bool) {
     match error {
         _ if !is_news => tracing::debug!(%place, %error, "a dial failed"),
@@ -71,7 +72,7 @@ pub(crate) fn log_failure(place: Place, error: &DialError, is_news: bool) {
     }
 }
 
-/// Links a node to the one at an address.
+/// Connects a node to the peer at `address`, and returns the peer's name.
 pub(crate) async fn connect(
     node: &Arc<Node>,
     resolver: &dyn Resolver,
@@ -87,7 +88,7 @@ pub(crate) async fn connect(
     Err(last)
 }
 
-/// Dials one place, and says for as long as that takes whether a node is known to be there.
+/// Dials one target. Sets `answered` as soon as a node responds, and clears it if the dial then fails.
 async fn dial_heard(
     node: Arc<Node>,
     place: Place,
@@ -109,18 +110,19 @@ async fn dial_heard(
     outcome
 }
 
-/// Dials for a worker that looks for its owner.
+/// The dialler with which a worker searches for its owner.
 pub(crate) struct WorkerDial {
     node: Arc<SetOnce<Weak<Node>>>,
     resolver: Arc<dyn Resolver>,
     storing: Storing,
-    /// What the store has, or is about to have, as the last owner.
+    /// The encoded last owner, as it is stored or queued to be stored.
     kept: Mutex<Option<Vec<u8>>>,
     dials: Dials,
 }
 
 impl WorkerDial {
-    /// A damaged owner in the store counts as none, and so does one that cannot be read: the worker finds another one.
+    /// Creates a dialler with the last owner from the store. A damaged or unreadable record is ignored,
+    /// because the worker can find another owner.
     pub(crate) fn new(environment: &Environment, storing: Storing) -> Arc<Self> {
         let kept = Mutex::new(environment.store.read(stored::OWNER).ok().flatten());
         let (node, resolver, dials) = (Arc::default(), environment.resolver.clone(), Dials::default());
@@ -131,12 +133,13 @@ impl WorkerDial {
         self.kept.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// What the dials have come to.
+    /// Returns a handle to the results of the worker's dials.
     pub(crate) fn dials(&self) -> Dials {
         self.dials.clone()
     }
 
-    /// The node, which needs a worker service, which needs this.
+    /// Sets the node after construction, which breaks a cycle: the node needs a worker service, which needs
+    /// this dialler.
     pub(crate) fn set_node(&self, node: &Arc<Node>) {
         let _ = self.node.set(Arc::downgrade(node));
     }
@@ -146,7 +149,7 @@ impl Dial for WorkerDial {
     fn dial(&self, target: Target, answered: watch::Sender<bool>) -> BoxFuture<'static, Dialled> {
         let (node, resolver, dials) = (self.node.clone(), self.resolver.clone(), self.dials.clone());
         Box::pin(async move {
-            // The first dial may come before the node is whole.
+            // The first dial may start before the node is fully built.
             let Some(node) = node.wait().await.upgrade() else { return Dialled::Failed };
             if let Some(until) = node.namesakes.rests_until() {
                 sleep_until(until).await;
@@ -160,13 +163,14 @@ impl Dial for WorkerDial {
                         Ok(peer) if target.node.as_ref().is_none_or(|node| *node == peer) => {
                             return Dialled::Reached;
                         }
-                        // Another one is there, as behind the address of a container's bridge, which many machines have. That link stays,
-                        // and the next address may be right. Where none is, the one that was meant is out of reach.
+                        // A different node responded, as happens with a container bridge address that many
+                        // machines share. Keep that link and try the next address. If none leads to the
+                        // intended node, it is unreachable.
                         Ok(_) => {
                             answered.send_replace(false);
                         }
                         Err(error) => {
-                            // One line for all of them follows where no control node is reached.
+                            // If no control node is reached, one warning covers all failed dials.
                             log_failure(place, &error, false);
                             if error == DialError::Busy {
                                 outcome = Dialled::Busy;
@@ -185,23 +189,24 @@ impl Dial for WorkerDial {
 
     fn keep_owner(&self, owner: &Standby) {
         let Ok(bytes) = postcard::to_stdvec(owner) else { return };
-        // One that comes back to the same owner writes nothing.
+        // Do not rewrite the record if the owner is unchanged.
         if self.kept().replace(bytes.clone()).as_ref() != Some(&bytes) {
             self.storing.keep(stored::OWNER, bytes);
         }
     }
 }
 
-/// What a worker knows of control nodes: what discovery finds, and what it found before the last restart.
+/// Supplies a worker with the addresses of control nodes: those from discovery, and those stored before the
+/// last restart.
 pub(crate) struct WorkerPeers {
     found: Found,
-    /// Whether the worker has an owner, for the pace of discovery.
+    /// Whether the worker has an owner. Discovery runs less often while it has one.
     connected: watch::Sender<bool>,
     store: Arc<dyn Store>,
     storing: Storing,
     dials: Dials,
     unreached: Unreached,
-    /// How discovery does, for people to read.
+    /// The state of discovery, for status output.
     view: watch::Sender<Arc<DiscoveryView>>,
 }
 
@@ -234,7 +239,7 @@ impl WorkerPeers {
         });
     }
 
-    /// Says why the worker has no owner, where it has none.
+    /// Updates the report of why the worker has no owner, or clears it if the worker is connected.
     fn look(&mut self, is_connected: bool) {
         if is_connected {
             self.dials.clear();
@@ -245,7 +250,7 @@ impl WorkerPeers {
         self.unreached.look(&reasons);
     }
 
-    /// Feeds a worker for as long as it lives.
+    /// Passes discovered addresses to `worker` until it stops, and persists them.
     pub(crate) async fn feed(mut self, worker: WorkerService) {
         let mut view = worker.view();
         let mut stored = self.stored();
@@ -283,7 +288,8 @@ impl WorkerPeers {
         }
     }
 
-    /// What was known before. A damaged value counts as none: discovery finds the control nodes again.
+    /// Reads the addresses stored before the last restart. A damaged value is ignored, because discovery
+    /// finds the control nodes again.
     fn stored(&self) -> AddressList {
         let bytes = self.store.read(stored::PEERS).ok().flatten().unwrap_or_default();
         String::from_utf8(bytes).ok().and_then(|text| text.parse().ok()).unwrap_or_default()
@@ -331,11 +337,11 @@ mod tests {
         let address: Address = "127.0.0.1:7000".parse().unwrap();
         let owner = Standby { node: NodeId::new("athens").unwrap(), addresses: address.into() };
         dial.keep_owner(&owner);
-        // It waits until all is written.
+        // Stopping waits for all pending writes.
         spawn.stop().await;
         let next = || WorkerDial::new(&environment, storing.clone());
         assert_eq!(next().last_owner(), Some(owner));
         environment.store.write(stored::OWNER, b"\xff").unwrap();
-        assert_eq!(next().last_owner(), None, "damaged");
+        assert_eq!(next().last_owner(), None, "a damaged record is ignored");
     }
 }

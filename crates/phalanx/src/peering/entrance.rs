@@ -1,7 +1,8 @@
-//! How a link comes in: first it is certain that no other living node has the name of its peer.
+//! Admits a new link after checking that no other live node has its peer's name.
 //!
-//! The node that has the name is asked for a sign of life, over its link here or through the control node that hosts it. If it answers,
-//! the newcomer is refused and told who it is; if not, it was an earlier life of the newcomer, or is cut off, and loses the name.
+//! The current holder of the name is probed, over its link to this node or through the control node that
+//! hosts it. If it responds, the newcomer is refused and learns where the holder is. Otherwise the holder is
+//! an earlier boot of the newcomer or is cut off, and loses the name.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -16,21 +17,23 @@ use super::node::Node;
 use crate::link::links::{Entrance, STRANGER_WAIT, retire};
 use crate::shared::passports::{Held, PASSPORT_VOID};
 
-/// The code with which a link is closed whose peer has the name of another node; the text says where both are.
+/// The close code for a peer that has another node's name. The detail text gives the locations of both.
 const NAME_HELD: u16 = 3;
 
-/// After how long a link that stands was taken: a node that refuses one needs less.
+/// How long a link must stay open to count as admitted. A refusal arrives sooner than this.
 const TAKEN_AFTER: Duration = Duration::from_secs(6);
 
 impl Node {
-    /// Takes a new link into use, or closes it when a better one to the same peer is there, or another node has its name.
+    /// Starts serving a new link. Closes it instead if a preferred link to the same peer exists, or another
+    /// node has the peer's name.
     pub(crate) fn adopt(self: Arc<Self>, link: Link) {
         if link.peer().role == Role::Operator {
             return self.serve_operator(link);
         }
-        // Before its name is looked at: a worker without the right to it must not disturb the one that has it.
+        // Check the certificate before the name, so that an unauthorized worker cannot disturb the name's
+        // holder.
         let held = match self.control.as_ref().map(|control| control.passports.admit(&link)) {
-            Some(Err(why)) => return tracing::warn!(peer = %link.peer().boot, why, "a worker is refused"),
+            Some(Err(why)) => return tracing::warn!(peer = %link.peer().boot, why, "refused a worker"),
             Some(Ok(held)) => held,
             None => None,
         };
@@ -43,9 +46,10 @@ impl Node {
     }
 
     fn take_in(self: Arc<Self>, link: Link, held: Option<Held>) {
-        // A worker takes what answers its dial: a control node never dials it, and so would not hear from it.
+        // A worker accepts any boot that responds to its dial. Control nodes never dial it, so it would not
+        // reconnect otherwise.
         if self.control.is_some() && self.links.lock().is_stale(&link) {
-            tracing::debug!(peer = %link.peer().boot, "a later boot of it is known: it dials again, and hears so");
+            tracing::debug!(peer = %link.peer().boot, "closing a link to a stale boot, which will learn of the later one when it redials");
             return link.close(CloseReason::PresumedGone);
         }
         let inserted = self.links.lock().insert(link.clone());
@@ -69,10 +73,11 @@ impl Node {
             let who = match entrance {
                 Entrance::Open => match self.other_host(&link).filter(|_| !is_gone_elsewhere) {
                     Some(host) if self.lives_there(&link.peer().boot).await => {
-                        format!("the one that {host} hosts stays, the one at {newcomer} is refused")
+                        format!("the one hosted by {host} keeps the name, the one at {newcomer} is refused")
                     }
                     Some(_) => {
-                        // It may have come here meanwhile, as when that control node has just died.
+                        // Check again: the holder may have moved here meanwhile, for example if its control
+                        // node just died.
                         is_gone_elsewhere = true;
                         continue;
                     }
@@ -80,15 +85,18 @@ impl Node {
                 },
                 Entrance::Asked(present, patience) => {
                     if !present.answers(patience).await {
-                        tracing::debug!(peer = %present.peer().boot, "it gives no sign of life, and another boot takes its place");
+                        tracing::debug!(peer = %present.peer().boot, "the holder of a name did not respond to a probe; another boot replaces it");
                         present.close(CloseReason::PresumedGone);
                         continue;
                     }
-                    format!("the one at {} stays, the one at {newcomer} is refused", at(present.remote()))
+                    format!(
+                        "the one at {} keeps the name, the one at {newcomer} is refused",
+                        at(present.remote())
+                    )
                 }
                 Entrance::Held => {
                     let who = format!(
-                        "the one that was here a moment ago may be back, the one at {newcomer} is refused"
+                        "the one that just disconnected may return, so the one at {newcomer} is refused"
                     );
                     return link.close(CloseReason::Application { code: NAME_HELD, detail: who });
                 }
@@ -101,7 +109,7 @@ impl Node {
         }
     }
 
-    /// Closes a link whose peer has the name of a node that lives, and tells everybody.
+    /// Closes a link whose peer has the name of a live node, and broadcasts the conflict.
     fn refuse(&self, link: &Link, who: String) {
         let refused = &link.peer().boot;
         self.links.lock().hold(Instant::now(), refused);
@@ -110,12 +118,13 @@ impl Node {
             && let Some(news) = self.namesakes.news(refused)
             && let Err(error) = self.news.publish(&news, who.clone().into())
         {
-            tracing::debug!(%error, "other nodes do not hear that two have one name");
+            tracing::debug!(%error, "cannot broadcast a name conflict");
         }
         link.close(CloseReason::Application { code: NAME_HELD, detail: who });
     }
 
-    /// Which other control node hosts a worker of this name in another boot, as the control nodes have written it down.
+    /// Returns the other control node that hosts a different boot with the peer's name, according to the
+    /// location records.
     fn other_host(&self, link: &Link) -> Option<NodeId> {
         let (peer, introduction) = (link.peer(), link.introduction());
         if peer.role != Role::Worker || introduction.is_empty() {
@@ -126,8 +135,9 @@ impl Node {
         (is_other && host != self.boot.node && self.links.lock().has(&host)).then_some(host)
     }
 
-    /// Whether a worker with the newcomer's name answers that another control node hosts. That may be the newcomer itself: it has dialled
-    /// both control nodes, and the other one was quicker than its word of it.
+    /// Whether a hosted worker with the newcomer's name responds and is a different boot. It can be the
+    /// newcomer itself, if that dialled two control nodes and the other one's location record has not arrived
+    /// yet.
     async fn lives_there(&self, newcomer: &Boot) -> bool {
         let Some(control) = &self.control else { return false };
         let options =
@@ -137,7 +147,8 @@ impl Node {
         answer.is_ok_and(|info| info.is_ok_and(|info| info.boot != *newcomer))
     }
 
-    /// A link to a control node is up. Where this node was refused before, it counts as taken once the link has stood for a while.
+    /// Handles a new link to a control node. If this node was refused earlier, it counts as admitted once the
+    /// link has stayed open for [`ADMITTED_AFTER`].
     pub(crate) fn watch_entrance(&self, link: &Link) {
         if link.peer().role != Role::Control || !self.namesakes.is_refused() {
             return;
@@ -151,7 +162,8 @@ impl Node {
         }));
     }
 
-    /// A link is lost: perhaps since the peer knows another node of this one's name.
+    /// Handles a lost link that a control node closed because of a name conflict or an invalid certificate.
+    /// Ignores other losses.
     pub(crate) fn note_refusal(&self, link: &Link, lost: &LinkLost) {
         let LinkLost::ClosedByPeer(CloseReason::Application { code, detail }) = lost else { return };
         match *code {
@@ -177,7 +189,7 @@ mod tests {
         WallClock, Worker,
     };
 
-    /// A clock that is half a day ahead.
+    /// A clock that is 12 hours ahead.
     struct Ahead;
 
     impl WallClock for Ahead {
@@ -186,7 +198,7 @@ mod tests {
         }
     }
 
-    /// How long anything here may take on a busy machine.
+    /// The timeout for each step of a test, generous enough for a busy machine.
     const PATIENCE: Duration = Duration::from_secs(60);
 
     #[tokio::test(flavor = "multi_thread")]
@@ -204,7 +216,7 @@ mod tests {
                 sleep(Duration::from_millis(20)).await;
             }
         };
-        timeout(PATIENCE, is_hosted).await.expect("the worker answers, and has the name");
+        timeout(PATIENCE, is_hosted).await.expect("the worker responds as the holder of its name");
         assert!(!control.node.lives_there(worker.boot()).await);
         worker.shutdown().await;
         control.shutdown().await;
@@ -223,13 +235,16 @@ mod tests {
         let worker = Worker::builder("ahead", secret.worker_credential()).id("w").listen("127.0.0.1:0");
         let worker = worker.config(Config::local()).discover(StaticPeers::new([address]));
         let worker = worker.start().await.unwrap();
-        timeout(PATIENCE, worker.wait_for(NodeStatus::Ready)).await.expect("the worker has an owner");
+        timeout(PATIENCE, worker.wait_for(NodeStatus::Ready)).await.expect("the worker finds an owner");
         let earlier = control.boot().generation;
         control.shutdown().await;
-        timeout(PATIENCE, worker.wait_for(NodeStatus::Connecting)).await.expect("the worker has lost it");
+        timeout(PATIENCE, worker.wait_for(NodeStatus::Connecting)).await.expect("the worker loses its owner");
         let control = start(address, Environment::real().unwrap()).await;
-        assert!(control.boot().generation < earlier, "its clock is right, and it remembers no earlier start");
-        timeout(PATIENCE, worker.wait_for(NodeStatus::Ready)).await.expect("the worker takes it again");
+        assert!(
+            control.boot().generation < earlier,
+            "the restarted node has a correct clock and no stored generation"
+        );
+        timeout(PATIENCE, worker.wait_for(NodeStatus::Ready)).await.expect("the worker reconnects");
         worker.shutdown().await;
         control.shutdown().await;
     }

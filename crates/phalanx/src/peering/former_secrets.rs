@@ -1,5 +1,5 @@
-//! What follows when the secrets of a running control node change: links that a former secret has proved end, one after the other, so that their
-//! peers come back with a present one.
+//! Handles a rotation of the cluster's secret on a running control node. Links that were authenticated with a
+//! retired secret are closed gradually, so that their peers reconnect with a current one.
 
 use std::time::Duration;
 
@@ -9,25 +9,25 @@ use tokio::time::sleep;
 use crate::event::event_log::EventLog;
 use crate::runtime::notice::{Notice, NoticeBoard};
 
-/// The code with which a link is closed whose secret was retired; the text says what to do.
+/// The close code for a link that was authenticated with a retired secret. The detail text says what to do.
 pub(super) const SECRET_RETIRED: u16 = 5;
 
-/// The pause between closing some links and the next ones: a node has the workers of a few back before it sends more away.
+/// The delay between batches of closed links, so that one batch of workers can reconnect before the next is
+/// disconnected.
 const PAUSE: Duration = Duration::from_millis(250);
 
-/// In how many steps all are closed at most: within a minute, however many there are.
+/// The maximum number of batches, so that any number of links is closed within a minute.
 const STEPS_MAX: usize = 240;
 
-/// Tells people while there are two secrets, and closes the links of a retired one, for as long as the node lives.
+/// Shows a notice while the node accepts two secrets, and closes the links of retired ones. Runs until the
+/// node stops.
 pub(crate) async fn follow_secrets(endpoint: Endpoint, notices: NoticeBoard, log: EventLog) {
     let credential = endpoint.credential();
     let mut changes = credential.changes();
     loop {
         if credential.secrets() > 1 {
             let since_unix_ms = log.unix_ms();
-            tracing::info!(
-                "this node lets in who proves the present secret of its cluster, or the older one"
-            );
+            tracing::info!("this node accepts both the current and the previous secret of its cluster");
             notices.put_up(Notice::SecretChanges { since_unix_ms });
         } else {
             notices.take_down(|notice| matches!(notice, Notice::SecretChanges { .. }));
@@ -46,7 +46,8 @@ async fn close_former(endpoint: &Endpoint) {
     if count > 0 {
         tracing::info!(
             count,
-            "closing the links that a retired secret has proved: their peers come back with the present one"
+            "closing links that were authenticated with a retired secret; their peers will reconnect \
+             with the current one"
         );
     }
     while !former.is_empty() {
@@ -58,7 +59,8 @@ async fn close_former(endpoint: &Endpoint) {
 }
 
 fn close(link: &Link) {
-    tracing::debug!(peer = %link.peer().boot, "its secret is retired");
-    let detail = "the secret that has proved this link is retired: come back with the present one".to_owned();
+    tracing::debug!(peer = %link.peer().boot, "closing a link whose secret is retired");
+    let detail =
+        "the secret that authenticated this link is retired: reconnect with the current one".to_owned();
     link.close(CloseReason::Application { code: SECRET_RETIRED, detail });
 }

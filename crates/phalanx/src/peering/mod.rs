@@ -1,4 +1,5 @@
-//! How a node and its peers meet: it finds addresses, dials them, lets peers and operators in, and sees to each link until it ends.
+//! Connects a node to its peers: discovers and dials addresses, admits peers and operators, and serves each
+//! link until it ends.
 
 pub(crate) mod dial;
 pub(crate) mod discovery;

@@ -1,6 +1,6 @@
-//! What a control node and a worker have in common: an endpoint, links, and what becomes of a link.
+//! The [`Node`] that control nodes and workers share: the endpoint, the links, and the lifecycle of a link.
 //!
-//! The difference is data: a control node has a [`ControlSide`], a worker has none.
+//! The only difference is that a control node has a [`ControlSide`] and a worker does not.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -34,27 +34,27 @@ use crate::shared::metadata::MetadataHandle;
 use crate::shared::passports::KnownPassports;
 use crate::topics::Topics;
 
-/// How long the tasks of a node that shuts down may take to stop.
+/// How long a node's tasks may take to stop when it shuts down.
 pub(crate) const SHUTDOWN_GRACE: Duration = Duration::from_secs(10);
 
-/// How long peers may take to receive what was sent to them before the links close.
+/// How long shutdown waits for peers to receive pending data before it closes the links.
 const FLUSH_MAX: Duration = Duration::from_secs(2);
 
-/// How long a worker's stream may take to say what it is for.
+/// The timeout for the first frame of a worker's stream, which states the stream's purpose.
 const OPENED_WITHIN: Duration = Duration::from_secs(5);
 
-/// The pause before the link to this node's own worker is made anew.
+/// The delay before the link to this node's local worker is re-established.
 const OWN_LINK_PAUSE: Duration = Duration::from_secs(1);
 
-/// How long a worker is known that is lost and whose generation is made up. It may be sound, and a clock wrong: so its callers wait for it as
-/// for any other one, which is 8 s unless they say otherwise.
+/// How long a lost worker with an implausible generation is remembered. It may be a healthy worker with a
+/// wrong clock, so its callers must be able to wait for it as for any other: 8 s by default.
 const MADE_UP_KEPT: Duration = Duration::from_secs(10);
 
-/// What only a control node has.
+/// The components that only a control node has.
 pub(crate) struct ControlSide {
     pub(crate) service: ControlService,
     pub(crate) gossip: Gossip,
-    /// Where workers were whose links are lost, for the task that dials them.
+    /// The queue of workers whose links were cut, for the task that redials them.
     pub(crate) lost_workers: mpsc::Sender<LostWorker>,
     pub(crate) operators: Operators,
     pub(crate) metadata: MetadataHandle,
@@ -63,7 +63,7 @@ pub(crate) struct ControlSide {
     pub(crate) passports: Arc<KnownPassports>,
 }
 
-/// A worker whose link is lost, and where it was.
+/// A worker whose link was cut, with its last address.
 pub(crate) struct LostWorker {
     pub(crate) node: NodeId,
     pub(crate) socket: SocketAddr,
@@ -84,7 +84,7 @@ pub(crate) struct Node {
 }
 
 impl Node {
-    /// Takes in the links of those who dial, until the endpoint is closed.
+    /// Accepts incoming links until the endpoint is closed.
     pub(crate) async fn accept_links(self: Arc<Self>) {
         while let Some(link) = self.endpoint.accept().await {
             self.clone().adopt(link);
@@ -101,14 +101,15 @@ impl Node {
                         drop(held);
                     }));
                 }
-                Err(why) => tracing::warn!(peer = %link.peer().boot, why, "an operator is refused"),
+                Err(why) => tracing::warn!(peer = %link.peer().boot, why, "refused an operator"),
             },
-            // The handshake lets none through to a worker.
+            // The handshake never admits an operator to a worker.
             None => link.close(CloseReason::Violation),
         }
     }
 
-    /// Tells everybody of a link, serves it until it is lost, and tells everybody of that.
+    /// Announces a link to the node's components, serves it until it is lost, and then notifies them of the
+    /// loss.
     pub(crate) async fn run_link(self: Arc<Self>, link: Link) {
         let peer = link.peer().clone();
         tracing::debug!(peer = %peer.boot, role = %peer.role, "a link is up");
@@ -132,16 +133,17 @@ impl Node {
                 let (service, worker) = (control.service.clone(), peer.boot.node.clone());
                 self.spawn.spawn(Box::pin(async move {
                     sleep(MADE_UP_KEPT).await;
-                    // Else an earlier boot would be kept out, which is any other one. A worker that is back stays as it is.
+                    // Otherwise the implausible generation would lock out every other boot of the worker. A
+                    // worker that has reconnected is not affected.
                     service.forget(&worker).await;
                 }));
             }
-            // Over TCP the socket of a worker that dialled is none that it listens on.
+            // Over TCP, a worker dials from a port on which it does not listen.
             if let (Role::Worker, Some(socket), Some(TransportKind::Quic)) =
                 (peer.role, peer.remote, link.transport())
                 && was_cut(&lost)
             {
-                // The worker dials too, so that one whom this queue has no room for is found as well.
+                // If the queue is full, the worker still reconnects by itself.
                 let _ = control.lost_workers.try_send(LostWorker { node: peer.boot.node.clone(), socket });
             }
             control.gossip.link_lost(&peer.boot, carrier.id(), &lost).await;
@@ -151,7 +153,8 @@ impl Node {
         }
     }
 
-    /// A worker that this node hosts goes: earlier boots of it are refused from now on.
+    /// Remembers the boot of a hosted worker whose link was lost, so that its earlier boots are refused from
+    /// now on.
     async fn remember_hosted(&self, link: &Link) {
         let (Some(control), peer) = (&self.control, link.peer()) else { return };
         if peer.role != Role::Worker || link.introduction().is_empty() {
@@ -178,7 +181,7 @@ impl Node {
         }
     }
 
-    /// Takes in the streams and datagrams of a link until it is lost.
+    /// Dispatches the incoming streams and datagrams of a link until it is lost.
     async fn serve(self: &Arc<Self>, link: &Link, carrier: &Arc<dyn Carrier>) -> LinkLost {
         loop {
             tokio::select! {
@@ -197,7 +200,7 @@ impl Node {
                     (Ok(bytes), Some(control)) if link.peer().role == Role::Control => {
                         control.gossip.datagram(&link.peer().boot.node, bytes);
                     }
-                    // Datagrams are gossip, and gossip is between control nodes.
+                    // Datagrams carry only gossip, which is exchanged only between control nodes.
                     (Ok(_), _) => {}
                     (Err(lost), _) => return lost,
                 },
@@ -227,7 +230,8 @@ impl Node {
         }
     }
 
-    /// A worker publishes and subscribes: no other stream is its to open.
+    /// Serves a worker's topics stream. Closes the link if the stream is of another kind, which a worker must
+    /// not open on this lane.
     async fn take_topics(&self, link: &Link, control: &ControlSide, mut stream: Stream) {
         let opening = timeout(OPENED_WITHIN, stream.source.next()).await;
         if let Ok(Ok(Some(frame))) = opening
@@ -239,7 +243,7 @@ impl Node {
         link.close(CloseReason::Violation);
     }
 
-    /// Links a control node to its own worker, in memory, for as long as the node lives.
+    /// Keeps a control node linked to its local worker in memory until the node stops.
     pub(crate) async fn link_to_itself(self: Arc<Self>) {
         loop {
             let (boot, wire) = (self.boot.clone(), self.endpoint.wire_range().max);
@@ -255,7 +259,7 @@ impl Node {
             if self.spawn.is_stopping() {
                 return;
             }
-            tracing::warn!(%lost, "the link to this node's own worker is lost, and made anew");
+            tracing::warn!(%lost, "lost the link to this node's local worker; reconnecting");
             sleep(OWN_LINK_PAUSE).await;
             self.worker.link_lost(link_id(&worker_end)).await;
             if let Some(control) = &self.control {
@@ -264,34 +268,36 @@ impl Node {
         }
     }
 
-    /// Tells the tasks of this node to stop, but for those that outlive its process, and waits until they have; what has not
-    /// ended in time is ended.
+    /// Stops this node's tasks, except those that outlive its process, and waits until they have ended. Tasks
+    /// that exceed `grace` are killed.
     pub(crate) async fn stop_tasks(&self, grace: Duration) {
         let grace_ms = u64::try_from(grace.as_millis()).unwrap_or(u64::MAX);
         if self.worker.operate(Operation::Stop { grace_ms }).await.is_some() {
-            // An error says that the worker has stopped altogether.
+            // An error means that the worker service has stopped.
             let _ = self.worker.view().wait_for(|view| view.tasks == view.outliving).await;
         }
     }
 
-    /// The same for a node that is about to go: the supervisors of jobs hear before how their tasks have ended here, and start them
-    /// elsewhere.
+    /// Stops the tasks of a node that is leaving, and waits until job supervisors have learned how they
+    /// ended, so that they can restart them elsewhere.
     pub(crate) async fn end_tasks(&self, grace: Duration) {
         self.stop_tasks(grace).await;
         self.worker.ends_heard().await;
     }
 
-    /// A peer knows a later boot of this node, and none that lives besides: this is an earlier life of it, or its clock and its store are
-    /// behind. It ends, and the operator who starts it again gives it a generation above that one.
+    /// Stops the node because a peer knows a later boot of it that is no longer alive. Either this boot is
+    /// obsolete, or its clock and store are behind. The `known` generation is persisted first, so that the
+    /// next start uses a higher one.
     pub(crate) fn end_as_stale(self: &Arc<Self>, known: Generation) {
         if self.control.is_none() && self.worker.view().borrow().owner.is_some() {
-            // The later boot is a copy, which was hosted there while this one was out of reach. This one has its owner, and its tasks.
-            tracing::warn!(node = %self.boot, %known, "a control node knows a later boot of this node, and does not take this one");
+            // The later boot is a clone that was hosted there while this one was unreachable. This one keeps
+            // its owner and its tasks.
+            tracing::warn!(node = %self.boot, %known, "a control node refused this node because it knows a later boot of it");
             return;
         }
         tracing::error!(
             node = %self.boot, %known,
-            "a peer knows a later boot of this node: it ends; start it anew"
+            "stopping because a peer knows a later boot of this node; restart it"
         );
         let node = self.clone();
         self.spawn.spawn(Box::pin(async move {
@@ -301,13 +307,13 @@ impl Node {
         }));
     }
 
-    /// Ends the node at once. Not in order: a peer that counts on it has lost it.
+    /// Stops the node immediately. This is not graceful, so peers see it as lost.
     pub(crate) fn end(&self) {
         self.endpoint.close(CloseReason::Dropped);
         self.spawn.stop_soon();
     }
 
-    /// Tells how full the machine is, for as long as the node runs.
+    /// Starts reporting the machine's resource usage until the node stops.
     pub(crate) fn start_meter(&self, meter: Option<Arc<dyn Meter>>) {
         if let Some(meter) = meter {
             let work = crate::runtime::meter::report(self.worker.clone(), meter, self.spawn.clone());
@@ -315,10 +321,11 @@ impl Node {
         }
     }
 
-    /// Closes every link once its peer has what was sent to it, and ends all work of this node.
+    /// Closes every link once its peer has received all pending data, and stops all of the node's background
+    /// tasks.
     pub(crate) async fn stop(&self) {
         if !self.endpoint.close_flushed(CloseReason::Shutdown, FLUSH_MAX).await {
-            tracing::debug!("not every peer has taken what was sent to it last");
+            tracing::debug!("some peers did not receive all pending data before the links closed");
         }
         let me = &self.boot.node;
         Part::Links.ends(me, self.endpoint.wait_idle()).await;
@@ -327,16 +334,17 @@ impl Node {
     }
 }
 
-/// What a peer has sent made a part of this node panic. It may send that again, and the link may lack a part.
+/// Closes a link after a message from its peer caused a panic. The peer might send it again, and the link may
+/// have lost one of its streams.
 fn end_after_panic(link: &Link) {
     tracing::error!(
         peer = %link.peer().boot,
-        "what this peer has sent made a part of this node panic: the link is closed, and made anew; please report this"
+        "a message from this peer caused a panic; closing the link to reconnect; please report this bug"
     );
     link.close(CloseReason::Dropped);
 }
 
-/// What the end of a link says of its peer.
+/// Classifies the loss of a link by what it implies about the peer.
 fn link_end(lost: &LinkLost) -> LinkEnd {
     match lost {
         LinkLost::ClosedByPeer(CloseReason::Shutdown) => LinkEnd::Left,
@@ -346,8 +354,8 @@ fn link_end(lost: &LinkLost) -> LinkEnd {
     }
 }
 
-/// Whether a link was cut, rather than closed by one of its ends for a reason; so it is where a peer was dropped. Where the
-/// peer's process is dead there is no node to dial.
+/// Whether a link was cut rather than deliberately closed, so that redialling may help. A link that the peer
+/// dropped counts as cut. One whose peer process is gone does not.
 fn was_cut(lost: &LinkLost) -> bool {
     match lost {
         LinkLost::ClosedByPeer(reason) => *reason == CloseReason::Dropped,
@@ -356,7 +364,8 @@ fn was_cut(lost: &LinkLost) -> bool {
     }
 }
 
-/// What a user holds of a node. The node's own work holds the node too, so that its end is the end of this value.
+/// The application's ownership of a node, which stops the node when dropped. The [`Node`] cannot do this
+/// itself, because its own tasks hold references to it.
 pub(crate) struct Running(pub(crate) Arc<Node>);
 
 impl std::ops::Deref for Running {

@@ -1,7 +1,8 @@
-//! Operators: people's programs that ask a control node, over the network and by the cluster's secret, or by a passport.
+//! Operator connections: clients that send requests to a control node over the network, and authenticate with
+//! the cluster's secret or a certificate.
 //!
-//! An operator is no member: nothing is gossiped to it, it hosts and runs nothing, and its link is in no table. What is said on
-//! its streams is not known here; see the crate `phalanx-operator`.
+//! An operator is not a member of the cluster. It gets no gossip, hosts and runs nothing, and its link is not
+//! in the link table. The messages on its streams are defined in the crate `phalanx-operator`.
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
@@ -26,18 +27,18 @@ use crate::link::carrier;
 use crate::runtime::environment::Environment;
 use crate::shared::passports::PASSPORT_VOID;
 
-/// How many streams of operators wait to be taken.
+/// The capacity of the queue of operator streams that wait to be accepted.
 const STREAMS_WAITING_MAX: usize = 16;
 
-/// The kind of every frame: what it means, its users say in its body.
+/// The frame kind of every operator message. The body identifies the type of the message.
 const MESSAGE: u8 = 1;
 
-/// The greatest message in bytes: a page of a long list.
+/// The maximum size of a message in bytes, enough for one page of a long list.
 const MESSAGE_BYTES_MAX: u32 = 1 << 20;
 
 static CAPS: FrameCaps = FrameCaps::new().with(MESSAGE, MESSAGE_BYTES_MAX);
 
-/// A stream between an operator and a control node: whole messages both ways. It ends when either end is dropped.
+/// A bidirectional message stream between an operator and a control node. It ends when either end is dropped.
 pub struct OperatorStream {
     link: Link,
     sender: FrameSender,
@@ -45,43 +46,45 @@ pub struct OperatorStream {
 }
 
 impl OperatorStream {
-    /// The greatest message in bytes.
+    /// The maximum size of a message in bytes.
     pub const MESSAGE_BYTES_MAX: usize = MESSAGE_BYTES_MAX as usize;
 
-    /// Who is at the other end.
+    /// Returns the name and generation of the peer.
     #[must_use]
     pub fn peer(&self) -> &Boot {
         &self.link.peer().boot
     }
 
-    /// The passport of who is at the other end; `None` where it has proved the cluster's secret, and may do anything.
+    /// Returns the peer's certificate, or `None` if it authenticated with the cluster's secret, which grants
+    /// all permissions.
     #[must_use]
     pub fn passport(&self) -> Option<&Arc<Passport>> {
         self.link.passport()
     }
 
-    /// Where the other end is.
+    /// Returns the peer's network address.
     #[must_use]
     pub fn remote(&self) -> Option<SocketAddr> {
         self.link.remote()
     }
 
-    /// Sends a message. Not cancellation safe: a call that was dropped may have sent a part, and the stream is of no use then.
+    /// Sends a message. Not cancellation safe: a dropped call may have sent part of the message, which leaves
+    /// the stream unusable.
     ///
     /// # Errors
-    /// [`StreamError`]; the stream is of no use any more.
+    /// Returns [`StreamError`] if the stream has failed. It cannot be used afterwards.
     pub async fn send(&mut self, message: Bytes) -> Result<(), StreamError> {
         self.sender.send(MESSAGE, message).await
     }
 
-    /// Says that no further message comes.
+    /// Closes the sending half, which signals that no more messages follow.
     pub fn finish(&mut self) {
-        // A stream that is over already needs no end.
+        // This fails only if the stream has already ended.
         let _ = self.sender.finish();
     }
 
-    /// Leaves messages behind: from here on the stream carries the frames of calls and transfers, within the caps of their
-    /// kinds. Both ends have agreed on that by a message. The node's link lives as long as this stream.
+    /// Converts the stream into one that carries the frames of calls and transfers, within the size limits of
+    /// their kinds. Both ends must first agree on this by a message. The returned stream keeps the link open.
     #[must_use]
     pub fn into_frames(self) -> Stream {
         let Self { link, sender, receiver } = self;
@@ -89,16 +92,16 @@ impl OperatorStream {
         Stream { sink: Box::new(Held { sink, _link: link }), source }
     }
 
-    /// The next message; `None` when the other end sends no more. Cancellation safe.
+    /// Waits for the next message. Returns `None` once the peer has finished sending. Cancellation safe.
     ///
     /// # Errors
-    /// [`StreamError`]; the stream is of no use any more.
+    /// Returns [`StreamError`] if the stream has failed. It cannot be used afterwards.
     pub async fn recv(&mut self) -> Result<Option<Bytes>, StreamError> {
         Ok(self.receiver.next(&CAPS).await?.map(|frame| frame.body))
     }
 }
 
-/// A stream's half that keeps its link.
+/// The sending half of a stream, which keeps its link open.
 struct Held {
     sink: Box<dyn FrameSink>,
     _link: Link,
@@ -114,7 +117,8 @@ impl FrameSink for Held {
     }
 }
 
-/// The streams that operators open at a control node. Cheap to clone; each stream goes to one of the clones.
+/// Accepts the streams that operators open to a control node. Cheap to clone. Each stream goes to only one of
+/// the clones.
 #[derive(Clone)]
 pub struct OperatorListener(Arc<Listener>);
 
@@ -126,47 +130,49 @@ struct Listener {
 }
 
 impl OperatorListener {
-    /// Lets operators in who have a passport, too. What they may do the program asks each stream:
-    /// [`OperatorStream::passport`]. Without this call they are refused, since a program that does not ask would let them do anything.
+    /// Also admits operators that authenticate with a certificate. The application must then check their
+    /// permissions with [`OperatorStream::passport`]. They are refused by default, because an application
+    /// that does not check would let them do anything.
     #[must_use]
     pub fn with_passports(self) -> Self {
         self.0.knows_passports.store(true, Ordering::Relaxed);
         self
     }
 
-    /// The next stream; `None` once the node has stopped. Cancellation safe.
+    /// Waits for the next stream. Returns `None` once the node has stopped. Cancellation safe.
     pub async fn accept(&self) -> Option<OperatorStream> {
         self.0.streams.lock().await.recv().await
     }
 
-    /// The next question of an operator who is connected to another control node; `None` once the node has stopped. Cancellation
-    /// safe.
+    /// Waits for the next request from an operator that is connected to another control node. Returns `None`
+    /// once the node has stopped. Cancellation safe.
     pub async fn question(&self) -> Option<OperatorQuestion> {
         self.0.questions.lock().await.recv().await
     }
 
-    /// From now on operators are let in.
+    /// Starts admitting operators.
     pub(crate) fn listening(self) -> Self {
         self.0.listens.store(true, Ordering::Relaxed);
         self
     }
 }
 
-/// Where links of operators go. They are refused until the program listens.
+/// Serves the links of operators. They are refused until the application listens for them.
 #[derive(Clone)]
 pub(crate) struct Operators {
     streams: mpsc::Sender<OperatorStream>,
-    /// Whether the program has ever asked for them.
+    /// Whether the application has called [`Control::operators`](crate::Control::operators).
     listens: Arc<AtomicBool>,
-    /// Whether it asks what each of them may do.
+    /// Whether the application checks the permissions in operators' certificates.
     knows_passports: Arc<AtomicBool>,
 }
 
-/// The code with which an operator's link is closed where the program takes none.
+/// The close code for an operator that the application does not accept.
 const TAKES_NONE: u16 = 2;
 
 impl Operators {
-    /// Also what answers those who are connected to another control node.
+    /// Creates the operator server, its listener, and the handler of requests that other control nodes
+    /// forward.
     pub(crate) fn new() -> (Self, OperatorListener, Questions) {
         let (streams, receiver) = mpsc::channel(STREAMS_WAITING_MAX);
         let (waiting, questions) = mpsc::channel(QUESTIONS_WAITING_MAX);
@@ -181,41 +187,43 @@ impl Operators {
         (Self { streams, listens, knows_passports }, OperatorListener(Arc::new(listener)), questions)
     }
 
-    /// Takes in the streams of an operator, until its link is lost.
+    /// Queues an operator's streams for the listener until its link is lost.
     pub(crate) async fn serve(self, link: Link) {
         let refuse = |why: &str| {
-            tracing::warn!(peer = %link.peer().boot, why, "an operator is refused");
+            tracing::warn!(peer = %link.peer().boot, why, "refused an operator");
             link.close(CloseReason::Application { code: TAKES_NONE, detail: why.to_owned() });
         };
         if !self.listens.load(Ordering::Relaxed) {
-            return refuse("this program takes no operators: it does not serve them");
+            return refuse("this application does not accept operator connections");
         }
         if link.passport().is_some() && !self.knows_passports.load(Ordering::Relaxed) {
-            return refuse("this program takes no operators with passports: give the cluster's secret");
+            return refuse(
+                "this application does not accept operator certificates: use the cluster's secret",
+            );
         }
         while let Ok((lane, sender, receiver)) = link.accept().await {
             let stream = OperatorStream { link: link.clone(), sender, receiver };
             if lane != Lane::Request || self.streams.try_send(stream).is_err() {
-                return refuse("too many operators ask at once: try again");
+                return refuse("too many concurrent operator requests: try again");
             }
         }
     }
 }
 
-/// A person's program, linked to a control node. The link closes when the last clone and the last stream are dropped.
+/// An operator's connection to a control node. It closes when the last clone and the last stream are dropped.
 #[derive(Clone)]
 pub struct Operator {
-    /// What the link runs on.
+    /// Keeps the link's endpoint open.
     _endpoint: Arc<Endpoint>,
     link: Link,
 }
 
 impl Operator {
-    /// Links to the first control node of these addresses that answers, as an operator of the cluster of this name. Must be
-    /// called within a tokio runtime. Nothing remains of a call that was dropped.
+    /// Connects as an operator of the named cluster to the first control node in `addresses` that responds.
+    /// Must be called within a tokio runtime. Dropping the future cancels the attempt.
     ///
     /// # Errors
-    /// [`OperatorError`] says why there is no link to the last of them.
+    /// Returns the [`OperatorError`] of the last address if none can be reached.
     pub async fn connect(
         cluster: &str,
         secret: &Secret,
@@ -224,11 +232,11 @@ impl Operator {
         Self::connect_by(cluster, secret, addresses).await
     }
 
-    /// As [`connect`](Self::connect), by any credential of the cluster's control nodes, such as both [`Secrets`](crate::Secrets) of one that
-    /// changes its secret.
+    /// Like [`connect`](Self::connect), but with any control node credential, such as both
+    /// [`Secrets`](crate::Secrets) of a cluster that is rotating its secret.
     ///
     /// # Errors
-    /// [`OperatorError`] says why there is no link to the last of them.
+    /// Returns the [`OperatorError`] of the last address if none can be reached.
     pub async fn connect_by(
         cluster: &str,
         credential: impl Into<Credential>,
@@ -237,13 +245,15 @@ impl Operator {
         Self::connect_with(cluster, None, &credential.into(), addresses).await
     }
 
-    /// Links to the first of these control nodes that answers, as the holder of a passport; without addresses, of those in the login.
-    /// Must be called within a tokio runtime. Nothing remains of a call that was dropped.
+    /// Connects with the certificate in `login` to the first control node in `addresses` that responds. If
+    /// `addresses` is empty, those in the login are used. Must be called within a tokio runtime. Dropping the
+    /// future cancels the attempt.
     ///
-    /// A passport that does not count any more ends the link right after this has returned: the error of the first stream says why.
+    /// If the certificate is no longer valid, the link is closed just after this returns, and the first
+    /// stream fails with the reason.
     ///
     /// # Errors
-    /// [`OperatorError`] says why there is no link to the last of them.
+    /// Returns the [`OperatorError`] of the last address if none can be reached.
     pub async fn connect_as(login: &Login, addresses: &[Address]) -> Result<Self, OperatorError> {
         let addresses = if addresses.is_empty() { login.addresses() } else { addresses };
         let name = login.passport().name.clone();
@@ -257,7 +267,7 @@ impl Operator {
         addresses: &[Address],
     ) -> Result<Self, OperatorError> {
         let environment = Environment::real().map_err(StartError::Runtime)?;
-        // Without a passport a name that no node has: each call is a node of its own.
+        // Without a certificate, use a random name, so that each connection has its own identity.
         let node = name.unwrap_or_else(|| NodeId::from_bits(environment.entropy.bits128()));
         let generation = Generation::next(environment.wall_clock.unix_ms(), None, 0);
         let boot = Boot { node, generation };
@@ -295,13 +305,14 @@ impl Operator {
         Err(last)
     }
 
-    /// Which control node it is linked to.
+    /// Returns the name and generation of the connected control node.
     #[must_use]
     pub fn peer(&self) -> &Boot {
         &self.link.peer().boot
     }
 
-    /// Why the control node has ended the link, where the passport does not count (any more), or the secret was retired.
+    /// Returns the reason if the control node closed the link because the certificate is invalid or the
+    /// secret was retired.
     #[must_use]
     pub fn refusal(&self) -> Option<String> {
         match self.link.close_reason() {
@@ -313,17 +324,17 @@ impl Operator {
         }
     }
 
-    /// Opens a stream. Cancellation safe.
+    /// Opens a stream to the control node. Cancellation safe.
     ///
     /// # Errors
-    /// [`StreamError`] when the link is lost.
+    /// Returns [`StreamError`] if the link is lost.
     pub async fn open(&self) -> Result<OperatorStream, StreamError> {
         let (sender, receiver) = self.link.open(Lane::Request).await.map_err(StreamError::Link)?;
         Ok(OperatorStream { link: self.link.clone(), sender, receiver })
     }
 }
 
-/// Any free port of the family of an address.
+/// Returns the wildcard address with port 0 in the IP family of `peer`.
 fn any_port(peer: SocketAddr) -> SocketAddr {
     match peer {
         SocketAddr::V4(_) => (Ipv4Addr::UNSPECIFIED, 0).into(),
@@ -331,16 +342,16 @@ fn any_port(peer: SocketAddr) -> SocketAddr {
     }
 }
 
-/// Why an operator has no link to a control node.
+/// An error from connecting to a control node as an operator.
 #[derive(Debug, thiserror::Error)]
 pub enum OperatorError {
-    /// There is no address to dial.
+    /// The list of addresses is empty.
     #[error("no address of a control node was given")]
     NoAddress,
-    /// The socket, the cluster's name or the secret is not right.
+    /// The socket cannot be bound, or the cluster's name or secret is invalid.
     #[error(transparent)]
     Start(#[from] StartError),
-    /// No control node answers, or it refuses.
+    /// No control node responded, or the connection was refused.
     #[error(transparent)]
     Connect(#[from] ConnectError),
 }

@@ -1,14 +1,15 @@
-//! What operators do at a node, as the part of the program counts it that serves them.
+//! Counters of operators' connections and actions, which the application's operator server updates.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// What operators change. These are there from the start, so that the first change is seen as one.
+/// The actions whose counters start at zero instead of being absent, so that a scraper sees their first
+/// increase.
 const ACTIONS: &[&str] =
     &["apply_job", "forget", "join", "leave", "publish", "remove", "remove_job", "set_labels"];
 
-/// How many operators are connected, and what they have changed.
+/// Counts the connected operators and the changes they have requested, for metrics.
 #[derive(Debug)]
 pub struct OperatorCounts {
     connected: AtomicU64,
@@ -22,7 +23,7 @@ impl Default for OperatorCounts {
     }
 }
 
-/// An operator who is connected, until this is dropped.
+/// A guard that counts an operator as connected until it is dropped.
 #[derive(Debug)]
 pub struct ConnectedOperator(Arc<OperatorCounts>);
 
@@ -33,14 +34,14 @@ impl Drop for ConnectedOperator {
 }
 
 impl OperatorCounts {
-    /// An operator has connected.
+    /// Counts an operator as connected until the returned guard is dropped.
     #[must_use]
     pub fn connect(self: &Arc<Self>) -> ConnectedOperator {
         self.connected.fetch_add(1, Ordering::Relaxed);
         ConnectedOperator(self.clone())
     }
 
-    /// An operator has wanted to change something.
+    /// Counts a change that an operator requested. `is_done` is whether it succeeded.
     pub fn note(&self, action: &'static str, is_done: bool) {
         let result = if is_done { "done" } else { "failed" };
         let mut actions = self.actions.lock().unwrap_or_else(PoisonError::into_inner);

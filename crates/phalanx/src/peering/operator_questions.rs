@@ -1,4 +1,5 @@
-//! Questions of operators who are connected to another control node: they come as calls to this node's own worker.
+//! Requests from operators that are connected to another control node. They arrive as calls to this node's
+//! local worker.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -7,37 +8,37 @@ use bytes::Bytes;
 use phalanx_jobs::{JobHandler, Nothing, OperatorQuestions, RequestContext};
 use tokio::sync::{mpsc, oneshot};
 
-/// How many questions wait to be taken.
+/// The capacity of the queue of forwarded operator requests.
 pub(crate) const QUESTIONS_WAITING_MAX: usize = 64;
 
-/// A question that an operator asks through another control node. Dropping it refuses it.
+/// An operator's request, forwarded by another control node. Dropping it refuses the request.
 pub struct OperatorQuestion {
     message: Bytes,
     reply: oneshot::Sender<Bytes>,
 }
 
 impl OperatorQuestion {
-    /// What is asked.
+    /// Returns the body of the request.
     #[must_use]
     pub fn message(&self) -> &Bytes {
         &self.message
     }
 
-    /// Answers it. The operator may be gone.
+    /// Sends the response. It is discarded if the operator is no longer waiting.
     pub fn answer(self, answer: Bytes) {
         let _ = self.reply.send(answer);
     }
 
-    /// Returns when the operator waits for the answer no more. Cancellation safe.
+    /// Waits until the operator stops waiting for the response. Cancellation safe.
     pub async fn given_up(&mut self) {
         self.reply.closed().await;
     }
 }
 
-/// Hands the questions over to the part of the program that serves operators.
+/// The handler that passes forwarded operator requests to the application's listener.
 pub(crate) struct Questions {
     pub(crate) waiting: mpsc::Sender<OperatorQuestion>,
-    /// Whether this program serves operators.
+    /// Whether the application serves operators.
     pub(crate) listens: Arc<AtomicBool>,
 }
 
@@ -47,7 +48,7 @@ impl JobHandler<OperatorQuestions> for Questions {
             return cx.refuse().await;
         }
         let (reply, answer) = oneshot::channel();
-        // What finds no room is dropped, and so refused.
+        // If the queue is full, the request is dropped, which refuses it.
         let _ = self.waiting.try_send(OperatorQuestion { message, reply });
         match answer.await {
             Ok(answer) => Ok(answer),
@@ -66,10 +67,10 @@ mod tests {
     use super::*;
     use crate::{ClusterEvent, Config, Control, Secret, SystemEntropy};
 
-    /// How long anything here may take on a busy machine.
+    /// The timeout for each step of a test, generous enough for a busy machine.
     const PATIENCE: Duration = Duration::from_secs(20);
 
-    /// Else the operator waits until the deadline of the question, and does not hear why.
+    /// Otherwise the operator would wait for the request's deadline, and get no reason.
     #[tokio::test]
     async fn a_node_that_serves_no_operators_refuses_their_questions() {
         let secret = Secret::generate(&SystemEntropy::new());

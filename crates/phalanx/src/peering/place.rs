@@ -1,4 +1,4 @@
-//! Where to dial: a socket, and the one transport to use where only one will do.
+//! The target of a dial: a socket address, optionally restricted to one transport.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -7,16 +7,16 @@ use phalanx_base::{Address, TransportKind};
 use phalanx_transport::{DialError, Endpoint, Link};
 use tokio::sync::SetOnce;
 
-/// A socket, and how to reach it.
+/// A socket address to dial, and the transport to use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Place {
     pub(crate) socket: SocketAddr,
-    /// `None`: whichever gets through.
+    /// The only transport to try, or `None` for whichever works.
     pub(crate) transport: Option<TransportKind>,
 }
 
 impl Place {
-    /// Dials it; `answered` is set as soon as a node is known to be there.
+    /// Dials this target. Sets `answered` as soon as a node responds.
     pub(crate) async fn dial(self, endpoint: &Endpoint, answered: &SetOnce<()>) -> Result<Link, DialError> {
         endpoint.dial_answered(self.socket, self.transport, answered).await
     }

@@ -1,7 +1,7 @@
-//! What a node says while it reaches no control node: why, of each address that it has tried.
+//! Reports that a node cannot reach any control node, with the reason for each address that it has tried.
 //!
-//! That is one warning for all of them, after a while in which it may pass. Then the log is silent until there is another reason, or much time
-//! has gone by. The node's notice has the present reasons all the while, for those who ask the node.
+//! One warning covers all addresses, after a delay that lets transient failures pass. It is repeated only for
+//! a new reason or after a long time. The node's notice always has the current reasons.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -16,33 +16,33 @@ use super::place::Place;
 use crate::runtime::environment::WallClock;
 use crate::runtime::notice::{Notice, NoticeBoard};
 
-/// How long no control node is reached before the node says so.
+/// How long all control nodes must be unreachable before the node reports it.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// How long it waits with that for what has not been tried yet.
+/// The delay before the first report if some addresses have not been tried yet.
 const PATIENCE_MAX: Duration = Duration::from_secs(30);
 
-/// The least time between two warnings: reasons often change together.
+/// The minimum interval between warnings. Several reasons often change together.
 const PAUSE: Duration = Duration::from_secs(10);
 
-/// After how long the same is said again.
+/// The interval at which an unchanged warning is repeated.
 const REPEATED_AFTER: Duration = Duration::from_secs(3_600);
 
-/// How many addresses a warning names.
+/// The maximum number of addresses in one warning.
 const SHOWN_MAX: usize = 16;
 
-/// How many places a worker remembers: several times as many as it tries in a round.
+/// The maximum number of dial targets that a worker tracks: several times as many as it tries in one round.
 const PLACES_MAX: usize = 256;
 
-/// Why no control node was reached, by the address or the name that was tried.
+/// The reason why no control node was reached at each address or host name that was tried.
 #[derive(Debug, Default)]
 pub(crate) struct Reasons {
     pub(crate) why: BTreeMap<String, String>,
-    /// Something is known that was not tried yet.
+    /// Whether some known addresses have not been tried yet.
     pub(crate) is_incomplete: bool,
 }
 
-/// When to tell.
+/// Decides when to log a warning that no control node is reachable.
 #[derive(Debug, Default)]
 struct Telling {
     since: Option<Instant>,
@@ -51,7 +51,7 @@ struct Telling {
 }
 
 impl Telling {
-    /// No control node is reached, for these reasons. Says whether people are to be told now.
+    /// Records that no control node is reachable for these reasons. Returns whether to log a warning now.
     fn look(&mut self, now: Instant, reasons: &Reasons) -> bool {
         let since = *self.since.get_or_insert(now);
         let patience = if reasons.is_incomplete { PATIENCE_MAX } else { PATIENCE };
@@ -75,13 +75,13 @@ impl Telling {
     }
 }
 
-/// Tells the people who run a node when it reaches no control node.
+/// Logs a warning and shows a notice while a node cannot reach any control node.
 pub(crate) struct Unreached {
     role: Role,
     notices: NoticeBoard,
     wall_clock: Arc<dyn WallClock>,
     telling: Telling,
-    /// What the notice says now, and since when.
+    /// The text of the current notice, and when it was first shown, in Unix milliseconds.
     notice: Option<(String, u64)>,
 }
 
@@ -90,25 +90,26 @@ impl Unreached {
         Self { role, notices, wall_clock, telling: Telling::default(), notice: None }
     }
 
-    /// A control node is reached.
+    /// Records that a control node was reached, and clears the notice.
     pub(crate) fn reached(&mut self) {
         self.telling = Telling::default();
         if self.take_down() {
-            tracing::info!("a control node is reached");
+            tracing::info!("connected to a control node");
         }
     }
 
-    /// Says whether there was a notice.
+    /// Clears the notice, and returns whether there was one.
     fn take_down(&mut self) -> bool {
         self.notice.take().is_some()
             && self.notices.take_down(|notice| matches!(notice, Notice::Unreached { .. }))
     }
 
-    /// No control node is reached, for these reasons. To be called every now and then.
+    /// Reports that no control node is reachable for these reasons. Must be called periodically while that
+    /// lasts.
     pub(crate) fn look(&mut self, reasons: &Reasons) {
         let is_due = self.telling.look(Instant::now(), reasons);
         if reasons.why.is_empty() {
-            // No control node is missed, or one has answered and decides.
+            // No control node is expected, or one has responded and is deciding on admission.
             self.take_down();
             return;
         }
@@ -144,7 +145,7 @@ fn words(role: Role, why: &BTreeMap<String, String>) -> String {
     words
 }
 
-/// Why a dial has failed, for a list that names the address.
+/// Describes a dial error without its address, for a list that already shows the address.
 pub(crate) fn reason(error: &DialError) -> String {
     match error {
         DialError::Unreachable { why, .. } => why.clone(),
@@ -152,18 +153,18 @@ pub(crate) fn reason(error: &DialError) -> String {
     }
 }
 
-/// What a worker's last dial of each place came to.
+/// The result of a worker's last dial of each target. Cheap to clone.
 #[derive(Clone, Default)]
 pub(crate) struct Dials(Arc<Mutex<Dialled>>);
 
 #[derive(Default)]
 struct Dialled {
     failures: BTreeMap<Place, Option<String>>,
-    /// Who answered last.
+    /// The node that last responded at each target.
     nodes: BTreeMap<Place, NodeId>,
 }
 
-/// Notes something of a place, unless there are too many others.
+/// Inserts a value for a target, unless the target is new and the map is full.
 fn keep<T>(places: &mut BTreeMap<Place, T>, place: Place, value: T) {
     if places.len() < PLACES_MAX || places.contains_key(&place) {
         places.insert(place, value);
@@ -183,12 +184,12 @@ impl Dials {
         }
     }
 
-    /// Forgets what has failed: the worker has an owner.
+    /// Forgets all failures, once the worker has an owner.
     pub(crate) fn clear(&self) {
         self.lock().failures.clear();
     }
 
-    /// What is known of these places, and of others that were tried.
+    /// Returns the dial status of the `known` targets and of any others that were tried.
     pub(crate) fn sockets(&self, known: &[Place]) -> Vec<SocketView> {
         let dials = self.lock();
         let tried = dials.failures.keys().chain(dials.nodes.keys());
@@ -201,7 +202,7 @@ impl Dials {
         places.into_iter().map(view).collect()
     }
 
-    /// The reasons, where these places are known.
+    /// Returns the reasons for the failed dials, and whether any `known` target has not been tried yet.
     pub(crate) fn reasons(&self, known: &[Place]) -> Reasons {
         let dials = &self.lock().failures;
         let failed = dials.iter().filter_map(|(place, why)| Some((place.to_string(), why.clone()?)));
@@ -231,7 +232,7 @@ mod tests {
         assert!(!look(11, &refused) && !look(600, &refused));
         let other = reasons(&[("a:1", "nobody answers"), ("b:1", "wrong secret")]);
         assert!(look(601, &other) && !look(602, &other));
-        // One that changes to and fro is no news each time.
+        // A reason that flaps is not new each time.
         assert!(!look(700, &refused) && !look(800, &other));
         assert!(look(601 + 3_600, &other) && !look(602 + 3_600, &refused));
     }
@@ -260,7 +261,7 @@ mod tests {
         unreached.look(&reasons(&[("a:1", "nobody answers")]));
         assert_eq!(told(), ["this node reaches no other control node: a:1: nobody answers"]);
         unreached.look(&reasons(&[]));
-        assert!(told().is_empty(), "the other one has left");
+        assert!(told().is_empty(), "the other control node has left");
         unreached.look(&refused);
         assert_eq!(told().len(), 1);
         unreached.reached();

@@ -1,4 +1,4 @@
-//! The thread that moves the bytes of transfers, so that encrypting and hashing them holds up no small message.
+//! The thread that moves transfer data, so that encrypting and hashing it does not delay small messages.
 
 use std::future::poll_fn;
 use std::io;
@@ -8,11 +8,12 @@ use phalanx_base::Work;
 
 use super::own_thread::OwnThread;
 
-/// By how much this thread is nicer than others: where each core has work it gets a third of what they get.
+/// The increase of the bulk thread's nice value. When all cores are busy, it gets a third of the CPU time of
+/// other threads.
 #[cfg(target_os = "linux")]
 const BULK_NICENESS: i32 = 5;
 
-/// The thread. It ends soon after this is dropped.
+/// The low-priority thread for transfers. It exits soon after this is dropped.
 pub(crate) struct BulkThread(OwnThread);
 
 impl BulkThread {
@@ -23,19 +24,19 @@ impl BulkThread {
     pub(crate) fn spawn(&self, mut work: Work) {
         self.0.spawn(poll_fn(move |cx| {
             let polled = work.as_mut().poll(cx);
-            // A thread with a small message may have been woken meanwhile. However nice this thread is, the system would let it end
-            // its turn first, which takes milliseconds.
+            // A thread with a small message may have been woken meanwhile. Whatever the nice value, the OS
+            // would first let this thread finish its time slice, which takes milliseconds.
             thread::yield_now();
             polled
         }));
     }
 }
 
-/// Lets all other threads go first.
+/// Lowers the scheduling priority of the current thread.
 fn give_way() {
-    // Linux, other than POSIX, has a niceness for each thread.
+    // Unlike POSIX, Linux has a nice value per thread.
     #[cfg(target_os = "linux")]
     if let Err(error) = rustix::process::nice(BULK_NICENESS) {
-        tracing::debug!(%error, "the system lets transfers go as often as small messages");
+        tracing::debug!(%error, "cannot lower the priority of the transfer thread");
     }
 }

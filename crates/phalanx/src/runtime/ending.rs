@@ -1,31 +1,31 @@
-//! How long a node that stops waits for each of its parts.
+//! Time limits for the stages of a node's shutdown.
 //!
-//! Each part has a limit of its own for all that it can wait for: peers that are silent, tasks that do not stop. So these limits here pass
-//! only where a part hangs, which is a fault. Then the node stops without it, and the log names it.
+//! Each stage has its own timeouts for unreachable peers and for tasks that do not stop. So these limits
+//! expire only if a stage hangs, which is a bug. The node then logs the stage and continues to shut down.
 
 use std::time::Duration;
 
 use phalanx_base::NodeId;
 use tokio::time::timeout;
 
-/// How long most parts may take: several times what they need.
+/// The time limit of most stages: several times what they need.
 const USUAL: Duration = Duration::from_secs(20);
 
-/// A part of a node.
+/// A stage of a node's shutdown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Part {
-    /// Workers, which other control nodes take within a minute, or which are released soon after it.
+    /// Handing workers over to other control nodes, which takes up to a minute, and releasing the rest.
     Workers,
-    /// Tasks, beyond their stop grace, and callers that wait to learn how they ended.
+    /// Stopping tasks, in addition to their stop grace, and reporting their outcomes to waiting callers.
     Tasks,
-    /// What it has written down, which a slow disk takes in its time.
+    /// Flushing pending writes to the store, which can take long on a slow disk.
     Store,
-    /// What it publishes, and its clients.
+    /// Stopping the topics service and its clients.
     Topics,
-    /// Its place in the cluster.
+    /// Leaving the cluster's membership.
     Membership,
     Links,
-    /// All else that runs.
+    /// Stopping all remaining background tasks.
     Work,
 }
 
@@ -39,15 +39,15 @@ impl Part {
         }
     }
 
-    /// Waits until this part of a node has ended, or hangs.
+    /// Runs this stage until it completes or exceeds its time limit, which is logged as an error.
     pub(crate) async fn ends(self, node: &NodeId, end: impl Future<Output = ()>) {
         self.ends_after(node, Duration::ZERO, end).await;
     }
 
-    /// Like [`ends`](Self::ends), for a part that is entitled to `grace` on top of its limit.
+    /// Like [`run`](Self::run), but adds `grace` to the stage's time limit.
     pub(crate) async fn ends_after(self, node: &NodeId, grace: Duration, end: impl Future<Output = ()>) {
         if timeout(self.limit() + grace, end).await.is_err() {
-            tracing::error!(%node, part = ?self, "a part of this node hangs, and the node stops without it; please report this");
+            tracing::error!(%node, stage = ?self, "a shutdown stage timed out and was skipped; please report this bug");
         }
     }
 }

@@ -1,7 +1,8 @@
-//! The seams: everything that a node takes from outside of itself, in one value.
+//! The environment: all of a node's external dependencies, in one replaceable value.
 //!
-//! A node reads no clock but tokio's and the wall clock here, draws no random number but from the entropy here, and
-//! opens no socket, file, name look-up or task but through the rest. So a simulator replaces exactly these.
+//! A node reads only tokio's clock and this wall clock, and draws random numbers only from this entropy
+//! source. It opens sockets and files, resolves names and spawns tasks only through the other fields. So a
+//! simulator needs to replace only these.
 
 use std::num::NonZeroUsize;
 use std::sync::Arc;
@@ -16,56 +17,57 @@ use super::meter::{Meter, SystemMeter};
 use super::spawn::TokioSpawn;
 use super::store::{MemoryStore, Store};
 
-/// Tells the time of day.
+/// A source of wall-clock time.
 pub trait WallClock: Send + Sync + 'static {
-    /// Milliseconds since the Unix epoch.
+    /// Returns the current time in milliseconds since the Unix epoch.
     fn unix_ms(&self) -> u64;
 }
 
-/// The system's clock.
+/// The operating system's wall clock.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct SystemWallClock;
 
 impl WallClock for SystemWallClock {
-    #[allow(clippy::disallowed_methods, reason = "this is the seam")]
+    #[allow(clippy::disallowed_methods, reason = "this is the one place that may read the system clock")]
     fn unix_ms(&self) -> u64 {
-        // A clock before 1970 counts as 1970: generations grow all the same, by what is stored.
+        // A time before 1970 counts as 1970. Generations still increase, because the last one is stored.
         SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |time| time.as_millis() as u64)
     }
 }
 
-/// What a node takes from outside. Cheap to clone.
+/// A node's external dependencies, which applications and simulators can replace. Cheap to clone.
 #[derive(Clone)]
 pub struct Environment {
-    /// Where sockets come from.
+    /// The network on which the node opens sockets.
     pub network: Arc<dyn Network>,
-    /// The time of day.
+    /// The source of wall-clock time.
     pub wall_clock: Arc<dyn WallClock>,
-    /// Random bytes.
+    /// The source of random bytes.
     pub entropy: Arc<dyn Entropy>,
-    /// The cryptography of TLS.
+    /// The cryptography provider for TLS.
     pub tls: TlsProvider,
-    /// How names become addresses.
+    /// The resolver of host names.
     pub resolver: Arc<dyn Resolver>,
-    /// What outlives the process.
+    /// The store for state that must survive a restart.
     pub store: Arc<dyn Store>,
-    /// How work is started.
+    /// The executor on which the node spawns its tasks.
     pub spawn: Arc<dyn Spawn>,
-    /// How many cores the framework spreads its work over.
+    /// The number of cores over which the framework spreads its work.
     pub cores: NonZeroUsize,
-    /// Hears what workers decide, such as a checker.
+    /// An observer of the decisions that workers make, such as a simulation's checker.
     pub observer: Arc<dyn Observer>,
-    /// How full the machine is; `None` where the node is to keep that to itself.
+    /// The meter of the machine's resource usage, or `None` to report no usage.
     pub meter: Option<Arc<dyn Meter>>,
 }
 
 impl Environment {
-    /// The real world, with a store that forgets: a node that restarts is a new boot, and knows no other node. Where the clock may
-    /// go back, as on a machine without a battery, a node needs a [`FileStore`](crate::FileStore) to be known as the later boot.
-    /// The framework runs on a thread of its own, and the user's code on others: see [`TokioSpawn`].
+    /// Returns the production environment, with an in-memory store. A restarted node therefore remembers
+    /// neither its last generation nor its peers. If the clock can go back, as on a machine without a clock
+    /// battery, use a [`FileStore`](crate::FileStore) so that each boot is recognized as later than the last.
+    /// The framework runs on its own thread, and application code on others: see [`TokioSpawn`].
     ///
     /// # Errors
-    /// When the threads cannot be started.
+    /// Returns an error if the threads cannot be started.
     pub fn real() -> std::io::Result<Self> {
         Ok(Self {
             network: Arc::new(TokioNetwork),
@@ -84,7 +86,7 @@ impl Environment {
         })
     }
 
-    /// What an endpoint takes of it.
+    /// Returns the dependencies that a transport endpoint needs.
     pub(crate) fn seams(&self) -> Seams<'_> {
         Seams {
             network: self.network.as_ref(),
@@ -94,14 +96,14 @@ impl Environment {
         }
     }
 
-    /// The same with another meter.
+    /// Replaces the meter of resource usage.
     #[must_use]
     pub fn with_meter(mut self, meter: impl Meter) -> Self {
         self.meter = Some(Arc::new(meter));
         self
     }
 
-    /// The same with another store.
+    /// Replaces the store of persistent state.
     #[must_use]
     pub fn with_store(mut self, store: impl Store) -> Self {
         self.store = Arc::new(store);

@@ -1,4 +1,4 @@
-//! How full a node's machine is, measured now and then and smoothed, for the choice of a worker.
+//! Periodically measures and smooths the machine's resource usage, for scheduling.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -11,18 +11,20 @@ use sysinfo::System;
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
-/// How often a node measures: as often as it reports.
+/// The interval between measurements, which equals the interval between usage reports.
 const INTERVAL: Duration = Duration::from_secs(5);
 
-/// The `memory.stat` of the container's cgroup, in version 1 and in version 2, with the keys that count reclaimable memory.
+/// The `memory.stat` file of the container's cgroup, for cgroup v1 and v2, with the keys that count
+/// reclaimable memory.
 const MEMORY_STATS: [(&str, &[&str]); 2] = [
     ("/sys/fs/cgroup/memory/memory.stat", &["total_active_file", "total_inactive_file"]),
     ("/sys/fs/cgroup/memory.stat", &["active_file", "inactive_file", "slab_reclaimable"]),
 ];
 
-/// Measures how much of a machine is in use.
+/// Measures a machine's resource usage.
 pub trait Meter: Send + Sync + 'static {
-    /// Measures now. It is called on a thread where it may block, a few milliseconds at best. What it cannot know is `None`.
+    /// Takes a measurement, with `None` for any value that is not available. It is called on a thread that
+    /// may block, but should take only a few milliseconds.
     fn measure(&self) -> Metrics;
 }
 
@@ -34,18 +36,19 @@ struct Measured {
     system: Option<System>,
     /// A path on the file system that is measured.
     directory: PathBuf,
-    /// How much processor time was used is known from the second time on.
+    /// Whether a CPU sample exists. CPU usage is known only from the second measurement on.
     knows_cpu: bool,
 }
 
 impl SystemMeter {
-    /// A meter that reports the root file system as the disk.
+    /// Creates a meter that reports the root file system as the disk.
     #[must_use]
     pub fn new() -> Self {
         Self::for_directory("/")
     }
 
-    /// A meter that reports the file system of `directory` as the disk, with the same percentage as `df`.
+    /// Creates a meter that reports the file system of `directory` as the disk, with the same percentage as
+    /// `df`.
     #[must_use]
     pub fn for_directory(directory: impl Into<PathBuf>) -> Self {
         Self(Mutex::new(Measured {
@@ -79,7 +82,7 @@ impl Meter for SystemMeter {
     }
 }
 
-/// A share of a whole that there is.
+/// Returns `used / total`, clamped to the range 0 to 1, or `None` if `total` is not positive.
 fn share(used: f64, of: f64) -> Option<f64> {
     (of > 0.0).then(|| (used / of).clamp(0.0, 1.0))
 }
@@ -116,7 +119,7 @@ fn disk(directory: &Path) -> Option<f64> {
     share(used, used + stat.f_bavail as f64)
 }
 
-/// The innermost mount that contains the directory.
+/// Returns the usage of the innermost mount that contains the directory.
 #[cfg(not(unix))]
 fn disk(directory: &Path) -> Option<f64> {
     let (directory, mut disks) = (std::path::absolute(directory).ok()?, sysinfo::Disks::new().ok()?);
@@ -126,17 +129,17 @@ fn disk(directory: &Path) -> Option<f64> {
     share(disk.total_space().saturating_sub(disk.available_space()) as f64, disk.total_space() as f64)
 }
 
-/// Measures for as long as the worker runs.
+/// Periodically measures resource usage and passes the smoothed values to `worker`, until the node stops.
 pub(crate) async fn report(worker: WorkerService, meter: Arc<dyn Meter>, spawn: Arc<dyn Spawn>) {
     let mut followed = Metrics::default();
     loop {
         let (sender, measured) = oneshot::channel();
         let meter = meter.clone();
         spawn.spawn_blocking(Box::new(move || {
-            // A node that has stopped meanwhile does not wait for it.
+            // The receiver is gone if the node has stopped meanwhile.
             let _ = sender.send(meter.measure());
         }));
-        // A meter that panics is not asked again.
+        // A meter that panics is not called again.
         let Ok(metrics) = measured.await else { return };
         followed.follow(&metrics, INTERVAL);
         worker.set_usage(Usage::from(&followed)).await;
@@ -151,7 +154,7 @@ mod tests {
     #[test]
     fn this_machine_is_measured_and_within_its_bounds() {
         let meter = SystemMeter::new();
-        assert_eq!(meter.measure().cpu, None, "there is no time to compare with yet");
+        assert_eq!(meter.measure().cpu, None, "the first measurement has no earlier CPU sample");
         let Metrics { memory, cpu, load, disk } = meter.measure();
         for share in [memory, cpu, load] {
             assert!(share.is_some_and(|share| (0.0..=1.0).contains(&share)), "{memory:?} {cpu:?} {load:?}");

@@ -1,7 +1,7 @@
-//! What a node runs on: threads, the parts that a program may replace, the store, and what is written to it.
+//! A node's runtime: its threads, the replaceable environment, and the store with its write queue.
 //!
-//! Every other part of a node may use what is here; nothing here uses them. So a [`notice`] is here too: any part tells people by one
-//! what to see to.
+//! All other modules may depend on this one, and it depends on none of them. That is why [`notice`] is here:
+//! any component can report a condition to operators with it.
 
 pub(crate) mod bulk_thread;
 pub(crate) mod ending;

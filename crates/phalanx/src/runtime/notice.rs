@@ -1,78 +1,82 @@
-//! What a node wants the people who run it to know: it holds until it is taken back.
+//! Notices: conditions that a node reports to operators until they are resolved.
 
 use std::fmt;
 use std::sync::Arc;
 
 use tokio::sync::watch;
 
-/// Something about a node that its people should know, for as long as it is so. See [`Control::notices`](crate::Control::notices).
+/// A condition of a node that needs an operator's attention, shown for as long as it lasts. See
+/// [`Control::notices`](crate::Control::notices).
 ///
-/// Its text says what to do. Later versions have further notices.
+/// Its `Display` text says what to do. Later versions may add variants.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Notice {
-    /// The node's store does not take what has changed. The node goes on, has all of it in memory, and tries again: at each change, and
-    /// after a pause of half a minute at most. What is not stored is lost where the node stops before the store works again, unless
-    /// another control node knows it.
+    /// Writes to the node's store are failing. The node keeps running with its state in memory, and retries
+    /// on each change and at least every 30 seconds. Unstored changes are lost if the node stops before the
+    /// store recovers, unless another control node has them.
     #[non_exhaustive]
     StoreBehind {
-        /// Since when, in milliseconds since the Unix epoch by the node's clock.
+        /// When the writes began to fail, in milliseconds since the Unix epoch by the node's clock.
         since_unix_ms: u64,
-        /// Why, in the store's words.
+        /// The store's error message.
         reason: String,
     },
-    /// The node has reached no control node, or no other one, for ten seconds or more. It goes on trying.
+    /// The node has been unable to reach any other control node for at least ten seconds. It keeps trying.
     #[non_exhaustive]
     Unreached {
-        /// Since when people are told, in milliseconds since the Unix epoch by the node's clock.
+        /// When this was first reported, in milliseconds since the Unix epoch by the node's clock.
         since_unix_ms: u64,
-        /// Each address that it has tried, and why no control node was reached there.
+        /// Each address that the node has tried, and why it failed.
         reason: String,
     },
-    /// A control node, this one or another, tells an address of itself that leads the others astray: one of the loopback, to other
-    /// machines; or one that another control node tells too. There is a notice for each mistake.
+    /// This or another control node advertises an address at which others cannot reach it: a loopback address
+    /// when they are on other machines, or one that another control node also advertises. Each problem has
+    /// its own notice.
     #[non_exhaustive]
     WrongAddress {
-        /// Since when people are told, in milliseconds since the Unix epoch by the node's clock.
+        /// When this was first reported, in milliseconds since the Unix epoch by the node's clock.
         since_unix_ms: u64,
-        /// Which nodes, which address, and what to do.
+        /// A message with the nodes, the address, and the remedy.
         reason: String,
     },
-    /// Two nodes have one name, such as a machine and its copy: the one that has it keeps it and its tasks, and the other one is refused
-    /// until that is gone. Both say so, and all control nodes.
+    /// Two nodes have the same name, such as a machine and its clone. The current holder keeps the name and
+    /// its tasks, and the other node is refused until the holder is gone. Both nodes and all control nodes
+    /// show this notice.
     #[non_exhaustive]
     NameTwice {
-        /// Since when this node knows, in milliseconds since the Unix epoch by its clock.
+        /// When this node learned of the conflict, in milliseconds since the Unix epoch by its clock.
         since_unix_ms: u64,
-        /// Which names, where both nodes are, and what to do.
+        /// A message with the names, the locations of both nodes, and the remedy.
         reason: String,
     },
-    /// Control nodes do not let this worker in: its passport was revoked or has ended, or it has none and needs one.
+    /// Control nodes refuse this worker, because its certificate is revoked or expired, or it needs one and
+    /// has none.
     #[non_exhaustive]
     NotLetIn {
-        /// When it was refused last, in milliseconds since the Unix epoch by the node's clock.
+        /// When the worker was last refused, in milliseconds since the Unix epoch by the node's clock.
         since_unix_ms: u64,
-        /// Why, and what to do.
+        /// A message with the reason for the refusal, and the remedy.
         reason: String,
     },
-    /// The control node lets in who proves either of two secrets, since its cluster changes from one to the other.
+    /// The control node accepts two secrets, because its cluster is rotating from one to the other.
     #[non_exhaustive]
     SecretChanges {
-        /// Since when, in milliseconds since the Unix epoch by the node's clock.
+        /// When the node began to accept both secrets, in milliseconds since the Unix epoch by its clock.
         since_unix_ms: u64,
     },
-    /// The program has other secrets for the node, and cannot read them. The node goes on with those that it has.
+    /// The application cannot read the node's updated secrets. The node keeps using the ones it has.
     #[non_exhaustive]
     SecretsUnread {
-        /// Since when, in milliseconds since the Unix epoch by the node's clock.
+        /// When reading the secrets first failed, in milliseconds since the Unix epoch by the node's clock.
         since_unix_ms: u64,
-        /// What is wrong with them, and what to do.
+        /// A message with the error, and the remedy.
         reason: String,
     },
     /// The control node that provisions workers cannot start or stop a machine.
     #[non_exhaustive]
     Provisioning {
-        /// Since when, in milliseconds since the Unix epoch by the node's clock.
+        /// When provisioning began to fail, in milliseconds since the Unix epoch by the node's clock.
         since_unix_ms: u64,
         /// The affected machines and the errors, with the output of the failed programs.
         reason: String,
@@ -80,7 +84,7 @@ pub enum Notice {
 }
 
 impl Notice {
-    /// Since when changes are not stored, where it says that.
+    /// Returns when writes began to fail, if this is a [`StoreBehind`](Self::StoreBehind) notice.
     pub(crate) fn store_behind_since(&self) -> Option<u64> {
         match self {
             Self::StoreBehind { since_unix_ms, .. } => Some(*since_unix_ms),
@@ -93,22 +97,23 @@ impl fmt::Display for Notice {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::StoreBehind { reason, .. } => {
-                write!(f, "changes are not stored, and lost if the node stops now: {reason}; it tries again")
+                write!(f, "changes are not stored and will be lost if the node stops now: {reason}; retrying")
             }
             Self::Unreached { reason, .. }
             | Self::WrongAddress { reason, .. }
             | Self::NameTwice { reason, .. }
             | Self::Provisioning { reason, .. }
             | Self::SecretsUnread { reason, .. } => f.write_str(reason),
-            Self::NotLetIn { reason, .. } => write!(f, "control nodes do not let this worker in: {reason}"),
+            Self::NotLetIn { reason, .. } => write!(f, "control nodes refuse this worker: {reason}"),
             Self::SecretChanges { .. } => f.write_str(
-                "this node lets in 2 secrets: once all nodes have the new one, take the older one away by `phalanx secret retire`",
+                "this node accepts 2 secrets: once all nodes have the new one, remove the old one with \
+                 `phalanx secret retire`",
             ),
         }
     }
 }
 
-/// Where a node puts its notices. Cheap to clone.
+/// A node's current notices, which any component can set or clear. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct NoticeBoard(Arc<watch::Sender<Arc<[Notice]>>>);
 
@@ -123,7 +128,7 @@ impl NoticeBoard {
         self.0.subscribe()
     }
 
-    /// Puts a notice up, in the place of those of the same kind.
+    /// Sets a notice, replacing any of the same variant.
     pub(crate) fn put_up(&self, notice: Notice) {
         self.0.send_modify(|notices| {
             let kind = std::mem::discriminant(&notice);
@@ -132,7 +137,7 @@ impl NoticeBoard {
         });
     }
 
-    /// Puts these up in the place of those that are old.
+    /// Replaces the notices that match `is_old` with those in `by`.
     pub(crate) fn replace(&self, is_old: impl Fn(&Notice) -> bool, by: impl Iterator<Item = Notice>) {
         self.0.send_modify(|notices| {
             let others = notices.iter().filter(|notice| !is_old(notice)).cloned();
@@ -140,7 +145,7 @@ impl NoticeBoard {
         });
     }
 
-    /// Takes down those that are over. Says whether there were any.
+    /// Removes the notices that match `is_over`, and returns whether there were any.
     pub(crate) fn take_down(&self, is_over: impl Fn(&Notice) -> bool) -> bool {
         self.0.send_if_modified(|notices| {
             let left: Arc<[Notice]> = notices.iter().filter(|notice| !is_over(notice)).cloned().collect();

@@ -1,4 +1,4 @@
-//! A thread for one part of the framework, with a runtime of its own.
+//! A dedicated thread with its own runtime, for one component of the framework.
 
 use std::io;
 use std::thread;
@@ -6,22 +6,22 @@ use std::thread;
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;
 
-/// The thread. It ends soon after this is dropped, and all that runs on it.
+/// A thread with its own single-threaded runtime. The thread and its tasks end soon after this is dropped.
 pub(crate) struct OwnThread {
     runtime: Handle,
-    /// Dropped with this value, which tells the thread.
+    /// Dropping this sender stops the thread.
     _alive: oneshot::Sender<()>,
 }
 
 impl OwnThread {
-    /// Starts a thread of this name. It does `first` before all else.
+    /// Starts a thread with this name, which calls `first` before it runs any task.
     pub(crate) fn start(name: &str, first: impl FnOnce() + Send + 'static) -> io::Result<Self> {
         let runtime = Builder::new_current_thread().enable_all().build()?;
         let handle = runtime.handle().clone();
         let (alive, dropped) = oneshot::channel();
         thread::Builder::new().name(name.to_owned()).spawn(move || {
             first();
-            // It is only ever dropped.
+            // The sender is never used, only dropped.
             let _ = runtime.block_on(dropped);
         })?;
         Ok(Self { runtime: handle, _alive: alive })

@@ -1,4 +1,4 @@
-//! Jobs beside data: where their objects are, as the next choice of a worker needs it.
+//! Tracks which workers hold the objects that jobs must run next to, for scheduling.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -10,15 +10,16 @@ use tokio::time::Instant;
 use super::Supervising;
 use crate::data::Near;
 
-/// How often it is looked for an object while no instance waits for it: a worker that is drained has to find another one.
+/// How often an object is located while no instance is pending. The location is still needed to move
+/// instances off a drained worker.
 const LOOK_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The objects of this node's jobs, and where each was at the last look.
+/// The objects that this node's jobs require, each with the time and result of its last lookup.
 #[derive(Default)]
 pub(super) struct Objects(BTreeMap<String, (Instant, Near)>);
 
 impl Supervising {
-    /// The objects that are to be looked for now.
+    /// Returns the objects that are due for a lookup, and drops those that no job requires any more.
     pub(super) fn objects_to_find(&mut self) -> BTreeSet<String> {
         let now = Instant::now();
         let (mut all, mut wanted) = (BTreeSet::new(), BTreeSet::new());
@@ -34,7 +35,7 @@ impl Supervising {
         wanted
     }
 
-    /// Labels workers by the objects that they have.
+    /// Caches the locations in `found`, and labels each worker with the objects that it holds.
     pub(super) fn labelled(&mut self, mut nodes: Nodes, found: Vec<Near>) -> Nodes {
         let now = Instant::now();
         self.objects.0.extend(found.into_iter().map(|near| (near.object().to_owned(), (now, near))));

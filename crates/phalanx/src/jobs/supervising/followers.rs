@@ -11,7 +11,7 @@ use phalanx_supervision::Tag;
 use super::{Done, Supervising};
 use crate::jobs::acting;
 
-/// Cancels a piece of the supervisor's work when dropped.
+/// Cancels one of the supervisor's operations when dropped.
 pub(super) struct CancelOnDrop(AbortHandle);
 
 impl Drop for CancelOnDrop {
@@ -20,12 +20,12 @@ impl Drop for CancelOnDrop {
     }
 }
 
-/// The work for one running task. Dropping it cancels that work.
+/// The operations in flight for one running task. Dropping this cancels them.
 pub(super) struct Follower {
     task: TaskId,
     generation: Generation,
     _outcome: CancelOnDrop,
-    /// The stop grace that was sent last, and the work of sending it.
+    /// The stop grace that was sent last, and the operation that sends it.
     grace: (Duration, CancelOnDrop),
 }
 

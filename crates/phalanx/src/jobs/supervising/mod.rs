@@ -1,5 +1,5 @@
-//! Supervises this control node's share of the jobs: takes in what is written of them and how the workers are, and does
-//! what the core decides: that is in `orders`.
+//! Drives the job supervisor for this control node's share of the jobs. Feeds the core with job metadata and
+//! the state of the workers. `actions` runs what the core decides.
 
 mod beside;
 mod followers;
@@ -35,20 +35,21 @@ use crate::shared::passports::KnownPassports;
 use beside::Objects;
 use followers::{CancelOnDrop, Follower};
 
-/// How often the whole cluster is looked at while there are jobs to supervise: each second where it is small, each two where it has ten
-/// thousand workers. To list them is most of what supervising costs then.
+/// The interval between listings of the cluster's workers while there are jobs to supervise: one second in a
+/// small cluster, and two with 10,000 workers. At that size, listing is most of the cost of supervision.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 const LOOK_INTERVAL_PER_WORKER: Duration = Duration::from_micros(200);
 
-/// How long changes of what is written are gathered before it is read: a rollout writes much at one time.
+/// How long metadata changes are batched before they are read. A rolling update writes many at once.
 const READ_PAUSE: Duration = Duration::from_millis(50);
 
-/// A node that decided nothing for so long may have stood still. Others find it dead after five seconds at the soonest, and do its work.
+/// A gap this long between turns of the loop means that the node may have stalled. Other nodes can declare it
+/// dead after five seconds and take over its jobs.
 const STILL_MIN: Duration = Duration::from_secs(4);
 
-/// What was done.
+/// The result of one of the supervisor driver's asynchronous operations.
 enum Done {
-    /// What the others have written while this node stood still.
+    /// The metadata after catching up with what other nodes wrote during a stall.
     CaughtUp(Snapshot),
     Read(Standing, Snapshot),
     Looked(Nodes, Vec<Near>),
@@ -56,22 +57,23 @@ enum Done {
     Started(Tag, NodeId, Generation, Result<TaskId, NotStarted>),
     Ended(Tag, NodeId, End),
     Listed(NodeId, u64, Option<Listing>),
-    /// `None`: its worker has no check of it, or did not answer.
+    /// The result of a health query: `None` if the task has no health check or its worker did not respond.
     Health(Tag, NodeId, Option<bool>),
     Nothing,
 }
 
-/// What this node may do with the jobs that fall to it.
+/// Whether this node may supervise the jobs that the ring assigns to it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Standing {
-    /// Without a majority it has none: the others have them.
+    /// The node lacks a majority and supervises no jobs. The majority side takes them over.
     Minority,
-    /// While it asks the others what they know it takes no more: it would start a second time what they have started.
+    /// The node is syncing its metadata and takes on no new jobs, because it could repeat starts that other
+    /// nodes have made.
     Asking,
     Serving,
 }
 
-/// The task that supervises.
+/// The task that supervises the jobs assigned to this control node.
 pub(crate) struct Supervising {
     core: Supervisor,
     me: Boot,
@@ -93,9 +95,10 @@ pub(crate) struct Supervising {
     work: FuturesUnordered<BoxFuture<'static, Done>>,
     read_at: Option<Instant>,
     look_at: Option<Instant>,
-    /// When it last decided something.
+    /// When the driver's loop last ran, for detecting stalls.
     acted_at: Instant,
-    /// How often it may have stood still and does not know yet what others have done meanwhile. Until it does it decides nothing.
+    /// The number of possible stalls after which the node has not yet caught up with the metadata. It takes
+    /// no action until this is 0.
     gaps: usize,
 }
 
@@ -134,7 +137,7 @@ impl Supervising {
         }
     }
 
-    /// Supervises until the node stops.
+    /// Runs until the node stops.
     pub(crate) async fn run(mut self) {
         while self.turn().await {}
     }
@@ -148,7 +151,7 @@ impl Supervising {
             Some(done) = self.work.next() => {
                 self.handle(done);
                 self.tell();
-                // What has come meanwhile costs one look at its jobs together.
+                // Handle all ready completions first, so that the core evaluates their jobs only once.
                 while let Some(Some(done)) = self.work.next().now_or_never() {
                     self.handle(done);
                     self.tell();
@@ -164,7 +167,7 @@ impl Supervising {
                 Err(_) => return false,
             },
             changed = self.knowledge.changed() => match changed {
-                // Its jobs wait for it, and nothing of that comes in a flood.
+                // Read at once: jobs are waiting for the sync, and its state changes rarely.
                 Ok(()) => self.read_at = Some(Instant::now()),
                 Err(_) => return false,
             },
@@ -184,7 +187,8 @@ impl Supervising {
         true
     }
 
-    /// After a time without a decision it reads first what is written.
+    /// Detects a possible stall, and if there was one, starts catching up with the metadata before any
+    /// further action.
     fn look_back(&mut self) {
         let now = Instant::now();
         let paused = now.saturating_duration_since(std::mem::replace(&mut self.acted_at, now));
@@ -207,7 +211,7 @@ impl Supervising {
             self.work.push(Box::pin(async move { Done::Read(standing, Snapshot::read(&metadata).await) }));
         }
         if self.look_at.is_some_and(|at| at <= now) {
-            // Set anew when the answers are there.
+            // Set again when the poll completes.
             self.look_at = None;
             let (service, metadata) = (self.service.clone(), self.metadata.clone());
             let (data, objects) = (self.data.clone(), self.objects_to_find());
@@ -221,7 +225,7 @@ impl Supervising {
 
     fn handle(&mut self, done: Done) {
         match done {
-            // What was read before the others had their say does not count as theirs.
+            // A snapshot that was read before the sync finished must not count as synced.
             Done::Read(then, snapshot) => self.handle_read(then.min(self.standing()), snapshot),
             Done::CaughtUp(snapshot) => {
                 self.gaps -= 1;
@@ -274,7 +278,7 @@ impl Supervising {
         }
     }
 
-    /// Takes this node's share of the jobs, and lets go of the rest.
+    /// Takes on the jobs in `snapshot` that are assigned to this node, and releases the others.
     fn handle_read(&mut self, standing: Standing, snapshot: Snapshot) {
         let Snapshot { jobs, mut instances, job_records } = snapshot;
         let now = now();
@@ -308,18 +312,20 @@ impl Supervising {
                 self.core.handle_job_record(now, record);
             }
             match taken {
-                // Whatever version it was that an operator removed.
+                // A removal applies whichever version of the job the operator saw.
                 Ok(()) | Err(JobError::Stale { .. }) if is_removed => {
                     self.core.handle_job_removed(now, &name)
                 }
                 Ok(()) | Err(JobError::Stale { .. }) => {
                     self.work.extend(rebased.map(|spec| self.write_job(spec)))
                 }
-                Err(error) => tracing::debug!(job = %name, %error, "a job is left as it is"),
+                Err(error) => {
+                    tracing::debug!(job = %name, %error, "ignoring a job that the supervisor rejected")
+                }
             }
         }
         if self.mine != mine {
-            tracing::debug!(jobs = ?mine, "this node's share of the jobs");
+            tracing::debug!(jobs = ?mine, "the jobs assigned to this node changed");
         }
         self.mine = mine;
         self.send_stop_graces();
@@ -333,7 +339,7 @@ impl Supervising {
     }
 
     fn handle_nodes(&mut self, mut nodes: Nodes) {
-        // A control node that is down hosts no worker: those that it hosted are elsewhere by now, or lost.
+        // A control node that is down hosts no workers. Its former workers have failed over or are lost.
         let view = self.view.borrow().clone();
         nodes.silent.retain(|control| view.is_alive(control));
         let workers = u32::try_from(nodes.nodes.len()).unwrap_or(u32::MAX);
@@ -355,12 +361,14 @@ impl Supervising {
     }
 }
 
-/// Whether a control node supervises a job, as far as it has leave to.
+/// Whether the ring assigns a job to `control`. That node supervises it only while it has a majority and is
+/// in sync.
 pub(crate) fn is_supervised_by(job: &JobName, ownership: &Ownership, control: &NodeId) -> bool {
     ownership.acting_owner(&place_of(job)).as_ref() == Some(control)
 }
 
-/// Where a job is in the ring: its name as if it were a node's, so that each job has an owner, and standbys, as a worker has.
+/// Hashes a job's name to a node ID on the ring, so that the job gets an owner and standbys just as a worker
+/// does.
 fn place_of(job: &JobName) -> NodeId {
     let hash = blake3::hash(job.as_str().as_bytes());
     let mut bits = [0; 16];

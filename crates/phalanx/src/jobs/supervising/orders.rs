@@ -1,4 +1,5 @@
-//! Does what the core decides of jobs: it starts and stops tasks, writes down what becomes of them, and tells of it.
+//! Runs the actions of the supervisor core: starts and stops tasks, records the state of instances, and emits
+//! job events.
 
 use std::time::Duration;
 
@@ -13,11 +14,11 @@ use crate::event::events::ClusterEvent;
 use crate::jobs::acting::{self, Start};
 use crate::jobs::records::{self, Stored};
 
-/// How long a record that was not written waits to be written again.
+/// The delay before a failed metadata write is retried.
 const WRITE_RETRY: Duration = Duration::from_secs(2);
 
 impl Supervising {
-    /// Does what the core decides, and tells what has happened.
+    /// Starts all actions that the core has queued, and emits its events.
     pub(super) fn act(&mut self) {
         while let Some(action) = self.core.poll_action() {
             match action {
@@ -44,9 +45,9 @@ impl Supervising {
                     let Some(task) = acting::task_of(&task) else { continue };
                     let worker = self.service.worker(node);
                     self.work.push(Box::pin(async move {
-                        // Repeated by the core where nothing comes of it.
+                        // The core repeats the stop if it has no effect.
                         if let Err(error) = worker.stop_task(&task, grace).await {
-                            tracing::debug!(%task, %error, "a task was not told to stop");
+                            tracing::debug!(%task, %error, "cannot send a stop request for a task");
                         }
                         Done::Nothing
                     }));
@@ -69,16 +70,17 @@ impl Supervising {
         self.tell();
     }
 
-    /// Tells what has happened, each time before more happens: an end lets go the follower of its task, and not of the next one.
+    /// Emits the core's events. Call this after each input, so that the end of a task cancels that task's
+    /// follower and not its successor's.
     pub(super) fn tell(&mut self) {
         while let Some(event) = self.core.poll_event() {
-            tracing::debug!(?event, "a job");
+            tracing::debug!(?event, "job event");
             match &event {
                 JobEvent::JobRemoved { job } => {
                     self.remove(records::job_record_key(job));
                     self.remove(records::job_key(job));
                 }
-                // Should its worker come back with it, a listing finds it again.
+                // If the worker returns with the task, a listing finds it again.
                 JobEvent::InstanceChanged { tag, to, node: Some(node), .. } if to.is_terminal() => {
                     self.followed.remove(&(tag.clone(), node.clone()));
                 }
@@ -88,26 +90,27 @@ impl Supervising {
         }
     }
 
-    /// Writes a job down that an operator has changed without its last version. It is read again then.
+    /// Writes the rebased spec of a job that an operator changed from an outdated version. The write triggers
+    /// another read.
     pub(super) fn write_job(&self, spec: JobSpec) -> BoxFuture<'static, Done> {
         let metadata = self.metadata.clone();
         Box::pin(async move {
             let (key, name) = (records::job_key(&spec.name), spec.name.clone());
             if let Err(error) = metadata.set(key, Stored::Job(spec).encode()).await {
-                tracing::warn!(job = %name, %error, "a change of a job is not followed: apply it again");
+                tracing::warn!(job = %name, %error, "cannot store a change to a job, so it will not take effect; apply it again");
             }
             Done::Nothing
         })
     }
 
-    /// Writes a record down, and again where that fails: what follows waits for it.
+    /// Writes an instance record, and retries until that succeeds. The instance's next step waits for it.
     fn record(&mut self, record: InstanceRecord) {
         let metadata = self.metadata.clone();
         self.work.push(Box::pin(async move {
             let InstanceRecord { job, instance, revision, .. } = record.clone();
             let (key, value) = (records::instance_key(&job, &instance), records::encode(&record));
             while let Err(error) = metadata.set(key.clone(), value.clone()).await {
-                tracing::warn!(%job, %error, "what became of a job cannot be written down: it is tried again");
+                tracing::warn!(%job, %error, "cannot store the record of a job's instance; retrying");
                 sleep(WRITE_RETRY).await;
             }
             Done::Recorded(job, instance, revision)
@@ -132,7 +135,7 @@ impl Supervising {
         let metadata = self.metadata.clone();
         self.work.push(Box::pin(async move {
             if let Err(error) = metadata.remove(key).await {
-                tracing::warn!(%error, "what is over stays written down");
+                tracing::warn!(%error, "cannot delete an obsolete job record");
             }
             Done::Nothing
         }));

@@ -1,4 +1,4 @@
-//! The latest boot of each peer that ever had a link, and which generations are believed.
+//! Remembers the latest boot of each peer that has had a link, and decides which generations are plausible.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,26 +7,28 @@ use phalanx_base::{Boot, Generation, NodeId, Role};
 
 use crate::runtime::environment::WallClock;
 
-/// How many peers' boots are remembered: as many as a control node has workers at most. A peer beyond that is judged by
-/// its link alone.
+/// The maximum number of remembered boots, equal to the most workers that a control node can have. Further
+/// peers are checked only against their current link.
 const KNOWN_MAX: usize = 131_072;
 
-/// How far the generation of a worker may be ahead of the clock: a day. One beyond that is made up, or that of a machine whose clock was
-/// wrong. It counts for nothing, and no other node is told of it: else that name would be lost for as long.
+/// How far a worker's generation may be ahead of the clock: one day. A later one is forged or comes from a
+/// wrong clock. It is neither remembered nor passed on, because it would lock out the worker's name until
+/// that time.
 pub(super) const AHEAD_MAX_MS: u64 = 24 * 3_600_000;
 
-/// Whether a worker's generation is too far ahead of this time.
+/// Whether a worker's generation is implausibly far ahead of `unix_ms`.
 pub(crate) fn is_made_up(generation: Generation, unix_ms: u64) -> bool {
     generation.unix_ms() > unix_ms.saturating_add(AHEAD_MAX_MS)
 }
 
-/// The latest boot of each peer, in the role that it has proved.
+/// The latest boot of each peer, for each role in which it has authenticated.
 pub(super) struct Boots {
     known: BTreeMap<(NodeId, Role), Generation>,
-    /// When this node has begun, by its generation: no earlier than any start before it.
+    /// The start time in this node's generation. It is a lower bound for the current time, even if the clock
+    /// goes back.
     began_unix_ms: u64,
     wall_clock: Arc<dyn WallClock>,
-    /// How far the time that most control nodes agree on is ahead of that clock.
+    /// How far the majority of the control nodes' clocks is ahead of `wall_clock`.
     time_ahead_ms: i64,
 }
 
@@ -39,13 +41,14 @@ impl Boots {
         self.time_ahead_ms = time_ahead_ms;
     }
 
-    /// Whether a generation is believed: a worker may claim any.
+    /// Whether a peer's generation can be trusted. A worker can claim any, so its generation must not be far
+    /// in the future.
     pub(super) fn is_believed(&self, generation: Generation, role: Role) -> bool {
         let now = self.wall_clock.unix_ms().saturating_add_signed(self.time_ahead_ms).max(self.began_unix_ms);
         role == Role::Control || !is_made_up(generation, now)
     }
 
-    /// The latest boot that is remembered of a peer in this role.
+    /// Returns the latest remembered generation of a peer in this role.
     pub(super) fn latest(&self, peer: &NodeId, role: Role) -> Option<Generation> {
         self.known.get(&(peer.clone(), role)).copied()
     }

@@ -1,17 +1,20 @@
-//! Which links a node has, and which of two to the same peer stays.
+//! The link table, and the rules that decide which of two links to the same peer is kept.
 //!
-//! Two nodes that dial each other at once get two links. Both ends give up the same one without a word: the one dialled by
-//! the greater node id, after what is under way on it. While a link lives, another one dialled by the same end is refused. An earlier boot of a peer is
-//! refused for as long as this node remembers a later one, whether that has a link or not.
+//! Two nodes that dial each other at the same time get two links. Without negotiating, both ends close the
+//! one that the node with the greater ID dialled, once its work in flight has finished. While a link is open,
+//! a second one from the same dialler is refused. An earlier boot of a peer is refused as long as this node
+//! remembers a later one, even if that has no link.
 //!
-//! Two nodes may have one name, as a machine and its copy have. Numbers do not tell them from two lives of one node; what the newcomer says
-//! of itself does. It takes the place of the boot that it follows, and of another one only when that gives no sign of life (`entrance`).
-//! Nodes of earlier versions say nothing: of those the later boot stays.
+//! Two nodes can have the same name, for example a machine and its clone. Generations cannot distinguish this
+//! from a restart, but the newcomer's introduction can, because it names the previous boot. The newcomer
+//! replaces that boot, and any other only if it fails a liveness probe (see `admission`). Older versions send
+//! no introduction, so for them the later boot wins.
 //!
-//! What a worker says of itself never counts against a control node: its credential proves less. A worker does not get the name of a
-//! control node, and loses it to one that comes.
+//! A worker's claims never override a control node, because its credential is less privileged. A worker
+//! cannot take the name of a control node, and loses its name to a control node that connects.
 //!
-//! The `table` has the links, `boots` remembers the latest life of each peer, and `rivals` are boots that want one name.
+//! `table` holds the links, `boots` remembers each peer's latest boot, and `contention` handles boots that
+//! claim the same name.
 
 mod boots;
 mod rivals;
@@ -33,16 +36,18 @@ pub(crate) use boots::is_made_up;
 pub(crate) use rivals::{Entrance, STRANGER_WAIT};
 pub(crate) use table::LinkTable;
 
-/// How many peers' links can be told of at the same time, at best: a node that a flood of workers dials has no one queue.
+/// The number of locks that serialize link-up notifications. They are sharded by peer name, so that a flood
+/// of connecting workers does not queue on one lock.
 const TELLERS: usize = 64;
 
-/// The table of links: a task that dials or accepts looks into it for a moment. Cheap to clone.
+/// The link table, shared by the tasks that dial and accept links. Each locks it only briefly. Cheap to
+/// clone.
 #[derive(Clone)]
 pub(crate) struct SharedLinks(Arc<Shared>);
 
 struct Shared {
     table: Mutex<LinkTable>,
-    /// A task that tells of a peer's link holds the lock that the peer's name leads to.
+    /// Locks that are held while listeners are notified of a link. The hash of the peer's name selects one.
     tellers: [AsyncMutex<()>; TELLERS],
     counts: LinkCounts,
 }
@@ -57,14 +62,14 @@ impl SharedLinks {
         self.0.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// What has become of links, dials and handshakes.
+    /// Returns the counters of lost links, dials and failed handshakes.
     pub(crate) fn counts(&self) -> &LinkCounts {
         &self.0.counts
     }
 
-    /// Tells every listener of a link, unless another one has taken its place. Of two links to one peer the one that stays is so
-    /// always told last: else a listener that was told of the other one after it would go on with that, and have none when it
-    /// closes. Says whether it was told.
+    /// Runs `notify` to announce a link to its listeners, unless the link has been replaced. Returns whether
+    /// it ran. Of two links to a peer, the surviving one is thus always announced last. Otherwise a listener
+    /// could switch to the replaced link, and have none when that closes.
     pub(crate) async fn tell_of(&self, link: &Link, tell: impl Future<Output = ()>) -> bool {
         let name = link.peer().boot.node.as_str();
         let teller = name.bytes().fold(0_usize, |sum, byte| sum.wrapping_mul(31).wrapping_add(byte.into()));
@@ -78,7 +83,8 @@ impl SharedLinks {
 }
 
 impl Admit for SharedLinks {
-    /// A newcomer whose name another boot has, or had a moment ago, is judged once it has a link: that takes time.
+    /// Admits a peer whose name another boot holds or recently held. Resolving that conflict takes time, so
+    /// it happens after the handshake.
     fn admit_introduced(&self, peer: &Boot, role: Role, says: &Introduction) -> Result<(), Refusal> {
         {
             let table = self.lock();
@@ -90,7 +96,8 @@ impl Admit for SharedLinks {
         self.admit(peer, role)
     }
 
-    /// A peer of which a later boot is known is an earlier one: it must not take its place.
+    /// Refuses a worker that has the name of a control node, and any boot that is older than a known boot of
+    /// the same peer.
     fn admit(&self, peer: &Boot, role: Role) -> Result<(), Refusal> {
         let table = self.lock();
         if role == Role::Worker && table.is_control(&peer.node) {
@@ -107,13 +114,13 @@ impl Admit for SharedLinks {
     }
 }
 
-/// How long a link goes on that another one to the same boot has replaced: what is under way on it ends in order, such as a
-/// transfer that began right after two nodes had dialled each other. Nothing new begins on it.
+/// How long a link stays open after a new link to the same boot replaces it. Work in flight can finish, such
+/// as a transfer that began just after two nodes dialled each other. New work uses the new link.
 const REPLACED_KEPT: Duration = Duration::from_secs(60);
 
-/// Closes a link that another one has replaced, once the work under way on it has had its time.
+/// Closes a replaced link, after a grace period for its work in flight.
 pub(crate) async fn retire(replaced: Link, by: Boot) {
-    // Of an earlier boot no process is left that could go on.
+    // The link of an earlier boot needs no grace, because its process is gone.
     if replaced.peer().boot == by && !replaced.is_closed() {
         let _ = timeout(REPLACED_KEPT, replaced.closed()).await;
     }

@@ -1,5 +1,5 @@
-//! Boots that want one name: which of them is asked for a sign of life, and which waits until the other has had time to come back. It does
-//! no I/O.
+//! Rules for boots that claim the same name: how long the holder is probed, and how long a refused boot stays
+//! blocked. Does no I/O.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,42 +8,48 @@ use phalanx_base::{Boot, Generation, NodeId};
 use phalanx_transport::{Introduction, Link};
 use tokio::time::Instant;
 
-/// How long the boot that has a name may take to give a sign of life when another one wants it.
+/// How long the holder of a name may take to respond to a liveness probe when an unrelated boot claims the
+/// name.
 pub(crate) const STRANGER_WAIT: Duration = Duration::from_secs(2);
 
-/// The same when the newcomer says that it follows that boot: mostly its process is dead. Not when a machine was copied while it ran.
+/// The probe timeout when the newcomer names the holder as its previous boot. The holder is then dead, unless
+/// a running machine was cloned.
 pub(super) const FOLLOWER_WAIT: Duration = Duration::from_millis(250);
 
-/// How long a boot that was refused is not let in after the other one was seen: longer than it rests.
+/// How long a refused boot stays blocked after the holder of its name was last confirmed. This is longer than
+/// the refused node's backoff.
 const HELD_AFTER_REFUSAL: Duration = Duration::from_secs(30);
 
-/// The same once the other one has lost its link here: it may dial anew, or be started again.
+/// How long a refused boot stays blocked after the holder of its name loses its link, so that the holder can
+/// reconnect or restart.
 pub(super) const HELD_AFTER_LOSS: Duration = Duration::from_secs(10);
 
-/// How many boots are held.
+/// The maximum number of blocked boots.
 const HELD_MAX: usize = 4_096;
 
-/// Whether a newcomer may come in.
+/// The link table's decision on whether a connecting peer may use its name.
 pub(crate) enum Entrance {
-    /// No other node has its name, as far as links show; or it says nothing of itself, and the later boot stays.
+    /// No linked node contests the name. This includes a peer without an introduction, for which the later
+    /// boot wins.
     Open,
-    /// Another boot has this link: it is to be asked for a sign of life, and may take so long.
+    /// Another boot holds the name on this link, and must be probed with this timeout.
     Asked(Link, Duration),
-    /// It was refused while another boot had its name, which is away only since a moment ago.
+    /// The peer was recently refused in favour of another boot, which has only just disconnected.
     Held,
-    /// It has the name of this control node.
+    /// The peer is a control node with this node's name.
     Myself,
 }
 
-/// A boot that claims a name, and what it says of itself.
+/// A boot that claims a name, with the introduction that it sent.
 #[derive(Clone, Copy)]
 pub(super) struct Claim<'a> {
     pub(super) boot: &'a Boot,
     pub(super) says: &'a Introduction,
 }
 
-/// How long the boot that has a name may take to answer when this newcomer comes. `None` where the numbers decide: between links of one
-/// boot, for a newcomer that says nothing, and for one that the present boot says it follows.
+/// Returns how long the holder of a name may take to respond to a probe when `newcomer` claims it. Returns
+/// `None` if generations alone decide: both are the same boot, the newcomer sent no introduction, or it is
+/// the holder's previous boot.
 pub(super) fn wait(newcomer: Claim<'_>, present: Claim<'_>) -> Option<Duration> {
     let Claim { boot, says } = newcomer;
     if boot == present.boot || says.is_empty() || present.says.previous == Some(boot.generation) {
@@ -53,19 +59,20 @@ pub(super) fn wait(newcomer: Claim<'_>, present: Claim<'_>) -> Option<Duration> 
     Some(if follows { FOLLOWER_WAIT } else { STRANGER_WAIT })
 }
 
-/// The boots that were refused since another one had their name, and until when they are not let in though that one is away.
+/// The boots that were refused because of a name conflict, each with the time until which it stays blocked
+/// even if the holder disconnects.
 #[derive(Default)]
 pub(super) struct Held(BTreeMap<NodeId, (Generation, Instant)>);
 
 impl Held {
-    /// Whether a boot was refused a moment ago, or the one that it follows.
+    /// Whether a peer's boot, or its previous boot, is blocked.
     pub(super) fn has(&self, now: Instant, peer: &Boot, says: &Introduction) -> bool {
         self.0.get(&peer.node).is_some_and(|(refused, until)| {
             now < *until && (*refused == peer.generation || says.previous == Some(*refused))
         })
     }
 
-    /// A boot is refused.
+    /// Blocks a boot that has just been refused.
     pub(super) fn add(&mut self, now: Instant, refused: &Boot) {
         if self.0.len() >= HELD_MAX {
             self.0.retain(|_, (_, until)| now < *until);
@@ -75,7 +82,8 @@ impl Held {
         }
     }
 
-    /// A boot has lost its link here.
+    /// Handles a peer's lost link. If another boot was refused in its favour, that one stays blocked for
+    /// [`BLOCK_AFTER_LOSS`].
     pub(super) fn handle_lost(&mut self, now: Instant, peer: &Boot) {
         if let Some((refused, until)) = self.0.get_mut(&peer.node)
             && *refused != peer.generation

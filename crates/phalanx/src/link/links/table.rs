@@ -1,4 +1,5 @@
-//! The links of a node, one a peer: which of two to the same peer stays, and whether a newcomer may come in.
+//! The table of a node's links, one per peer. It decides which of two links to a peer is kept, and whether a
+//! connecting peer may use its name.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,7 +13,7 @@ use super::boots::Boots;
 use super::rivals::{Claim, Entrance, Held, wait};
 use crate::runtime::environment::WallClock;
 
-/// The links of a node, one a peer.
+/// A node's links, at most one per peer.
 pub(crate) struct LinkTable {
     me: NodeId,
     links: BTreeMap<NodeId, Link>,
@@ -20,7 +21,7 @@ pub(crate) struct LinkTable {
     pub(super) held: Held,
 }
 
-/// What becomes of a new link.
+/// Whether a new link is kept or closed.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Choice {
     Take,
@@ -34,22 +35,23 @@ impl LinkTable {
         Self { me, links: BTreeMap::new(), boots, held: Held::default() }
     }
 
-    /// Most control nodes agree on a time that is so far ahead of this node's clock.
+    /// Sets how far the majority of the control nodes' clocks is ahead of this node's clock.
     pub(crate) fn set_time_ahead(&mut self, time_ahead_ms: i64) {
         self.boots.set_time_ahead(time_ahead_ms);
     }
 
-    /// Whether a generation is believed: a worker may claim any.
+    /// Whether a peer's generation can be trusted. A worker can claim any, so its generation must not be far
+    /// in the future.
     pub(crate) fn is_believed(&self, generation: Generation, role: Role) -> bool {
         self.boots.is_believed(generation, role)
     }
 
-    /// From now on earlier boots of this peer are refused, also when it is gone.
+    /// Remembers a boot, so that earlier boots of the peer are refused even after it disconnects.
     pub(crate) fn remember(&mut self, boot: &Boot, role: Role) {
         self.boots.remember(boot, role);
     }
 
-    /// The link of another boot of a name that a newcomer wants, and how long that may take to answer.
+    /// Returns the link of another boot that holds the name of `peer`, and the timeout for probing it.
     fn rival(&self, peer: &Boot, role: Role, says: &Introduction) -> Option<(&Link, Duration)> {
         let present = self.links.get(&peer.node).filter(|link| !link.is_closed())?;
         let has_role = present.peer().role == role;
@@ -62,7 +64,7 @@ impl LinkTable {
         self.rival(peer, role, says).is_some() || self.held.has(now, peer, says)
     }
 
-    /// Whether the peer of a new link may come in.
+    /// Decides whether the peer of a new link may use its name.
     pub(crate) fn entrance(&self, now: Instant, link: &Link) -> Entrance {
         let peer = link.peer();
         if peer.role == Role::Control && peer.boot.node == self.me {
@@ -77,8 +79,8 @@ impl LinkTable {
         }
     }
 
-    /// A boot was refused, here or by another control node, since another one that lives has its name. Not where it is the one that has
-    /// the name here: two control nodes of one name refuse each other.
+    /// Blocks a boot that this or another control node refused because a live node has its name. Does nothing
+    /// if that boot holds the name here, because two control nodes with the same name refuse each other.
     pub(crate) fn hold(&mut self, now: Instant, refused: &Boot) {
         let present = self.links.get(&refused.node).filter(|link| !link.is_closed());
         if present.is_none_or(|link| link.peer().boot != *refused) {
@@ -98,33 +100,33 @@ impl LinkTable {
         self.links.values().any(|link| !link.is_closed())
     }
 
-    /// Whether a control node has this name, as far as links show.
+    /// Whether `name` belongs to this node or to a linked control node.
     pub(super) fn is_control(&self, name: &NodeId) -> bool {
         let is_control = |link: &Link| link.peer().role == Role::Control && !link.is_closed();
         *name == self.me || self.links.get(name).is_some_and(is_control)
     }
 
-    /// The latest boot of a peer that is known to have had this role.
+    /// Returns the latest known plausible generation of a peer in this role.
     pub(super) fn generation(&self, peer: &NodeId, role: Role) -> Option<Generation> {
         let linked = self.links.get(peer).map(Link::peer).filter(|peer| peer.role == role);
         let linked = linked.map(|peer| peer.boot.generation);
         linked.filter(|generation| self.is_believed(*generation, role)).max(self.boots.latest(peer, role))
     }
 
-    /// Whether the peer of a new link is an earlier boot of a control node than one that is known. The others would never take it in: it has
-    /// to begin anew, as it hears when it dials.
+    /// Whether the peer of a new link is a control node of which a later boot is known. The cluster would
+    /// never admit it, so it must restart, which it learns when it dials.
     pub(crate) fn is_stale(&self, link: &Link) -> bool {
         let peer = link.peer();
         let known = self.generation(&peer.boot.node, peer.role);
         peer.role == Role::Control && known.is_some_and(|known| known > peer.boot.generation)
     }
 
-    /// Takes a link, unless a better one to the same peer is there. Returns the link that it replaces, to [`retire`](super::retire); or the new
-    /// link itself, to be closed.
+    /// Inserts a link, unless a preferred one to the same peer exists. Returns the replaced link, which the
+    /// caller must [`retire`](super::retire), or as an error the new link, which the caller must close.
     pub(crate) fn insert(&mut self, link: Link) -> Result<Option<Link>, Link> {
         let peer = link.peer();
         let choice = match self.links.get(&peer.boot.node).filter(|present| !present.is_closed()) {
-            // A peer that this node dialled was not asked before.
+            // A peer that this node dialled has not been through the admission check.
             _ if peer.role == Role::Worker && peer.boot.node == self.me => Choice::Refuse,
             None => Choice::Take,
             Some(present) if present.peer().role != peer.role => {
@@ -147,7 +149,8 @@ impl LinkTable {
         match choice {
             Choice::Take => {
                 let (boot, role) = (peer.boot.clone(), peer.role);
-                // One that says more of itself is remembered once it was hosted: until then it may be a copy.
+                // A worker that sent an introduction is remembered only after it was hosted, because until
+                // then it may be a clone.
                 if role == Role::Control || link.introduction().is_empty() {
                     self.remember(&boot, role);
                 }
@@ -157,7 +160,7 @@ impl LinkTable {
         }
     }
 
-    /// Whether this is the link that its peer has here.
+    /// Whether `link` is the table's current link to its peer.
     pub(super) fn is_current(&self, link: &Link) -> bool {
         self.links.get(&link.peer().boot.node).is_some_and(|present| present.id() == link.id())
     }
@@ -170,7 +173,7 @@ impl LinkTable {
         }
     }
 
-    /// Which of two links to the same peer stays: boots first, then who dialled.
+    /// Decides which of two links to the same peer is kept: first by generation, then by which end dialled.
     pub(super) fn choose(&self, present: &Peer, new: &Peer) -> Choice {
         if new.boot.generation != present.boot.generation {
             return if new.boot.generation > present.boot.generation { Choice::Take } else { Choice::Refuse };
@@ -178,7 +181,7 @@ impl LinkTable {
         if present.dialled == new.dialled {
             return Choice::Refuse;
         }
-        // The lower id's dial stays.
+        // The link that the node with the lower ID dialled is kept.
         if new.dialled == (self.me < new.boot.node) { Choice::Take } else { Choice::Refuse }
     }
 }

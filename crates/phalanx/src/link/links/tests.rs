@@ -1,4 +1,4 @@
-//! Links, and boots that want the place of another one.
+//! Tests of the link table and of name conflicts between boots.
 
 use phalanx_base::{Generation, NodeId};
 use phalanx_transport::Peer;
@@ -13,7 +13,7 @@ fn boot(name: &str, generation: u64) -> Boot {
     Boot { node: NodeId::new(name).unwrap(), generation: Generation::from_u64(generation) }
 }
 
-/// What the clock shows in these tests: the generations of `boot` are far in the past.
+/// The fixed time in these tests. The generations that `boot` creates are far in the past.
 const NOW_MS: u64 = 1_700_000_000_000;
 
 struct Noon;
@@ -51,15 +51,19 @@ fn a_boot_replaces_the_one_that_it_follows_and_asks_after_any_other() {
         assert_eq!(
             wait_of((&first, previous), (&second, Some(3))),
             Some(STRANGER_WAIT),
-            "also an earlier one"
+            "the holder is probed even if the newcomer is an earlier boot"
         );
     }
-    assert_eq!(wait_of((&first, None), (&second, Some(5))), None, "an earlier life of the present boot");
+    assert_eq!(
+        wait_of((&first, None), (&second, Some(5))),
+        None,
+        "the newcomer is the holder's previous boot"
+    );
     assert_eq!(wait_of((&first, None), (&first, None)), None, "a second link of one boot");
     assert_eq!(
         wait(claim(&second, &silent), claim(&first, &says(None))),
         None,
-        "an earlier version says nothing"
+        "an older version sends no introduction"
     );
     assert_eq!(wait(claim(&second, &says(None)), claim(&first, &silent)), Some(STRANGER_WAIT));
 }
@@ -75,16 +79,20 @@ async fn who_was_refused_waits_until_the_other_has_had_time_to_come_back() {
     links.lock().remove(&present);
     let entrance = |link| links.lock().entrance(Instant::now(), link);
     assert!(matches!(entrance(&copy), Entrance::Held));
-    assert_eq!(links.admit_introduced(&copy.peer().boot, Role::Worker, &says(None)), Ok(()), "it hears why");
+    assert_eq!(
+        links.admit_introduced(&copy.peer().boot, Role::Worker, &says(None)),
+        Ok(()),
+        "the handshake succeeds so that the clone can learn the reason"
+    );
     let (next, _end) = link_of(boot("w", 7), Role::Worker, false);
-    assert!(matches!(entrance(&next), Entrance::Open), "any other boot is welcome");
+    assert!(matches!(entrance(&next), Entrance::Open), "an unrelated boot is admitted");
     let is_held = |previous| links.lock().held.has(Instant::now(), &next.peer().boot, &says(previous));
-    assert!(is_held(Some(9)) && !is_held(Some(5)), "but not the next life of the copy");
+    assert!(is_held(Some(9)) && !is_held(Some(5)), "the clone's next boot is blocked too");
     tokio::time::advance(HELD_AFTER_LOSS).await;
     assert!(matches!(entrance(&copy), Entrance::Open));
 }
 
-/// One that has lost its disk, and whose clock is behind.
+/// This happens to a control node that has lost its disk and whose clock is behind.
 #[tokio::test]
 async fn an_earlier_boot_of_a_control_node_has_to_begin_anew() {
     let links = SharedLinks::new(table("a"));
@@ -105,7 +113,10 @@ async fn who_has_a_name_here_keeps_it_though_its_copy_has_refused_it() {
     present.close(CloseReason::Dropped);
     links.lock().remove(&present);
     let (next, _end) = link("b", false);
-    assert!(matches!(links.lock().entrance(Instant::now(), &next), Entrance::Open), "it comes back");
+    assert!(
+        matches!(links.lock().entrance(Instant::now(), &next), Entrance::Open),
+        "the holder can reconnect"
+    );
 }
 
 #[test]
@@ -118,7 +129,7 @@ fn a_number_that_is_made_up_counts_for_nothing() {
     links.lock().remember(&boot("v", u64::MAX), Role::Worker);
     assert_eq!(links.admit(&boot("w", 9), Role::Worker), Err(Refusal::Stale { known: day(1).generation }));
     assert_eq!(links.admit(&boot("v", 9), Role::Worker), Ok(()));
-    // Where this node's clock is behind, the others' counts.
+    // If this node's clock is behind, the majority's time is used.
     links.lock().set_time_ahead(AHEAD_MAX_MS as i64);
     links.lock().remember(&day(2), Role::Worker);
     assert_eq!(links.admit(&day(1), Role::Worker), Err(Refusal::Stale { known: day(2).generation }));
@@ -131,14 +142,15 @@ fn peer(boot: Boot, dialled: bool) -> Peer {
 #[test]
 fn both_ends_keep_the_same_of_two_links() {
     let (a, b) = (table("a"), table("b"));
-    // Each end in each order: the link that `a` dialled stays.
+    // At either end and in either order, the link that `a` dialled is kept.
     assert_eq!(a.choose(&peer(boot("b", 1), true), &peer(boot("b", 1), false)), Choice::Refuse);
     assert_eq!(a.choose(&peer(boot("b", 1), false), &peer(boot("b", 1), true)), Choice::Take);
     assert_eq!(b.choose(&peer(boot("a", 1), false), &peer(boot("a", 1), true)), Choice::Refuse);
     assert_eq!(b.choose(&peer(boot("a", 1), true), &peer(boot("a", 1), false)), Choice::Take);
 }
 
-/// A link to a peer, in memory; its other end is kept for as long.
+/// Returns both ends of an in-memory link to a control node. The link stays open while the second end is
+/// held.
 fn link(to: &str, dialled: bool) -> (Link, Link) {
     link_of(boot(to, 1), Role::Control, dialled)
 }
@@ -156,13 +168,13 @@ async fn a_worker_does_nothing_to_a_control_node_of_its_name() {
     let greatest = boot("b", u64::MAX);
     assert_eq!(links.admit(&greatest, Role::Worker), Err(Refusal::NameTaken));
     assert_eq!(links.admit(&boot("a", u64::MAX), Role::Worker), Err(Refusal::NameTaken));
-    // Admitted while the control node had no link, and taken in after that one's.
+    // The worker passed the handshake while the control node had no link, and is inserted after it.
     let (worker, _worker_end) = link_of(greatest.clone(), Role::Worker, false);
     assert!(links.lock().insert(worker.clone()).is_err());
     assert!(links.lock().is_current(&control));
 
     let (myself, _end) = link_of(boot("a", u64::MAX), Role::Worker, true);
-    assert!(links.lock().insert(myself).is_err(), "it was dialled, and takes this node's own name");
+    assert!(links.lock().insert(myself).is_err(), "a dialled worker with this node's name is refused");
 
     links.lock().remove(&control);
     assert_eq!(links.admit(&greatest, Role::Worker), Ok(()));
@@ -170,7 +182,7 @@ async fn a_worker_does_nothing_to_a_control_node_of_its_name() {
     assert_eq!(links.admit(&boot("b", 2), Role::Control), Ok(()));
     assert!(
         matches!(links.lock().insert(link("b", false).0), Ok(Some(_))),
-        "the control node takes its name"
+        "the control node displaces the worker"
     );
 }
 
@@ -187,13 +199,13 @@ async fn the_link_that_stays_is_told_last_whoever_was_quicker() {
         note("first");
     });
     let tell_second = async {
-        // It takes the place of the first one while that is being told, and waits for its turn.
+        // The second link replaces the first during its notification, and waits for the lock.
         assert!(matches!(links.lock().insert(second.clone()), Ok(Some(_))));
         let told = links.tell_of(&second, async { note("second") });
         tokio::join!(told, async { go_on.send(()).unwrap() }).0
     };
     assert_eq!(tokio::join!(tell_first, tell_second), (true, true));
-    assert!(!links.tell_of(&first, async { note("first again") }).await, "it has been replaced");
+    assert!(!links.tell_of(&first, async { note("first again") }).await, "a replaced link is not announced");
     assert_eq!(*told.lock().unwrap(), ["first", "second"]);
 }
 
@@ -205,10 +217,10 @@ async fn what_is_under_way_on_a_link_that_is_replaced_may_end() {
     assert!(!first.is_closed());
     retiring.await;
     assert!(first_end.is_closed());
-    // A later boot of the peer has nothing under way on it.
+    // A link that a later boot of the peer replaces is closed at once.
     retire(second.clone(), boot("b", 2)).await;
     assert!(second.is_closed());
-    // And where the peer was quicker there is nothing to wait for.
+    // A link that is already closed needs no grace period either.
     retire(first, boot("b", 1)).await;
 }
 

@@ -1,10 +1,10 @@
-//! News: what a control node tells every node, over the links that there are.
+//! News: best-effort broadcasts from a control node to every node, over the existing links.
 //!
-//! Each control node passes on what is new to it, so that news get around a cut between two of them; a worker only listens.
-//! Nothing is kept for who is not there: a node that comes later does not hear it, and what a slow peer has no room for is
-//! dropped. What must arrive belongs into a request.
+//! Each control node relays news that it has not seen before, so that it gets around a broken link between
+//! two of them. Workers only receive it. Nothing is stored for nodes that connect later, and news for a slow
+//! peer is dropped when its queue is full. Use a request for anything that must arrive.
 //!
-//! The `relay` decides what is new, and to whom it goes on; here it is sent and heard.
+//! `relay` detects duplicates and picks the recipients. This file does the sending and receiving.
 
 mod relay;
 
@@ -24,29 +24,30 @@ use crate::event::event_log::EventLog;
 use crate::event::events::ClusterEvent;
 use relay::Relay;
 
-/// How many news wait for one peer: a burst, not a backlog.
+/// The capacity of the news queue to one peer. It absorbs a burst, but not a backlog.
 const WAITING_MAX: usize = 64;
 
-/// Why something was not published. No node has heard of it.
+/// An error from [`Control::publish`](crate::Control::publish). No node has received the message.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PublishError {
     /// The name is empty or too long.
-    #[error("a name of {bytes} bytes: give it 1 to {NEWS_NAME_BYTES_MAX}")]
+    #[error("the name has {bytes} bytes, but must have 1 to {NEWS_NAME_BYTES_MAX}")]
     Name {
-        /// Its length.
+        /// The length of the name in bytes.
         bytes: usize,
     },
     /// The payload is too long.
     #[error(
-        "{bytes} bytes are more than the {NEWS_BYTES_MAX} that go to every node: send a transfer to those who need it"
+        "the payload has {bytes} bytes, but the broadcast limit is {NEWS_BYTES_MAX}: send a transfer to \
+         the nodes that need it"
     )]
     TooLarge {
-        /// Its length.
+        /// The length of the payload in bytes.
         bytes: usize,
     },
 }
 
-/// The news of a node. Cheap to clone.
+/// Publishes, receives and relays a node's news. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct News(Arc<Inner>);
 
@@ -55,18 +56,18 @@ struct Inner {
     links: SharedLinks,
     namesakes: Namesakes,
     state: Mutex<State>,
-    /// Where wishes that a worker be forgotten go.
+    /// The queue of received requests to forget a worker.
     forget: mpsc::Sender<NodeId>,
 }
 
 struct State {
     relay: Relay,
-    /// What waits for each peer.
+    /// The queue of outgoing news for each link.
     waiting: BTreeMap<LinkNumber, mpsc::Sender<Bytes>>,
 }
 
 impl News {
-    /// The news of a node, and where the wishes come out that workers be forgotten.
+    /// Creates the news handle, and the receiver of requests to forget a worker.
     pub(crate) fn new(
         me: Boot,
         role: Role,
@@ -83,7 +84,7 @@ impl News {
         self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A link is up. Returns the work of sending to it, which ends with the link.
+    /// Registers a new link. Returns the future that sends news over it, which ends with the link.
     pub(crate) fn link_up(&self, carrier: Arc<dyn Carrier>) -> impl Future<Output = ()> + Send + 'static {
         let (waiting, queue) = mpsc::channel(WAITING_MAX);
         let mut state = self.state();
@@ -99,7 +100,7 @@ impl News {
         state.waiting.remove(&link);
     }
 
-    /// Publishes something of the user's own.
+    /// Broadcasts an application-defined message to every node.
     pub(crate) fn publish(&self, name: &str, payload: Bytes) -> Result<(), PublishError> {
         if !(1..=NEWS_NAME_BYTES_MAX).contains(&name.len()) {
             return Err(PublishError::Name { bytes: name.len() });
@@ -111,7 +112,7 @@ impl News {
         Ok(())
     }
 
-    /// Tells every control node that a worker will not come back.
+    /// Broadcasts a request to forget a worker to every control node.
     pub(crate) fn forget(&self, worker: NodeId) {
         self.tell(Content::Forget { worker });
     }
@@ -121,7 +122,7 @@ impl News {
         self.hear(published, None);
     }
 
-    /// Takes in what is new, and passes it on to every node but the one that it comes from.
+    /// Handles news that has not been seen before, and relays it over every link except the one it came from.
     fn hear(&self, published: Published, from: Option<LinkNumber>) {
         {
             let mut state = self.state();
@@ -130,7 +131,7 @@ impl News {
             for link in peers {
                 let waiting = state.waiting.get(&link);
                 if waiting.is_some_and(|waiting| waiting.try_send(frame.clone()).is_err()) {
-                    tracing::debug!(?link, "a peer that does not read misses a piece of news");
+                    tracing::debug!(?link, "dropping news because the peer's queue is full");
                 }
             }
         }
@@ -141,12 +142,13 @@ impl News {
                 }
                 self.0.log.push(ClusterEvent::User { from: published.origin.node, name, payload });
             }
-            // A wish that finds no room is repeated by the person whose it is.
+            // If the queue is full, the request is dropped and the operator has to repeat it.
             Content::Forget { worker } => drop(self.0.forget.try_send(worker)),
         }
     }
 
-    /// Two nodes have one name, and one of them was refused. That concerns control nodes, which may meet it too, and the other one.
+    /// Handles news that a boot was refused because of a name conflict. This concerns control nodes, which
+    /// that boot may dial too, and nodes with that name.
     fn hear_of_namesakes(&self, refused: &Boot, who: &[u8]) {
         let is_concerned = self.state().relay.is_concerned_by(refused);
         if is_concerned {
@@ -155,7 +157,7 @@ impl News {
         }
     }
 
-    /// Reads what a control node tells, until the stream ends.
+    /// Reads news from a control node's stream until the stream ends.
     pub(crate) async fn read(self, from: LinkNumber, mut stream: Stream) {
         while let Ok(Some(frame)) = stream.source.next().await {
             match Published::from_frame(&frame) {

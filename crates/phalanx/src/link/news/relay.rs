@@ -1,4 +1,4 @@
-//! Which news are new to a node, and to whom it passes them on. It does no I/O.
+//! Detects duplicate news, and picks the links to relay it over. Does no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,20 +6,20 @@ use phalanx_base::{Boot, Generation, NodeId, Role};
 use phalanx_jobs::LinkNumber;
 use phalanx_jobs::wire::{News, Published};
 
-/// How many of the last numbers of one control node are remembered, to know what comes twice by two ways.
+/// How many of each origin's latest news numbers are remembered, to detect news that arrives by two routes.
 const SEEN_MAX: usize = 1_024;
 
-/// Of how many control nodes: twice as many as a cluster has.
+/// The maximum number of tracked origins: twice as many control nodes as a cluster can have.
 const ORIGINS_MAX: usize = 256;
 
-/// What a node does with news.
+/// The state machine that numbers, deduplicates and routes a node's news.
 pub(super) struct Relay {
     me: Boot,
-    /// Whether this node passes on what it hears.
+    /// Whether this node relays news. Only control nodes do.
     relays: bool,
     peers: BTreeMap<LinkNumber, Role>,
     seen: Seen,
-    /// The number of its own last piece of news.
+    /// The number of the last news that this node published.
     number: u64,
 }
 
@@ -37,13 +37,14 @@ impl Relay {
         self.peers.remove(&link);
     }
 
-    /// Gives news of this node's own their number. They go out as those of others do.
+    /// Assigns the next number to this node's own news. The caller then handles it like received news.
     pub(super) fn publish(&mut self, news: News) -> Published {
         self.number += 1;
         Published { origin: self.me.clone(), number: self.number, news }
     }
 
-    /// The links over which news go on: all but the one that they come from. `None` where the node has heard them before.
+    /// Returns the links to relay the news over, which exclude `from`. Returns `None` if the news is a
+    /// duplicate.
     pub(super) fn handle_news(
         &mut self,
         published: &Published,
@@ -59,22 +60,23 @@ impl Relay {
         Some(peers.map(|(link, _)| *link).collect())
     }
 
-    /// Whether it matters to this node that a boot was refused since another node has its name.
+    /// Whether this node needs to know that a boot was refused because of a name conflict.
     pub(super) fn is_concerned_by(&self, refused: &Boot) -> bool {
         self.relays || self.me.node == refused.node
     }
 }
 
-/// What was heard already.
+/// The latest generation of each origin, and the numbers of its news that were received.
 #[derive(Default)]
 struct Seen(BTreeMap<NodeId, (Generation, BTreeSet<u64>)>);
 
 impl Seen {
-    /// Whether this is heard for the first time. Of earlier boots nothing is new, and nothing below the numbers that are
-    /// remembered.
+    /// Records a news number, and returns whether it is new. News from an earlier boot, or older than all
+    /// remembered numbers, is never new.
     fn is_new(&mut self, origin: &Boot, number: u64) -> bool {
         if !self.0.contains_key(&origin.node) && self.0.len() >= ORIGINS_MAX {
-            // It is not known which node has been silent for longest; any will do, since a repeat does little harm.
+            // The least recently active origin is not tracked. Evicting any is fine, because a duplicate does
+            // little harm.
             self.0.pop_first();
         }
         let (generation, numbers) =
@@ -107,7 +109,7 @@ mod tests {
             generation: Generation::from_u64(generation),
         };
         let mut seen = Seen::default();
-        assert!(seen.is_new(&boot(1), 2) && seen.is_new(&boot(1), 1), "in any order");
+        assert!(seen.is_new(&boot(1), 2) && seen.is_new(&boot(1), 1), "news may arrive out of order");
         assert!(!seen.is_new(&boot(1), 2));
         assert!(seen.is_new(&boot(2), 1));
         assert!(!seen.is_new(&boot(1), 3));
@@ -137,11 +139,15 @@ mod tests {
         let mut control = relay(Role::Control);
         let own = control.publish(user());
         assert_eq!(control.handle_news(&own, None), Some(vec![first, second, worker]));
-        assert_eq!(control.handle_news(&own, Some(first)), None, "it comes back");
+        assert_eq!(control.handle_news(&own, Some(first)), None, "news that comes back is a duplicate");
         let mut other = Relay::new(boot("b"), Role::Control);
         assert_eq!(control.handle_news(&other.publish(user()), Some(first)), Some(vec![second, worker]));
         let wish = other.publish(News::Forget { worker: boot("w").node });
-        assert_eq!(control.handle_news(&wish, Some(first)), Some(vec![second]), "workers have no part in it");
+        assert_eq!(
+            control.handle_news(&wish, Some(first)),
+            Some(vec![second]),
+            "requests to forget a worker do not go to workers"
+        );
         control.handle_link_lost(second);
         assert_eq!(control.handle_news(&other.publish(user()), Some(first)), Some(vec![worker]));
         assert_eq!(relay(Role::Worker).handle_news(&own, Some(first)), Some(Vec::new()));

@@ -1,4 +1,4 @@
-//! Tells the people who run a control node of [mistakes](super::mistakes) that last.
+//! Reports persistent [address problems](super::problems) to operators, in the log and as notices.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,20 +10,20 @@ use super::mistakes::Mistake;
 use crate::runtime::environment::WallClock;
 use crate::runtime::notice::{Notice, NoticeBoard};
 
-/// How long a mistake lasts before people are told: nodes that have just met find out where they are, and one that was replaced
-/// takes a moment to be down.
+/// How long a problem must last before it is reported. Nodes that have just met need time to detect their
+/// addresses, and a replaced node takes a moment to be declared down.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// How many mistakes become notices; the log names all.
+/// The maximum number of problems that are shown as notices. All are logged.
 const SHOWN_MAX: usize = 8;
 
-/// Keeps the node's notices of mistakes true, and says each in the log once while it lasts.
+/// Keeps the node's notices about address problems up to date, and logs each problem once.
 pub(super) struct Complaints {
     notices: NoticeBoard,
     wall_clock: Arc<dyn WallClock>,
-    /// Since when each mistake is made.
+    /// When each current problem was first seen.
     since: BTreeMap<Mistake, Instant>,
-    /// What people are told, and since when.
+    /// The message of each reported problem, and when it was first reported, in Unix milliseconds.
     told: BTreeMap<Mistake, (String, u64)>,
 }
 
@@ -32,7 +32,7 @@ impl Complaints {
         Self { notices, wall_clock, since: BTreeMap::new(), told: BTreeMap::new() }
     }
 
-    /// These mistakes are made now, each with the words for it.
+    /// Updates the notices from the current problems, each of which comes with its message.
     pub(super) fn look(&mut self, found: BTreeMap<Mistake, String>) {
         let now = Instant::now();
         self.since.retain(|mistake, _| found.contains_key(mistake));
@@ -53,7 +53,7 @@ impl Complaints {
             return;
         }
         if self.told.is_empty() {
-            tracing::info!("the control nodes tell good addresses of themselves again");
+            tracing::info!("the control nodes' advertised addresses are valid again");
         }
         let notice = |(words, since_unix_ms): &(String, u64)| Notice::WrongAddress {
             since_unix_ms: *since_unix_ms,
@@ -79,7 +79,7 @@ mod tests {
         let mistake =
             |node: &str| (Mistake::Loopback(NodeId::new(node).unwrap()), format!("{node} is wrong"));
         complaints.look([mistake("a")].into());
-        assert!(told().is_empty(), "the nodes have just met");
+        assert!(told().is_empty(), "a new problem is not reported yet");
         tokio::time::advance(PATIENCE / 2).await;
         complaints.look([mistake("a"), mistake("b")].into());
         tokio::time::advance(PATIENCE / 2).await;
@@ -93,6 +93,6 @@ mod tests {
         complaints.look(BTreeMap::new());
         assert!(told().is_empty());
         complaints.look([mistake("b")].into());
-        assert!(told().is_empty(), "it begins anew");
+        assert!(told().is_empty(), "the delay restarts when a problem recurs");
     }
 }

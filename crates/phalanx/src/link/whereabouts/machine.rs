@@ -1,25 +1,26 @@
-//! The addresses of this machine, as its kernel knows them. Nothing is sent to find them out.
+//! Queries the kernel for this machine's addresses, without sending any packets.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
-/// Addresses of the blocks that are reserved for documentation (RFC 5737, RFC 3849): connecting a UDP socket only chooses a route.
+/// Addresses from the documentation ranges (RFC 5737, RFC 3849), for finding the default route. Connecting a
+/// UDP socket only selects a route.
 const ANYWHERE: [IpAddr; 2] =
     [IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1))];
 
-/// Any port: nothing is sent there.
+/// An arbitrary port for route lookups. Nothing is sent to it.
 const PORT: u16 = 9;
 
-/// At which addresses a machine can be reached, at one moment.
+/// A snapshot of the addresses at which this machine can be reached.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Machine {
     own: BTreeSet<IpAddr>,
-    /// Of each family the one from which it would send to the internet, or else its first.
+    /// The default address of each IP family: the source address of the default route, or else the first one.
     pub(super) usual: Vec<IpAddr>,
 }
 
 impl Machine {
-    /// This machine now, for a socket that is bound to this address.
+    /// Reads the machine's current addresses, for a socket that is bound to `local`.
     pub(super) fn look(local: IpAddr) -> Self {
         if !local.is_unspecified() {
             return Self::new([local], [local]);
@@ -41,26 +42,27 @@ impl Machine {
         Self { own: own.into_iter().collect(), usual: usual.into_iter().collect() }
     }
 
-    /// From where it sends to a peer.
+    /// Returns the address from which the machine sends to `peer`, and records it as one of its own.
     pub(super) fn source(&mut self, peer: SocketAddr) -> Option<IpAddr> {
         let ip = source(peer).filter(is_known_elsewhere)?;
         self.own.insert(ip);
         Some(ip)
     }
 
-    /// Whether it has this address.
+    /// Whether `ip` is a loopback address or another address of this machine.
     pub(super) fn has(&self, ip: IpAddr) -> bool {
         ip.is_loopback() || self.own.contains(&ip)
     }
 }
 
-/// Whether an address means the same on another machine.
+/// Whether an address means the same on other machines, unlike a loopback, unspecified, multicast or IPv6
+/// link-local one.
 pub(super) fn is_known_elsewhere(ip: &IpAddr) -> bool {
     let is_of_one_link = matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local());
     !(ip.is_loopback() || ip.is_unspecified() || ip.is_multicast() || is_of_one_link)
 }
 
-/// From where this machine would send to an address.
+/// Returns the source address that the kernel would use to send to `to`.
 fn source(to: SocketAddr) -> Option<IpAddr> {
     let any: IpAddr = if to.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
     let socket = UdpSocket::bind((any, 0)).ok()?;
@@ -68,8 +70,8 @@ fn source(to: SocketAddr) -> Option<IpAddr> {
     Some(socket.local_addr().ok()?.ip())
 }
 
-/// The addresses of all interfaces that are up: those with a cable first, then in the kernel's order, in which the machine's own come
-/// before those of its containers.
+/// Returns the addresses of all interfaces that are up, those with a carrier first. Otherwise the kernel's
+/// order is kept, which has the machine's own interfaces before those of containers.
 #[cfg(target_os = "linux")]
 fn interfaces() -> Vec<IpAddr> {
     use nix::net::if_::InterfaceFlags;
@@ -89,7 +91,7 @@ fn interfaces() -> Vec<IpAddr> {
     found.into_iter().map(|(_, ip)| ip).collect()
 }
 
-/// Elsewhere only the routes are asked.
+/// Returns no addresses. On systems other than Linux, only route lookups are used.
 #[cfg(not(target_os = "linux"))]
 fn interfaces() -> Vec<IpAddr> {
     Vec::new()

@@ -1,16 +1,16 @@
-//! Addresses that control nodes tell of themselves and that lead the others astray.
+//! Finds advertised addresses at which the other control nodes cannot reach a node.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use phalanx_base::{Address, AddressList, Host, NodeId};
 
-/// How many names a text lists.
+/// The maximum number of node names in one message.
 const NAMES_MAX: usize = 8;
 
-/// What people can do.
-const ADVICE: &str = "--advertise HOST:PORT (\"advertise\" in a configuration or a program)";
+/// The option that fixes an address problem, as quoted in messages.
+const ADVICE: &str = "--advertise HOST:PORT (\"advertise\" in a configuration file or builder)";
 
-/// A control node that is alive, as another one knows it.
+/// The addresses that a live control node advertises, and where it is relative to this node.
 #[derive(Debug, Clone)]
 pub(super) struct Told {
     pub(super) node: NodeId,
@@ -18,27 +18,28 @@ pub(super) struct Told {
     pub(super) place: Place,
 }
 
-/// Where a control node is for the one that looks.
+/// Where a control node is relative to this one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Place {
-    /// It is that one.
+    /// The control node is this node.
     Here,
-    /// On the same machine, as far as is known.
+    /// The control node is on this machine, as far as is known.
     SameMachine,
-    /// On another machine, or out of reach although it is well.
+    /// The control node is on another machine, or is alive but has no link to this node.
     Away,
 }
 
-/// Something wrong with an address. It is one mistake for as long as it has the same cause, even if other nodes make it too.
+/// A problem with an advertised address. It is identified by its cause, so it stays the same problem if more
+/// nodes come to share it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Mistake {
-    /// This node tells others nothing but an address of the loopback.
+    /// The node advertises only loopback addresses, although a peer is on another machine.
     Loopback(NodeId),
-    /// Several nodes tell this address, and one of them has no other.
+    /// Several nodes advertise this address, and at least one of them has no unique address.
     Shared(Host, u16),
 }
 
-/// What is wrong, and the words for it.
+/// Returns the problems with the addresses of `members`, each with a message for operators.
 pub(super) fn find(members: &[Told]) -> BTreeMap<Mistake, String> {
     let mut found = BTreeMap::new();
     for told in members {
@@ -47,7 +48,8 @@ pub(super) fn find(members: &[Told]) -> BTreeMap<Mistake, String> {
         {
             let node = &told.node;
             let words = format!(
-                "{node} says that it is at {first}, where {hearer} finds only itself: start {node} with {ADVICE}"
+                "{node} advertises the loopback address {first}, which {hearer} cannot reach from its \
+                 machine: start {node} with {ADVICE}"
             );
             found.insert(Mistake::Loopback(node.clone()), words);
         }
@@ -56,7 +58,7 @@ pub(super) fn find(members: &[Told]) -> BTreeMap<Mistake, String> {
     found
 }
 
-/// Who is on another machine than a node.
+/// Returns a node that is known to be on another machine than the advertising one.
 fn hearer<'a>(told: &Told, members: &'a [Told]) -> Option<&'a NodeId> {
     let is_hearer = |other: &&Told| match told.place {
         Place::Here => other.place == Place::Away,
@@ -66,7 +68,7 @@ fn hearer<'a>(told: &Told, members: &'a [Told]) -> Option<&'a NodeId> {
     members.iter().find(is_hearer).map(|hearer| &hearer.node)
 }
 
-/// The addresses that several nodes tell, of whom one tells nothing of its own.
+/// Finds the addresses that several nodes advertise, where one of those nodes has no unique address.
 fn shared(members: &[Told]) -> BTreeMap<Mistake, String> {
     let mut tellers: BTreeMap<(&Host, u16), BTreeSet<&NodeId>> = BTreeMap::new();
     for told in members {
@@ -78,12 +80,13 @@ fn shared(members: &[Told]) -> BTreeMap<Mistake, String> {
     for told in members {
         let places = || told.addresses.iter().map(|address| (address.host(), address.port()));
         let Some((host, port)) = places().next() else { continue };
-        // Those of the loopback have no tellers here.
+        // Loopback addresses are not in `advertisers`, so they never count as shared.
         if places().all(|place| tellers.get(&place).is_some_and(|tellers| tellers.len() > 1)) {
             let address = Address::new(host.clone(), port);
             let nodes = listed(&tellers[&(host, port)]);
             let words = format!(
-                "{nodes} say that they are at {address}, where at most one of them is: start each with its own {ADVICE}"
+                "{nodes} advertise the same address {address}, which can reach at most one of them: \
+                 start each with its own {ADVICE}"
             );
             found.insert(Mistake::Shared(host.clone(), port), words);
         }
@@ -125,14 +128,14 @@ mod tests {
         let look = |addresses, place| words(&[me.clone(), told("b", addresses, place)]);
         for address in ["127.0.0.1:7000", "[::1]:7000", "localhost:7000,127.0.0.1"] {
             let [words] = &look(address, Place::Away)[..] else { panic!("{address}") };
-            let says = words.starts_with("b says that it is at phalanx://")
-                && words.contains("where a finds only itself");
+            let says = words.starts_with("b advertises the loopback address phalanx://")
+                && words.contains("which a cannot reach");
             assert!(says && words.contains("--advertise"), "{words}");
         }
         assert_eq!(look("127.0.0.1:7000", Place::SameMachine), [""; 0]);
         assert_eq!(look("127.0.0.1:7000,10.0.0.2:7000", Place::Away), [""; 0]);
         let mine = |place| words(&[told("a", "127.0.0.1", Place::Here), told("b", "10.0.0.2", place)]);
-        assert!(mine(Place::Away)[0].contains("where b finds only itself"));
+        assert!(mine(Place::Away)[0].contains("which b cannot reach"));
         assert_eq!(mine(Place::SameMachine), [""; 0]);
     }
 
@@ -145,13 +148,16 @@ mod tests {
             words(&addresses.iter().enumerate().map(node).collect::<Vec<_>>())
         };
         let [words] = &look(&["10.0.2.15", "10.0.2.15:7000", "10.0.0.3"])[..] else {
-            panic!("not one mistake")
+            panic!("expected exactly one problem")
         };
-        assert!(words.starts_with("n0 and n1 say that they are at phalanx://10.0.2.15:7000,"), "{words}");
+        assert!(
+            words.starts_with("n0 and n1 advertise the same address phalanx://10.0.2.15:7000,"),
+            "{words}"
+        );
         assert_eq!(look(&["1.2.3.4,10.0.2.15", "10.0.2.15"]).len(), 1);
         assert_eq!(look(&["1.2.3.4,10.0.2.15", "1.2.3.5,10.0.2.15"]), [""; 0]);
         assert_eq!(look(&["10.0.0.1:7000", "10.0.0.1:7001", ""]), [""; 0]);
         let many = look(&["lb.example"; 12]);
-        assert!(many[0].contains("n0, n1, n10, n11, n2, n3, n4, n5 and 4 more say"), "{many:?}");
+        assert!(many[0].contains("n0, n1, n10, n11, n2, n3, n4, n5 and 4 more advertise"), "{many:?}");
     }
 }

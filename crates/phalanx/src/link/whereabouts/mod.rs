@@ -1,8 +1,10 @@
-//! Where others reach a control node. One whose builder was given no address finds out by itself: from its machine, whose network may
-//! come after the node and may change, and from its links, which show over which interface its peers are, and where they see it.
+//! Maintains the addresses that a control node advertises. If none are configured, the node detects them from
+//! its machine's interfaces, which may come up late or change, and from its links, which show the interfaces
+//! that lead to its peers and where the peers see it.
 //!
-//! `machine` is the way to the kernel, `sight` is what links show, and `choice` decides what the node tells of itself. `mistakes` says which addresses lead others
-//! astray, also those that people have given, and `complaints` tells people of it.
+//! `machine` queries the kernel, `observation` holds what links reveal, and `selector` picks the addresses.
+//! `problems` finds advertised addresses that cannot work, including configured ones, and `reporter` reports
+//! them to operators.
 
 mod choice;
 mod complaints;
@@ -32,21 +34,22 @@ use machine::Machine;
 use mistakes::{Place, Told};
 use sight::{Seen, Sight, Way};
 
-/// How often a node looks at its machine.
+/// The interval between checks of the machine's addresses.
 const LOOK_PAUSE: Duration = Duration::from_secs(2);
 
-/// The shortest pause between two looks, however often the cluster changes.
+/// The minimum interval between checks, however often the cluster changes.
 const CHANGED_PAUSE: Duration = Duration::from_millis(250);
 
-/// What a control node tells of where it is.
+/// The addresses that a control node advertises, whether configured or detected.
 pub(crate) struct Whereabouts {
     local: SocketAddr,
-    /// `None` where people have said it.
+    /// The selector of detected addresses, or `None` if they are configured or the socket is bound to one
+    /// interface.
     choice: Option<Choice>,
     told: watch::Sender<AddressList>,
 }
 
-/// Whom it asks, and whom it tells.
+/// The components that address detection reads from and reports to.
 pub(crate) struct Around {
     pub(crate) gossip: Gossip,
     pub(crate) links: SharedLinks,
@@ -56,7 +59,8 @@ pub(crate) struct Around {
 }
 
 impl Whereabouts {
-    /// Those of a node whose socket is bound here, and that was given these addresses, or none.
+    /// Determines the initial addresses of a node whose socket is bound to `local`. `given` holds the
+    /// configured ones, if any.
     pub(crate) fn new(local: SocketAddr, given: Option<AddressList>) -> Self {
         let finds_itself = given.is_none() && local.ip().is_unspecified();
         let choice = finds_itself.then(|| Choice::new(local.port(), &Machine::look(local.ip())));
@@ -65,12 +69,13 @@ impl Whereabouts {
         Self { local, choice, told }
     }
 
-    /// What the node tells, with notice of every change.
+    /// Returns a watch on the advertised addresses.
     pub(crate) fn told(&self) -> watch::Receiver<AddressList> {
         self.told.subscribe()
     }
 
-    /// Keeps what the cluster is told right, and people told of what is not, until the membership ends.
+    /// Keeps the advertised addresses up to date, and reports problems with those of any control node, until
+    /// membership stops.
     pub(crate) async fn follow(mut self, around: Around) {
         let mut complaints = Complaints::new(around.notices, around.wall_clock);
         let mut cluster = around.membership.view();
@@ -86,7 +91,7 @@ impl Whereabouts {
                     |node: &NodeId| view.member(node).is_some_and(|member| member.liveness != Liveness::Left);
                 if choice.look(&machine, sights, &others(&view), is_member) {
                     let addresses = choice.told();
-                    tracing::info!(%addresses, "others reach this node at other addresses now");
+                    tracing::info!(%addresses, "this node's advertised addresses changed");
                     if around.membership.move_to(addresses.clone()).await.is_err() {
                         return;
                     }
@@ -101,7 +106,7 @@ impl Whereabouts {
     }
 }
 
-/// What the links to other machines show of this node.
+/// Collects what each link to another machine reveals about this node's address.
 fn sights(links: &[Link], machine: &mut Machine) -> BTreeMap<NodeId, Sight> {
     let mut sights = BTreeMap::new();
     for link in links {
@@ -114,7 +119,8 @@ fn sights(links: &[Link], machine: &mut Machine) -> BTreeMap<NodeId, Sight> {
     sights
 }
 
-/// How the peer reaches this node, where it is a worker that has dialled; `None` also where it is of an earlier version.
+/// Returns the route by which a worker that dialled reaches this node. Returns `None` for other peers, and
+/// for older versions that do not report it.
 fn way(link: &Link) -> Option<Way> {
     let peer = link.peer();
     let has_dialled = peer.role == Role::Worker && !peer.dialled;
@@ -122,21 +128,21 @@ fn way(link: &Link) -> Option<Way> {
     has_dialled.then_some(Way { at: at.ip(), from: from.ip() })
 }
 
-/// Where the peer says that it sees this node; `None` where it is of an earlier version.
+/// Returns the address at which the peer sees this node, or `None` if its version does not report it.
 fn seen_at(link: &Link) -> Option<Seen> {
     let seen_at = link.introduction().seen_at?;
-    // Where this node has dialled, the port may be one that a router has chosen for this link.
+    // If this node dialled, the port may be one that a NAT router chose for this link only.
     Some(if link.peer().dialled { Seen::From(seen_at.ip()) } else { Seen::Reached(seen_at) })
 }
 
-/// Where the other control nodes that are alive say that they are.
+/// Returns the socket addresses that the other live control nodes advertise.
 fn others(view: &ClusterView) -> BTreeSet<SocketAddr> {
     let others = view.roster.entries().iter().filter(|entry| entry.node != view.local.node);
     let alive = others.filter(|entry| view.is_alive(&entry.node));
     alive.flat_map(|entry| entry.addresses.iter().filter_map(Address::socket_addr)).collect()
 }
 
-/// The control nodes that are alive, and where they are for this one.
+/// Returns the live control nodes with their addresses and their location relative to this node.
 fn members(view: &ClusterView, links: &[Link], machine: &Machine) -> Vec<Told> {
     let linked: BTreeMap<&NodeId, SocketAddr> =
         links.iter().filter_map(|link| Some((&link.peer().boot.node, link.remote()?))).collect();
@@ -144,7 +150,7 @@ fn members(view: &ClusterView, links: &[Link], machine: &Machine) -> Vec<Told> {
         match linked.get(node) {
             _ if *node == view.local.node => Place::Here,
             Some(remote) if machine.has(remote.ip()) => Place::SameMachine,
-            // One that has just died is not out of reach.
+            // A node that may have just died must not count as being on another machine.
             None if view.member(node).is_none_or(|member| member.liveness != Liveness::Alive) => {
                 Place::SameMachine
             }

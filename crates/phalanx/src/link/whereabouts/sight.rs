@@ -1,52 +1,53 @@
-//! What links show of where this node is: how far each speaks for an address, and how workers reach the node.
+//! What links reveal about this node's address: where peers see it, how workers reach it, and how strong that
+//! evidence is.
 
 use std::net::{IpAddr, SocketAddr};
 
 use super::machine::{Machine, is_known_elsewhere};
 
-/// What the link to a control node on another machine shows of where this node is.
+/// What the link to a control node on another machine reveals about this node's address.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Sight {
-    /// Which link.
+    /// The ID of the link.
     pub(super) link: u64,
-    /// From which address this machine sends to the peer.
+    /// The address from which this machine sends to the peer.
     pub(super) source: Option<IpAddr>,
-    /// Where the peer says that this node is, and how it knows.
+    /// Where the peer reports seeing this node, if its version reports that.
     pub(super) seen_at: Option<Seen>,
 }
 
-/// Where a peer sees this node.
+/// The address at which a peer sees this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Seen {
-    /// It has dialled the node there.
+    /// The peer dialled this node at this address.
     Reached(SocketAddr),
-    /// The node's packets come from there.
+    /// This node dialled, and the peer sees its packets come from this address.
     From(IpAddr),
 }
 
-/// How a worker reaches this node.
+/// The route by which a worker reaches this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Way {
-    /// Where the worker has dialled the node.
+    /// The address that the worker dialled.
     pub(super) at: IpAddr,
-    /// Where the worker is.
+    /// The worker's own address.
     pub(super) from: IpAddr,
 }
 
-/// Why an address may be right, the best reason first.
+/// The evidence that a candidate address reaches this node, strongest first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Reason {
-    /// It is the machine's own, and a peer sees the node there.
+    /// The address is local, and a peer sees the node there.
     Confirmed,
-    /// It is the machine's own, on the way to a peer that does not say another one.
+    /// The address is the local source address for a peer that reports no other source.
     OnTheWay,
-    /// It is of another machine, such as a router, and a peer has reached the node there.
+    /// The address is external, such as a router's, and a peer has dialled the node there.
     Reached,
-    /// It is of another machine, and the node's packets come from there.
+    /// The address is external, and peers see the node's packets come from it, as with NAT.
     Translated,
-    /// The machine has it.
+    /// The address is local, with no further evidence.
     Own,
-    /// Another control node says that it is there.
+    /// Another control node advertises the same address.
     Shared,
 }
 
@@ -64,11 +65,11 @@ impl Sight {
         self.seen_at.is_some_and(|seen| is_known_elsewhere(&seen.ip()) && machine.has(seen.ip()))
     }
 
-    /// The addresses that it speaks for.
+    /// Returns the candidate addresses that this observation supports, each with its evidence.
     pub(super) fn reasons(&self, port: u16, machine: &Machine, was_own: bool) -> Vec<(Reason, SocketAddr)> {
         let on_the_way = self.source.filter(|ip| machine.has(*ip));
         let on_the_way = on_the_way.map(|ip| (Reason::OnTheWay, SocketAddr::new(ip, port)));
-        // The machine had that address when the link began, and has another one now.
+        // The machine had the observed address when the link was established, but has lost it since.
         let is_over = |seen: &Seen| was_own && !machine.has(seen.ip());
         let seen = self.seen_at.filter(|seen| is_known_elsewhere(&seen.ip()) && !is_over(seen));
         match seen {

@@ -1,4 +1,5 @@
-//! Lets a control node be found: each strategy that publishes nodes publishes it, until it is withdrawn.
+//! Announces a control node through each discovery strategy that supports it, until the announcement is
+//! withdrawn.
 
 use futures_util::future::join_all;
 use phalanx_discovery::{Announcement, Discover, DiscoverContext, DynDiscover};
@@ -7,7 +8,8 @@ use tokio_util::sync::CancellationToken;
 
 use super::{CHANGED_PAUSE, FAILED_PAUSE_MAX, caught, jittered, log_failure};
 
-/// Publishes a control node with every strategy that does so, until `withdrawn`; returns when all have taken it back.
+/// Announces a control node through every strategy that supports it until `withdrawn` is cancelled. Returns
+/// when all have withdrawn the announcement.
 pub(crate) async fn announce(
     strategies: Vec<DynDiscover>,
     context: DiscoverContext,

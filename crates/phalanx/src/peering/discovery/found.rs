@@ -1,4 +1,4 @@
-//! What the strategies of a node have found, merged, and why they have not found more.
+//! Merges the results and errors of a node's discovery strategies.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -10,41 +10,42 @@ use tokio::sync::mpsc;
 use super::ANSWERS_WAITING_MAX;
 use crate::peering::place::Place;
 
-/// What one strategy has found, for people to read.
+/// The status of one discovery strategy, for display.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct StrategyView {
-    /// What it is called.
+    /// The strategy's name.
     pub name: &'static str,
-    /// How many candidates it found when it last succeeded.
+    /// The number of candidates from the last successful lookup.
     pub found: usize,
-    /// Why it failed the last time, if it did.
+    /// The error of the last lookup, if it failed.
     pub error: Option<String>,
-    /// How often it was asked.
+    /// The number of completed lookups.
     pub lookups: u64,
 }
 
-/// What one strategy has found.
+/// The result of one lookup by one strategy.
 pub(super) struct Answer {
     pub(super) strategy: usize,
     pub(super) found: Result<Candidates, String>,
     pub(super) unresolved: BTreeMap<String, String>,
 }
 
-/// What is found, merged over all strategies.
+/// The merged results of all discovery strategies.
 pub(crate) struct Found {
     answers: mpsc::Receiver<Answer>,
     sets: BTreeMap<usize, Candidates>,
-    /// What all sets come to: made anew only once one of them is another one.
+    /// The merged dial targets of all strategies. Rebuilt only when a strategy's candidates change.
     places: Vec<Place>,
-    /// Whether a strategy has found the same as before, since that was asked.
+    /// Whether a lookup has returned unchanged results since the last
+    /// [`take_confirmed`](Self::take_confirmed).
     is_confirmed: bool,
     views: Vec<StrategyView>,
-    /// The names that each strategy has got no IP address for, and why.
+    /// The host names that each strategy could not resolve, with the reasons.
     unresolved: BTreeMap<usize, BTreeMap<String, String>>,
 }
 
 impl Found {
-    /// What these strategies find, by their answers.
+    /// Creates empty results for `strategies`, whose lookups arrive through `lookups`.
     pub(super) fn new(strategies: &[DynDiscover], answers: mpsc::Receiver<Answer>) -> Self {
         let view = |strategy: &DynDiscover| StrategyView { name: strategy.name(), ..StrategyView::default() };
         let views = strategies.iter().map(view).collect();
@@ -52,8 +53,8 @@ impl Found {
         Self { answers, sets, places, is_confirmed: false, views, unresolved }
     }
 
-    /// The next time that something was found or failed: takes all that has come, and says whether a strategy has found something else
-    /// than before. Cancellation safe; `None` when no strategy looks any more.
+    /// Waits for a lookup to succeed or fail, and applies all queued results. Returns whether any strategy's
+    /// candidates changed, or `None` once discovery has stopped. Cancellation safe.
     pub(crate) async fn next(&mut self) -> Option<bool> {
         let mut answers = Vec::new();
         if self.answers.recv_many(&mut answers, ANSWERS_WAITING_MAX).await == 0 {
@@ -68,7 +69,8 @@ impl Found {
         Some(news > 0)
     }
 
-    /// The next time that a strategy has found something else than before. Cancellation safe; `None` when no strategy looks any more.
+    /// Waits until a strategy's candidates change. Returns `None` once discovery has stopped. Cancellation
+    /// safe.
     pub(crate) async fn news(&mut self) -> Option<()> {
         while !self.next().await? {
             self.is_confirmed = true;
@@ -76,12 +78,12 @@ impl Found {
         Some(())
     }
 
-    /// Whether a strategy has found the same as before since this was asked last.
+    /// Returns whether a lookup has returned unchanged results since the last call.
     pub(crate) fn take_confirmed(&mut self) -> bool {
         std::mem::take(&mut self.is_confirmed)
     }
 
-    /// Says whether the strategy has found something else than before.
+    /// Applies the result of a lookup, and returns whether the strategy's candidates changed.
     fn take(&mut self, Answer { strategy, found, unresolved }: Answer) -> bool {
         self.unresolved.insert(strategy, unresolved);
         let view = &mut self.views[strategy];
@@ -100,13 +102,14 @@ impl Found {
         }
     }
 
-    /// Every place that a strategy has found when it last succeeded, the first strategy's first. A socket with several
-    /// transports is one place, where a dial tries them in turn.
+    /// Returns the dial targets from each strategy's last successful lookup, in the order of the strategies.
+    /// A socket with several transports is one target, for which a dial tries them in turn.
     pub(crate) fn places(&self) -> &[Place] {
         &self.places
     }
 
-    /// Why discovery has not found more: the names that lead nowhere, else what each strategy that has failed says of itself.
+    /// Returns the discovery errors: each name that did not resolve, and the error of each failed strategy
+    /// that has no such names.
     pub(crate) fn failures(&self) -> BTreeMap<String, String> {
         let mut failures: BTreeMap<String, String> =
             self.unresolved.values().flatten().map(|(name, why)| (name.clone(), why.clone())).collect();
@@ -119,14 +122,14 @@ impl Found {
         failures
     }
 
-    /// How each strategy does, in the order in which they were given.
+    /// Returns the status of each strategy, in the configured order.
     pub(crate) fn views(&self) -> &[StrategyView] {
         &self.views
     }
 }
 
-/// Each socket once, in the order in which they come first; with its transport, where it comes with one only. A configuration may list
-/// thousands of them.
+/// Deduplicates sockets in order of first appearance. A socket keeps its transport only if all its entries
+/// agree. Uses a map, because a configuration may list thousands.
 fn merge<S: Ord + Copy>(
     found: impl Iterator<Item = (S, Option<TransportKind>)>,
 ) -> Vec<(S, Option<TransportKind>)> {
@@ -146,7 +149,7 @@ fn merge<S: Ord + Copy>(
     all
 }
 
-/// The names that none of the two questions for IP addresses has got one for.
+/// Returns the names for which neither the A nor the AAAA query found an address, with the reasons.
 pub(super) fn unresolved(attempts: &[Attempt]) -> BTreeMap<String, String> {
     let of_ip = attempts.iter().filter(|attempt| matches!(attempt.kind, "A" | "AAAA"));
     let (found, failed): (Vec<_>, Vec<_>) = of_ip.partition(|attempt| attempt.outcome.is_ok());
@@ -193,17 +196,19 @@ mod tests {
         let mut found = Found::new(&strategies, answers);
         let websocket = Some(TransportKind::WebSocket);
         let first = [place(1, TLS), place(1, websocket), place(2, TLS), place(3, None)];
-        sender.try_send(answer(1, &[place(4, None), place(2, TLS)])).unwrap_or_else(|_| panic!("it is full"));
-        sender.try_send(answer(0, &first)).unwrap_or_else(|_| panic!("it is full"));
+        sender
+            .try_send(answer(1, &[place(4, None), place(2, TLS)]))
+            .unwrap_or_else(|_| panic!("the queue is full"));
+        sender.try_send(answer(0, &first)).unwrap_or_else(|_| panic!("the queue is full"));
         assert_eq!(found.next().await, Some(true));
         assert_eq!(found.places(), [place(1, None), place(2, TLS), place(3, None), place(4, None)]);
         for (places, is_news) in [(&first[..], false), (&first[2..], true)] {
-            sender.try_send(answer(0, places)).unwrap_or_else(|_| panic!("it is full"));
+            sender.try_send(answer(0, places)).unwrap_or_else(|_| panic!("the queue is full"));
             assert_eq!(found.next().await, Some(is_news));
         }
         assert_eq!(found.places(), [place(2, TLS), place(3, None), place(4, None)]);
         for places in [&first[2..], &first[3..]] {
-            sender.try_send(answer(0, places)).unwrap_or_else(|_| panic!("it is full"));
+            sender.try_send(answer(0, places)).unwrap_or_else(|_| panic!("the queue is full"));
             assert_eq!(found.news().now_or_never().is_some(), places.len() == 1);
         }
         assert!(found.take_confirmed() && !found.take_confirmed());
@@ -213,7 +218,7 @@ mod tests {
 
     thread_local!(static COMPARED: Cell<usize> = const { Cell::new(0) });
 
-    /// A socket that counts how often it is compared.
+    /// A stand-in for a socket that counts its comparisons.
     #[derive(Clone, Copy, PartialEq, Eq)]
     struct Counted(usize);
 

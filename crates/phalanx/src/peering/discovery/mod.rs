@@ -1,7 +1,7 @@
-//! Runs the strategies of a node for as long as it lives: each looks at its own pace, and one that fails takes nothing from
-//! what it, or another one, has found before.
+//! Runs a node's discovery strategies until it stops. Each runs at its own interval, and a failure discards
+//! nothing that it or another strategy has found.
 //!
-//! `found` is what they have found, merged; `announcing` lets them publish a control node.
+//! `results` merges what they find, and `announcer` announces a control node through them.
 
 mod announcing;
 mod found;
@@ -22,32 +22,33 @@ pub(crate) use found::Found;
 pub use found::StrategyView;
 use found::{Answer, unresolved};
 
-/// How often a strategy is asked once a node is connected, so that the halves of a cluster meet.
+/// The minimum interval between lookups once a node is connected. Lookups continue so that the halves of a
+/// split cluster find each other.
 const REFRESH_WHEN_CONNECTED: Duration = Duration::from_secs(30);
 
-/// The longest that one look-up may take.
+/// The timeout for one lookup.
 const FIND_TIME_MAX: Duration = Duration::from_secs(20);
 
-/// The longest pause after failures: each doubles it.
+/// The maximum backoff after failures. Each failure doubles the backoff.
 const FAILED_PAUSE_MAX: Duration = Duration::from_secs(30);
 
-/// The shortest pause between two look-ups, however often a strategy says that something has changed.
+/// The minimum interval between lookups, however often a strategy signals a change.
 const CHANGED_PAUSE: Duration = Duration::from_millis(250);
 
-/// How many answers wait for the part that dials.
+/// The capacity of the queue of lookup results for the dialling task.
 const ANSWERS_WAITING_MAX: usize = 16;
 
-/// Looks, for as long as it is polled.
+/// The task that runs the lookups of all discovery strategies.
 pub(crate) struct Discovery {
     strategies: Vec<DynDiscover>,
     context: DiscoverContext,
-    /// Whether the node is connected, so that there is no hurry.
+    /// Whether the node is connected. Lookups are less frequent while it is.
     connected: watch::Receiver<bool>,
     answers: mpsc::Sender<Answer>,
 }
 
 impl Discovery {
-    /// The strategies of a node, and where what they find comes out.
+    /// Creates the discovery task, and the receiver that merges its results.
     pub(crate) fn new(
         strategies: Vec<DynDiscover>,
         context: DiscoverContext,
@@ -58,7 +59,7 @@ impl Discovery {
         (Self { strategies, context, connected, answers }, found)
     }
 
-    /// Asks all strategies, again and again.
+    /// Runs the lookups of all strategies repeatedly, until the receiver is dropped.
     pub(crate) async fn run(self) {
         join_all(self.strategies.iter().enumerate().map(|(number, strategy)| self.follow(number, strategy)))
             .await;
@@ -68,7 +69,7 @@ impl Discovery {
         let mut connected = self.connected.clone();
         let mut failures = 0;
         loop {
-            // Waited for from before the look-up on, so that no change falls between the two.
+            // Watch for changes from before the lookup, so that none is missed in between.
             let mut changed = pin!(has_news(strategy, &self.context));
             let journal = Journal::default();
             let context = self.context.clone().with_journal(journal.clone());
@@ -81,7 +82,7 @@ impl Discovery {
                     () = &mut changed => (find.await, true),
                 }
             };
-            let found = found.unwrap_or_else(|_| Err(DiscoverError::other("it took too long")));
+            let found = found.unwrap_or_else(|_| Err(DiscoverError::other("the lookup timed out")));
             failures = if found.is_ok() { 0 } else { failures + 1 };
             let found = found.inspect_err(|error| log_failure(failures, error));
             let found = found.map_err(|error| error.to_string());
@@ -102,7 +103,7 @@ impl Discovery {
         }
     }
 
-    /// How long to wait after a look-up; `None` for ever.
+    /// Returns the delay before the next lookup, or `None` to wait until something changes.
     fn pause(&self, refresh: Refresh, failures: u32, connected: bool) -> Option<Duration> {
         if failures > 0 {
             let base = match refresh {
@@ -122,31 +123,31 @@ impl Discovery {
     }
 }
 
-/// A strategy may be the user's own: one that panics has failed like any other, and ends no node.
+/// Turns a panic into an error. A strategy may be application code, and must not bring down the node.
 async fn caught<T>(asked: impl Future<Output = Result<T, DiscoverError>>) -> Result<T, DiscoverError> {
     let answered = AssertUnwindSafe(asked).catch_unwind().await;
-    answered.unwrap_or_else(|_| Err(DiscoverError::other("the strategy has panicked")))
+    answered.unwrap_or_else(|_| Err(DiscoverError::other("the strategy panicked")))
 }
 
-/// Returns when a strategy may have another answer; never, where it panics.
+/// Waits until a strategy signals that its results may have changed. Never returns if the strategy panics.
 async fn has_news(strategy: &DynDiscover, context: &DiscoverContext) {
     if AssertUnwindSafe(strategy.changed(context)).catch_unwind().await.is_err() {
         std::future::pending().await
     }
 }
 
-/// The first failure is loud; that it goes on is not news.
+/// Logs the first of consecutive failures as a warning, and the rest at debug level.
 fn log_failure(failures: u32, error: &DiscoverError) {
     if failures == 1 {
-        tracing::warn!(%error, "discovery failed: what was found before stays, and it is tried again");
+        tracing::warn!(%error, "discovery failed; keeping the previous results and retrying");
     } else {
         tracing::debug!(%error, failures, "discovery still fails");
     }
 }
 
-/// Between three quarters and five quarters of a pause, so that nodes do not ask all at once.
+/// Scales a delay by a random factor from 0.75 to 1.25, so that nodes do not all query at once.
 fn jittered(pause: Duration, entropy: &dyn Entropy) -> Duration {
-    let part = u32::try_from(entropy.bits64() % 512).expect("a remainder of 512 is small");
+    let part = u32::try_from(entropy.bits64() % 512).expect("the remainder is below 512");
     pause.mul_f64(0.75 + f64::from(part) / 1_024.0)
 }
 
@@ -157,7 +158,7 @@ async fn sleep_maybe(pause: Option<Duration>) {
     }
 }
 
-/// Returns when the node is not connected any more, after it was.
+/// Waits until the node goes from connected to disconnected.
 async fn is_lost(connected: &mut watch::Receiver<bool>) {
     let mut before = *connected.borrow_and_update();
     loop {
@@ -182,7 +183,7 @@ mod tests {
     use phalanx_discovery::{Candidate, Candidates};
     use phalanx_transport::SystemEntropy;
 
-    /// Answers from a script, one entry a look-up, and then with nothing.
+    /// A strategy that returns one scripted result per lookup, and then empty results.
     struct Script {
         answers: Mutex<Vec<Result<Vec<u16>, &'static str>>>,
         refresh: Refresh,
@@ -229,7 +230,7 @@ mod tests {
     }
 
     impl Bench {
-        /// Waits until the scripted strategy was asked so often.
+        /// Waits until the scripted strategy has run `lookups` times, and returns the ports that were found.
         async fn after(&mut self, lookups: u64) -> Vec<u16> {
             while self.found.views()[0].lookups < lookups || self.found.views()[1].lookups == 0 {
                 self.found.next().await.unwrap();
@@ -254,7 +255,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_change_and_a_lost_connection_are_looked_at_at_once() {
         let mut bench = run(Refresh::Once, vec![Err("not yet"), Ok(vec![1]), Ok(vec![2]), Ok(vec![3])]);
-        assert_eq!(bench.after(2).await, [1, 9], "what is asked once is asked until it answers");
+        assert_eq!(bench.after(2).await, [1, 9], "a one-time lookup is retried until it succeeds");
         let start = tokio::time::Instant::now();
         assert!(timeout(Duration::from_secs(3_600), bench.after(3)).await.is_err());
         bench.change.notify_one();
@@ -281,11 +282,11 @@ mod tests {
 
     impl Discover for Panics {
         async fn find(&self, _: &DiscoverContext) -> Result<Candidates, DiscoverError> {
-            panic!("of a user")
+            panic!("a bug in the application's strategy")
         }
 
         async fn changed(&self, _: &DiscoverContext) {
-            panic!("of a user")
+            panic!("a bug in the application's strategy")
         }
     }
 

@@ -1,14 +1,14 @@
-//! Keeps a control node linked to every other one: it dials what discovery finds, what the roster names, and what was
-//! known before the last restart, for as long as it lives. It dials workers whose links were cut, too, for a while: one
-//! that can be reached need not find out by itself.
+//! Keeps a control node linked to all others, by dialling the addresses from discovery, from the roster, and
+//! from before the last restart. It also dials workers whose links were cut for a while, so that a reachable
+//! worker does not have to detect the loss itself.
 //!
-//! A control node is dialled where it was linked last too: a record that is wrong, as of one that does not know its own address, does
-//! not part two that have found each other once.
+//! A control node is also dialled at the address of its last link. So a wrong roster entry, as from a node
+//! that does not know its own address, cannot separate two nodes that were linked once.
 //!
-//! What discovery does not list any more is dialled for a while longer, and then forgotten unless a member is there: else a
-//! node in a place where addresses come and go would dial more and more of them.
+//! An address that discovery no longer lists is dialled for a while longer, and then dropped unless a member
+//! is there. Otherwise the list would grow without bound where addresses come and go.
 //!
-//! `sockets` decides which place is dialled when; here it is done.
+//! `sockets` decides which target is dialled when. This file does the dialling.
 
 mod sockets;
 #[cfg(test)]
@@ -35,18 +35,19 @@ use super::unreached::{Reasons, Unreached};
 pub use sockets::SocketView;
 use sockets::{DIALS_MAX, Sockets};
 
-/// How often the mesh looks whether a node is missing.
+/// How often the mesh checks for missing links.
 const LOOK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// How often the names of members are looked up anew: a member that is started elsewhere keeps its name.
+/// How often the host names of members are resolved again, because a member may restart elsewhere under the
+/// same name.
 const NAMES_INTERVAL: Duration = Duration::from_secs(30);
 
-/// How a control node finds the others, for people to read.
+/// The state of a node's discovery of control nodes, for display.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct DiscoveryView {
-    /// Each strategy, in the order in which they were given.
+    /// The status of each strategy, in the configured order.
     pub strategies: Vec<StrategyView>,
-    /// Where other nodes may be; the first 512.
+    /// The sockets at which other nodes are expected, up to 512.
     pub sockets: Vec<SocketView>,
 }
 
@@ -56,7 +57,7 @@ pub(crate) struct Mesh {
     found: Found,
     view: watch::Receiver<Arc<ClusterView>>,
     sockets: Sockets,
-    /// Where each control node was when it was linked last.
+    /// The address of each control node's most recent link.
     linked_at: BTreeMap<NodeId, Place>,
     lost_workers: mpsc::Receiver<LostWorker>,
     names_at: Instant,
@@ -65,7 +66,7 @@ pub(crate) struct Mesh {
     is_connected: bool,
 }
 
-/// Whom the mesh tells how it does.
+/// The channels through which the mesh reports its state.
 pub(crate) struct MeshTold {
     /// Whether the node is connected to another control node.
     pub(crate) connected: watch::Sender<bool>,
@@ -102,7 +103,7 @@ impl Mesh {
 
     pub(crate) async fn run(mut self) {
         let mut dials = FuturesUnordered::new();
-        // Looking up is slow where DNS is dead, so that it goes on beside the dials.
+        // Resolve names concurrently with the dials, because lookups are slow when DNS is down.
         let mut lookups = FuturesUnordered::new();
         let mut names = self.learn_from_roster();
         loop {
@@ -117,7 +118,7 @@ impl Mesh {
                 dials.push(async move { dial(node, place, &SetOnce::new()).await });
             }
             if Instant::now() >= self.look_at {
-                // It costs a look at everything.
+                // This scans all links and sockets, so it is rate-limited.
                 self.look_at = Instant::now() + LOOK_INTERVAL;
                 self.learn_from_links();
                 if self.found.take_confirmed() {
@@ -136,8 +137,8 @@ impl Mesh {
         }
     }
 
-    /// Learns where the other members are, and returns the names among their addresses. Who has left is not dialled; who is
-    /// down is, so that a partition heals.
+    /// Records the other members' IP addresses, and returns their addresses that need resolving. Members that
+    /// have left are not dialled, but those that are down are, so that partitions heal.
     fn learn_from_roster(&mut self) -> Vec<(Address, NodeId)> {
         let now = Instant::now();
         self.names_at = now;
@@ -146,7 +147,8 @@ impl Mesh {
         let mut names = Vec::new();
         self.sockets.forget_members();
         for entry in view.roster.entries() {
-            // One that was given up may live beyond a partition, and give this one up too.
+            // A member that was declared dead may be alive beyond a partition, and consider this node dead
+            // too.
             let is_out = view.member(&entry.node).is_none_or(|member| member.liveness == Liveness::Left);
             if entry.node == me || is_out {
                 continue;
@@ -161,12 +163,12 @@ impl Mesh {
         names
     }
 
-    /// Learns where the linked control nodes are, and keeps that in mind of each until it leaves.
+    /// Records the address of each linked control node, and remembers it until that node leaves.
     fn learn_from_links(&mut self) {
         let Some(control) = &self.node.control else { return };
         for link in control.gossip.links() {
             let (peer, is_quic) = (link.peer(), link.transport() == Some(TransportKind::Quic));
-            // Over TCP a peer dials from a port where it does not listen.
+            // Over TCP, a peer dials from a port on which it does not listen.
             if let Some(socket) = link.remote().filter(|_| peer.dialled || is_quic) {
                 self.linked_at.insert(peer.boot.node.clone(), socket.into());
             }
@@ -180,7 +182,7 @@ impl Mesh {
         self.linked_at = linked_at;
     }
 
-    /// Tells how discovery does, where that has changed.
+    /// Publishes the node's connectivity and discovery state, if they have changed.
     fn tell(&mut self) {
         let connected = {
             let links = self.node.links.lock();
@@ -205,7 +207,8 @@ impl Mesh {
         });
     }
 
-    /// Why no other control node is reached, where there should be others: one that has left in order is not missed.
+    /// Returns why the expected control nodes are unreachable. Nodes that have left gracefully are not
+    /// expected.
     fn reasons(&self) -> Reasons {
         let (me, view) = (&self.node.boot.node, self.view.borrow());
         let listed: BTreeSet<Place> = self.found.places().iter().copied().collect();
@@ -228,7 +231,7 @@ impl Mesh {
         }
     }
 
-    /// The sockets to dial now: no node that is linked, and none twice at one time.
+    /// Returns up to `capacity` targets to dial now. Skips nodes that are linked or already being dialled.
     fn due(&mut self, room: usize) -> Vec<Place> {
         if self.node.namesakes.rests_until().is_some() {
             return Vec::new();
@@ -244,15 +247,15 @@ impl Mesh {
         let answered = match result {
             Ok(node) => node,
             Err(DialError::Myself) => me,
-            // While no control node is reached one line for all of them says it.
+            // While no control node is reachable, one warning covers all failed dials.
             Err(error) => return log_failure(place, error, self.is_connected && is_news),
         };
-        // The node that was there has gone elsewhere.
+        // Any other node that was last linked at this address has moved.
         self.linked_at.retain(|node, at| *at != place || node == answered);
     }
 }
 
-/// The sockets of members that are known by name.
+/// Resolves the addresses of members that advertise a host name.
 async fn look_up(names: Vec<(Address, NodeId)>, resolver: Arc<dyn Resolver>) -> Vec<(Place, NodeId)> {
     let mut found = Vec::new();
     for (address, node) in names {
@@ -271,7 +274,7 @@ pub(crate) async fn dial(node: Arc<Node>, place: Place, answered: &SetOnce<()>) 
     let result = dialled.and_then(|link| {
         let (peer, me) = (link.peer().boot.node.clone(), node.boot.node.clone());
         node.adopt(link);
-        // Another node has this one's name, and is asked again now and then.
+        // The peer has this node's name. Treat that as a failure, so that it is retried with backoff.
         if peer == me { Err(DialError::Refused(CloseReason::Duplicate)) } else { Ok(peer) }
     });
     (place, result)

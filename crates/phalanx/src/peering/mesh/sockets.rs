@@ -1,4 +1,5 @@
-//! What a control node knows of the sockets where other nodes may be, and which of them it dials next. It does no I/O.
+//! A control node's table of the sockets at which other nodes may be, and the schedule for dialling them.
+//! Does no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -13,70 +14,73 @@ use crate::peering::node::LostWorker;
 use crate::peering::place::Place;
 use crate::peering::unreached::reason;
 
-/// The pauses between dials of one socket.
+/// The initial backoff between dials of one socket. The maximum follows.
 const PAUSE_MIN: Duration = Duration::from_millis(250);
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 
-/// How long a worker whose link was cut may take to dial by itself before it is dialled.
+/// How long a worker whose link was cut gets to reconnect before it is dialled.
 const WORKER_PAUSE: Duration = Duration::from_secs(2);
 
-/// How many sockets are known before no lost worker is added: far more than control nodes there can be.
+/// The table size above which lost workers are not added. It is far more than the number of control nodes in
+/// a cluster.
 const SOCKETS_MAX: usize = 4_096;
 
-/// How many sockets are known before discovery adds none: several times as many as it may list at one time.
+/// The table size above which discovered sockets are not added. It is several times what discovery may list
+/// at once.
 const DISCOVERED_MAX: usize = 8_192;
 
-/// How long a socket is dialled that discovery does not list any more.
+/// How long a socket is still dialled after discovery stops listing it.
 const UNLISTED_KEPT: Duration = Duration::from_secs(600);
 
-/// How many dials run at one time.
+/// The maximum number of concurrent dials.
 pub(super) const DIALS_MAX: usize = 32;
 
-/// How many sockets people are shown.
+/// The maximum number of sockets in a discovery view.
 const SHOWN_MAX: usize = 512;
 
-/// A place where another node may be.
+/// A socket at which another node may be, with the result of its last dial.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SocketView {
-    /// Where.
+    /// The socket's address.
     pub socket: SocketAddr,
-    /// Who answered there last, or is said to be there.
+    /// The node that last responded at this socket, or that the roster places there.
     pub node: Option<NodeId>,
-    /// Why the last dial failed, if it did.
+    /// The error of the last dial, if it failed.
     pub error: Option<String>,
 }
 
-/// What is known of one socket.
+/// The dial state of one socket.
 struct Socket {
-    /// Who answered there last.
+    /// The node that last responded at this socket, or is expected there.
     node: Option<NodeId>,
     pause: Duration,
     due_at: Instant,
     dialling: bool,
-    /// Until when it is dialled; `None`: for ever.
+    /// When to stop dialling this socket, or `None` for never.
     until: Option<Instant>,
-    /// Whether a member is said to be there.
+    /// Whether the roster or an earlier link places a control node at this socket.
     is_member: bool,
-    /// Whether a worker was there.
+    /// Whether this is the socket of a lost worker.
     is_worker: bool,
-    /// Why the last dial failed, if it did.
+    /// The reason why the last dial failed, if it did.
     error: Option<String>,
 }
 
-/// The sockets where other nodes may be.
+/// The sockets at which other nodes may be, with their dial state.
 #[derive(Default)]
 pub(super) struct Sockets(BTreeMap<Place, Socket>);
 
-/// How the last dial of a socket went.
+/// The expected node and the last dial error of a socket.
 pub(super) struct Known<'a> {
-    /// Who answered there last, or is said to be there.
+    /// The node that last responded at this socket, or is expected there.
     pub(super) node: Option<&'a NodeId>,
-    /// Why it failed, if it did.
+    /// The reason why the last dial failed, if it did.
     pub(super) error: Option<&'a str>,
 }
 
 impl Sockets {
-    /// Discovery lists these now. What it does not list any more is dialled for a while longer.
+    /// Applies the current list from discovery. Sockets that are no longer listed expire after
+    /// [`UNLISTED_TTL`].
     pub(super) fn handle_listed(&mut self, now: Instant, listed: &[Place]) {
         let present: BTreeSet<&Place> = listed.iter().collect();
         for (place, known) in &mut self.0 {
@@ -91,7 +95,7 @@ impl Sockets {
         }
     }
 
-    /// No socket counts as a member's until that is learnt again.
+    /// Clears the member flag of all sockets, before they are learned again from the roster.
     pub(super) fn forget_members(&mut self) {
         for known in self.0.values_mut() {
             known.is_member = false;
@@ -118,7 +122,8 @@ impl Sockets {
         })
     }
 
-    /// A worker's link was cut. Its own dial comes first, most likely; this one helps where it cannot reach this node.
+    /// Schedules dials of a worker whose link was cut. The worker usually reconnects first. This helps if it
+    /// cannot reach this node.
     pub(super) fn handle_lost_worker(&mut self, now: Instant, lost: LostWorker) {
         if self.0.len() < SOCKETS_MAX {
             self.0.entry(lost.socket.into()).or_insert(Socket {
@@ -134,8 +139,8 @@ impl Sockets {
         }
     }
 
-    /// The sockets to dial now, which count as dialled from here on: as many as there is room for, and none of a node that needs no dial or
-    /// is being dialled.
+    /// Returns up to `capacity` sockets to dial now, and marks them as being dialled. Skips nodes that need
+    /// no dial or are already being dialled.
     pub(super) fn due(
         &mut self,
         now: Instant,
@@ -151,8 +156,8 @@ impl Sockets {
         let mut room_for_workers = (DIALS_MAX / 2).saturating_sub(workers);
         let mut waiting: Vec<(&Place, &mut Socket)> =
             self.0.iter_mut().filter(|(_, known)| !known.dialling && known.due_at <= now).collect();
-        // The address that has waited longest goes first: else silent addresses of a node would keep its good one from being tried.
-        // And many lost workers do not keep control nodes apart.
+        // Dial the longest-waiting address first, so that a node's dead addresses cannot starve its good one.
+        // Control nodes come before lost workers, so that many of those cannot keep the control nodes apart.
         waiting.sort_by_key(|(_, known)| (known.is_worker, known.due_at));
         let mut due = Vec::new();
         for (place, known) in waiting {
@@ -168,7 +173,8 @@ impl Sockets {
         due
     }
 
-    /// A dial has ended. Says whether it failed for another reason than the last one there; `None` where the socket is not known any more.
+    /// Records the result of a dial. Returns whether it failed for a different reason than the previous one,
+    /// or `None` if the socket is no longer in the table.
     pub(super) fn handle_dialled(
         &mut self,
         now: Instant,
@@ -180,7 +186,7 @@ impl Sockets {
         known.dialling = false;
         let mut is_news = false;
         match result {
-            // A worker that was found is looked for no more.
+            // A socket with an expiry, such as a lost worker's, is not dialled again after a success.
             Ok(_) if known.until.is_some() => known.until = Some(now),
             Ok(node) => {
                 known.node = Some(node.clone());
@@ -199,14 +205,14 @@ impl Sockets {
         Some(is_news)
     }
 
-    /// The sockets where a member is said to be, or that discovery lists.
+    /// Returns the sockets of members, and those that discovery lists.
     pub(super) fn expected(&self, listed: &BTreeSet<Place>) -> impl Iterator<Item = (&Place, Known<'_>)> {
         let expected = self.0.iter().filter(move |(place, known)| known.is_member || listed.contains(place));
         expected
             .map(|(place, known)| (place, Known { node: known.node.as_ref(), error: known.error.as_deref() }))
     }
 
-    /// What people are shown: the sockets that are dialled for good.
+    /// Returns the sockets that do not expire, for display.
     pub(super) fn shown(&self) -> Vec<SocketView> {
         let shown = self.0.iter().filter(|(_, known)| known.until.is_none()).take(SHOWN_MAX);
         let view = |(place, known): (&Place, &Socket)| SocketView {

@@ -1,4 +1,4 @@
-//! Real control nodes that tell a wrong address of themselves.
+//! Tests with real control nodes that advertise a wrong address.
 
 use std::net::SocketAddr;
 
@@ -8,16 +8,16 @@ use tokio::time::{sleep, timeout};
 use super::*;
 use crate::{Config, Control, Secret, SystemEntropy};
 
-/// How long anything here may take on a busy machine.
+/// The timeout for each step of a test, generous enough for a busy machine.
 const PATIENCE: Duration = Duration::from_secs(40);
 
-/// A control node that looks for no other node, and says that it is where no process listens.
+/// Starts a control node without discovery, which advertises a port on which nothing listens.
 async fn astray(secret: &Secret, name: &str, port: u16) -> Control {
     let builder = Control::builder("astray", secret).id(name).listen("127.0.0.1:0").config(Config::local());
     builder.advertise([Address::from(SocketAddr::from(([127, 0, 0, 1], port)))]).start().await.unwrap()
 }
 
-/// A link of a control node to another one that is later than this.
+/// Waits until `control` has a link to another control node with an ID above `former`.
 async fn link_after(control: &Control, former: u64) -> Link {
     let gossip = &control.node.control.as_ref().unwrap().gossip;
     let looking = async {
@@ -28,7 +28,7 @@ async fn link_after(control: &Control, former: u64) -> Link {
             sleep(Duration::from_millis(20)).await;
         }
     };
-    timeout(PATIENCE, looking).await.expect("no link")
+    timeout(PATIENCE, looking).await.expect("a link is established")
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -41,7 +41,10 @@ async fn a_wrong_record_does_not_part_two_that_were_linked() {
         view.sockets.iter().any(|known| known.socket == b.local_addr() && known.node.as_ref() == Some(b.id()))
     };
     let mut discovery = a.discovery();
-    timeout(PATIENCE, discovery.wait_for(is_there)).await.expect("it is not kept in mind").unwrap();
+    timeout(PATIENCE, discovery.wait_for(is_there))
+        .await
+        .expect("the address of the link is remembered")
+        .unwrap();
     link.close(CloseReason::Dropped);
     let next = link_after(&a, link.id().as_u64()).await;
     assert_eq!(next.peer().boot, *b.boot());

@@ -1,16 +1,17 @@
-//! The thread that the framework runs on, which runs the user's code too while that is quick.
+//! The thread that runs the framework, and also application code as long as that is fast.
 //!
-//! To hand a small request to another thread, and its answer back, takes several times what the request itself does. So the
-//! node's thread runs such work itself, in *breaks* between turns of the framework: it leaves the framework's runtime, and
-//! any thread that comes can enter that. Nothing rests on the work being quick: a thread that does not come back from its
-//! break in time is *relieved*, which means that another one enters the runtime and goes on in its place, so that a handler
-//! that blocks delays a heartbeat by some milliseconds and no more. After a break that took long, the user's threads get the
-//! work for a while.
+//! Handing a small request to another thread and its response back takes several times as long as the request
+//! itself. So the node thread runs such work itself, in *breaks* between turns of the framework. For a break
+//! it leaves the framework's runtime, which any other thread can then enter. Correctness does not depend on
+//! the work being fast: a thread that does not return from its break in time is *relieved*, meaning that
+//! another thread enters the runtime and takes over. So a blocking handler delays a heartbeat by only a few
+//! milliseconds. After a slow break, work goes to the user threads for a while.
 //!
-//! Work that waits goes on where it is woken: what waits for the framework, such as for the answer to a call, in the next break,
-//! and what waits for anything else on the user's threads.
+//! Suspended work resumes where it is woken. Work that the framework wakes, such as with the response to a
+//! call, resumes in the next break. Other work resumes on the user threads.
 //!
-//! `relief` looks after the breaks, `part` wakes the framework from them, and `waits` says when the thread sleeps.
+//! `relief` monitors the breaks, `framework_task` defers the framework's wake-ups during them, and `idle`
+//! decides when the thread sleeps.
 
 mod part;
 mod patience;
@@ -41,40 +42,42 @@ use part::Part;
 use relief::start_watcher;
 use waits::Waits;
 
-/// How much work waits for the next break: what one turn of the framework brings. More goes to the user's threads.
+/// The maximum number of work items queued for the next break: what one turn of the framework produces. The
+/// excess goes to the user threads.
 const WAITING_MAX: usize = 256;
 
-/// How long a break may take. What is left then goes to the user's threads.
+/// The time limit of a break. Work that remains then goes to the user threads.
 const BREAK_MAX: Duration = Duration::from_micros(500);
 
-/// From how much time for each piece of work on it is better off on threads of its own: about what it takes to wake one.
+/// The average time per work item above which work is better run on the user threads. This is about the cost
+/// of waking one.
 const QUICK_MAX: Duration = Duration::from_micros(50);
 
-/// How much work goes to the user's threads after a break that took long; doubled each time, up to the second number, so
-/// that code which is seldom quick is seldom tried.
+/// The initial and maximum number of work items that go to the user threads after a slow break. The number
+/// doubles each time, so that code which is rarely fast is rarely tried inline.
 const AWAY: (u32, u32) = (64, 65_536);
 
 thread_local! {
-    /// Whose this thread is.
+    /// The node and break that the current thread is running.
     static PLACE: Cell<Place> = const { Cell::new(Place { node: 0, pause: 0 }) };
 }
 
-/// Where a thread is.
+/// Identifies the node and break that a thread is running.
 #[derive(Debug, Clone, Copy)]
 struct Place {
-    /// The node whose framework it runs, by the address of what its threads share; 0 on every other thread.
+    /// The address of the [`Shared`] state of the node that the thread runs, or 0 on any other thread.
     node: usize,
-    /// The number of the break that it has; 0 while it is inside the runtime.
+    /// The number of the thread's current break, or 0 while it is inside the runtime.
     pause: u64,
 }
 
-/// A piece of the user's code that can go on.
+/// A piece of application code that is ready to run.
 enum Due {
     New(Work),
     Woken(Runnable),
 }
 
-/// A node's thread. It ends soon after this is dropped, and all that runs on it.
+/// The thread that runs a node's framework. The thread and its tasks end soon after this is dropped.
 pub(crate) struct NodeThread(Arc<Shared>);
 
 struct Shared {
@@ -83,35 +86,35 @@ struct Shared {
     waiting: Mutex<Waiting>,
     waits: Arc<Waits>,
     is_over: AtomicBool,
-    /// Odd while the thread has a break. A thread that was relieved finds another number when it comes back.
+    /// A counter that is odd during a break. A relieved thread finds that it has changed when it returns.
     breaks: AtomicU64,
-    /// The thread that looks after breaks, and whether it does at the moment.
+    /// The thread that monitors breaks. `is_watched` is whether it is currently active.
     watcher: Mutex<Option<Thread>>,
     is_watched: AtomicBool,
-    /// How often another thread took the place of one that did not come back.
+    /// How often a relief thread has taken over from a blocked one.
     reliefs: AtomicU64,
 }
 
-/// What waits for the begin or the end of a break.
+/// The work and wake-ups that wait for a break to begin or end.
 #[derive(Default)]
 struct Waiting {
-    /// Parts of the framework that the break has woken.
+    /// The wakers of framework tasks that were woken during the break.
     woken: Vec<Waker>,
     due: VecDeque<Due>,
-    /// How much of what comes next goes to the user's threads.
+    /// How many of the next work items go to the user threads.
     away: u32,
-    /// How much of it did so the last time.
+    /// How many work items were offloaded after the last slow break.
     away_before: u32,
 }
 
-/// Why the thread leaves the runtime.
+/// The reason why the node thread leaves the runtime.
 enum Leave {
     Break,
     End,
 }
 
 impl NodeThread {
-    /// Starts the thread, and the user's.
+    /// Starts the node thread, its watcher and the user threads.
     pub(crate) fn start() -> io::Result<Self> {
         let (waits, mut runtime) = (Waits::new(), Builder::new_current_thread());
         waits.guide(&mut runtime);
@@ -165,7 +168,7 @@ impl Drop for NodeThread {
         self.0.waits.leaver.wake();
         self.0.wake_watcher();
         self.0.user.end();
-        // What is woken from now on finds no thread that runs it, and is dropped.
+        // Drop the queued work. Work that is woken from now on has no thread to run it, and is dropped too.
         let left = std::mem::take(&mut self.0.waiting().due);
         drop(left);
     }
@@ -180,14 +183,14 @@ impl Shared {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Lets a piece have its turn, here or on the user's threads.
+    /// Schedules a work item, on the node thread if possible and otherwise on the user threads.
     fn go_on(self: &Arc<Self>, due: Due) {
         if let Some(due) = self.keep(due) {
             self.give_away(due);
         }
     }
 
-    /// Gives a piece to the user's threads.
+    /// Sends a work item to the user threads.
     fn give_away(self: &Arc<Self>, due: Due) {
         let runnable = match due {
             Due::New(work) => self.task(work),
@@ -198,10 +201,11 @@ impl Shared {
         }));
     }
 
-    /// Work that comes back here each time that it is woken.
+    /// Wraps work in a task that is rescheduled through this node each time it is woken.
     fn task(self: &Arc<Self>, work: Work) -> Runnable {
         let shared = self.clone();
-        // Most handlers wait once, and then answer: that is for the node's thread, whichever thread has woken them.
+        // Most handlers await once and then respond. That last step belongs on the node thread, whichever
+        // thread woke them.
         let comes_home = AtomicBool::new(self.has(PLACE.get()));
         let (runnable, task) = async_task::spawn(work, move |runnable| {
             if comes_home.swap(false, Ordering::Relaxed) {
@@ -214,7 +218,8 @@ impl Shared {
         runnable
     }
 
-    /// Keeps what comes on the node's thread for its next break, or for the present one; gives back what is not for this thread.
+    /// Queues a work item for the current or next break. Returns the item if the caller is not on the node
+    /// thread, or if it must be offloaded.
     fn keep(self: &Arc<Self>, due: Due) -> Option<Due> {
         let place = PLACE.get();
         if place.node != self.address() {
@@ -225,13 +230,13 @@ impl Shared {
             waiting.away -= 1;
             return Some(due);
         }
-        // No thread looks here after the end.
+        // No thread drains the queue after the node has stopped.
         if waiting.due.len() >= WAITING_MAX || self.is_over.load(Ordering::Acquire) {
             return Some(due);
         }
         waiting.due.push_back(due);
         let is_first = waiting.due.len() == 1;
-        // In a break the thread that has it finds this.
+        // During a break, this thread finds the item without a wake-up.
         let must_wake = is_first && !self.has(place);
         drop(waiting);
         if must_wake {
@@ -240,7 +245,8 @@ impl Shared {
         None
     }
 
-    /// Lets a piece go on in the next break, from whichever thread it is woken.
+    /// Queues a woken task for the next break, from any thread. Offloads it if the queue is full or work is
+    /// being offloaded.
     fn come_home(self: &Arc<Self>, runnable: Runnable) {
         let mut waiting = self.waiting();
         let is_full = waiting.due.len() >= WAITING_MAX || self.is_over.load(Ordering::Acquire);
@@ -252,18 +258,18 @@ impl Shared {
         waiting.due.push_back(Due::Woken(runnable));
         let is_first = waiting.due.len() == 1;
         drop(waiting);
-        // A thread that has a break looks here after it.
+        // A thread that is in a break checks the queue afterwards.
         if is_first && self.breaks.load(Ordering::SeqCst).is_multiple_of(2) {
             self.waits.leaver.wake();
         }
     }
 
-    /// Whether a thread has a break of this node, and was not relieved of it.
+    /// Whether the thread with this context is in a break of this node, and has not been relieved.
     fn has(self: &Arc<Self>, place: Place) -> bool {
         place.node == self.address() && place.pause != 0 && self.breaks.load(Ordering::Acquire) == place.pause
     }
 
-    /// Resolves when there is a reason to leave the runtime.
+    /// Resolves when the thread should leave the runtime, for a break or because the node has stopped.
     async fn leave(&self) -> Leave {
         poll_fn(|cx| {
             self.waits.leaver.register(cx.waker());
@@ -283,9 +289,10 @@ impl Shared {
         .await
     }
 
-    /// Runs what waits. Says whether this thread is still the node's.
+    /// Runs the queued work in a break. Returns `false` if this thread was relieved meanwhile.
     fn take_break(self: &Arc<Self>) -> bool {
-        // In one order with the watcher's, which says that it sleeps and then looks here: one of both sees the other.
+        // The watcher clears `is_watched` and then reads `breaks`. With `SeqCst`, at least one side sees the
+        // other's write.
         let this = self.breaks.fetch_add(1, Ordering::SeqCst) + 1;
         if !self.is_watched.load(Ordering::SeqCst) {
             self.wake_watcher();
@@ -311,13 +318,14 @@ impl Shared {
         is_back
     }
 
-    /// Runs a piece until it waits. Most of what is new ends at once, and needs no task.
+    /// Runs a work item until it suspends. Most new items complete at once, so they need no task.
     fn run(self: &Arc<Self>, due: Due) {
-        // What panics has ended, as a task would have. Handlers that panic have told their callers before.
+        // A panic ends the item, as it would end a task. A handler that panics has already notified its
+        // caller.
         let _ = catch_unwind(AssertUnwindSafe(|| match due {
             Due::New(mut work) => {
                 if (&mut work).now_or_never().is_none() {
-                    // It is polled once more, which tells it whom to wake.
+                    // Poll it again as a task, so that it registers a real waker.
                     self.task(work).run();
                 }
             }
@@ -327,7 +335,8 @@ impl Shared {
         }));
     }
 
-    /// After a break that took long, others get what is left and what comes next.
+    /// Adjusts how much work is offloaded, depending on whether the last break was slow, and offloads what
+    /// that break left over.
     fn learn(self: &Arc<Self>, was_long: bool) {
         let mut waiting = self.waiting();
         if was_long {
@@ -344,7 +353,7 @@ impl Shared {
     }
 }
 
-/// Runs the framework, with breaks, until the node is over or this thread is relieved.
+/// Alternates between the framework and breaks, until the node stops or this thread is relieved.
 fn run(shared: &Arc<Shared>, mut runtime: Arc<Runtime>) {
     loop {
         PLACE.set(Place { node: shared.address(), pause: 0 });
@@ -352,7 +361,8 @@ fn run(shared: &Arc<Shared>, mut runtime: Arc<Runtime>) {
         if matches!(leave, Leave::End) {
             return;
         }
-        // Code that blocks in a break does not keep the runtime alive when the node is over.
+        // Hold the runtime weakly, so that code which blocks in a break does not keep it alive after the node
+        // stops.
         let left = Arc::downgrade(&runtime);
         drop(runtime);
         if !shared.take_break() {

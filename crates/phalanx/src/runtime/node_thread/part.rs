@@ -1,4 +1,5 @@
-//! A part of the framework on a node's thread: what the user's code wakes of it in a break goes on when that is over.
+//! Wraps framework tasks so that wake-ups from application code during a break are deferred until the break
+//! ends.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -8,11 +9,11 @@ use phalanx_base::Work;
 
 use super::{PLACE, Shared};
 
-/// A part of the framework.
+/// A framework task on the node thread, polled with a waker that defers wake-ups during breaks.
 pub(super) struct Part {
     pub(super) shared: Arc<Shared>,
     pub(super) work: Work,
-    /// The runtime's, and the one that it is polled with.
+    /// The runtime's waker, and the deferring waker that wraps it.
     pub(super) waker: Option<(Waker, Waker)>,
 }
 
@@ -34,7 +35,7 @@ impl Future for Part {
     }
 }
 
-/// Wakes a part of the framework, in a break at the end of that.
+/// Wakes a framework task. During a break, the wake-up is deferred until the break ends.
 struct PartWaker {
     shared: Arc<Shared>,
     inner: Waker,
@@ -53,15 +54,15 @@ impl Wake for PartWaker {
 }
 
 impl Shared {
-    /// Keeps what a break has woken for when it is over: inside the runtime that is a place in a queue, from outside a call of the
-    /// system. Says whether it has; else it is to be woken at once.
+    /// Defers a wake-up until the current break ends, because waking costs only a queue push inside the
+    /// runtime, but a system call outside it. Returns `false` if the caller must wake the task at once.
     fn wake_later(self: &Arc<Self>, waker: &Waker) -> bool {
         let place = PLACE.get();
         if place.pause == 0 || place.node != self.address() {
             return false;
         }
         let mut waiting = self.waiting();
-        // The thread that relieves this one looks here after that, so that no work is forgotten.
+        // Check under the lock. A relief thread drains the list after it takes over, so no wake-up is lost.
         let is_kept = self.has(place);
         if is_kept {
             waiting.woken.push(waker.clone());

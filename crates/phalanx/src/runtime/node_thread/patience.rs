@@ -1,37 +1,39 @@
-//! Decides whether a thread that has nothing to do waits awake for a moment, instead of asleep.
+//! Decides whether an idle thread spins briefly instead of sleeping.
 //!
-//! To wake a thread takes longer than the answer to a small call: that would come while the thread still falls asleep. So a thread
-//! whose last waits were all short looks for the next event itself, and sleeps as soon as that does not come in time. Between two looks
-//! it offers its core. Where others need that for long, the machine has no core to spare: then the thread sleeps for a while.
+//! Waking a thread takes longer than the response to a small call, which would arrive while the thread is
+//! still going to sleep. So a thread whose recent waits were all short polls for the next event, and sleeps
+//! as soon as one does not arrive in time. It yields its core between polls. If other threads then keep the
+//! core for long, the machine has none to spare, and spinning is disabled for a while.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// The longest wait awake: an answer within a data centre comes in less.
+/// The longest spin. A response within a data centre arrives sooner.
 const AWAKE_MAX: Duration = Duration::from_micros(100);
 
-/// After so many short waits one after the other the next one is awake: more than a node at rest has when several peers happen to
-/// speak at one time, and a few milliseconds of one call after the other.
+/// The number of consecutive short waits after which the thread spins. An idle node does not reach it when
+/// several peers happen to send at once, but back-to-back calls do within a few milliseconds.
 const SHORT_MIN: u32 = 32;
 
-/// For how long others may have the core between two looks: somewhat more than it takes to handle a small call.
+/// The longest that other threads may keep the core between two polls before it counts as contended. This is
+/// a little more than a small call takes.
 const AWAY_MAX: Duration = Duration::from_micros(50);
 
-/// How long a thread whose core others needed always sleeps. Its waits awake then take a hundredth of a core at most.
+/// How long spinning is disabled after the core was contended. Spinning then takes at most 1% of a core.
 const TIRED: Duration = Duration::from_millis(10);
 
-/// What is known of the last waits.
+/// Tracks a thread's recent waits, to decide whether it spins or sleeps when idle.
 #[derive(Debug)]
 pub(super) struct Patience {
-    /// How much had been done when the present wait began.
+    /// The count of completed work when the current wait began.
     done: u64,
     began_at: Instant,
-    /// When the thread looked for events last, or woke.
+    /// When the thread last polled for events or woke up.
     looked_at: Instant,
-    /// How many waits were short, one after the other.
+    /// The number of consecutive short waits.
     short: u32,
-    /// Until when no wait counts.
+    /// The end of the cooldown, before which no wait counts as short.
     tired_until: Instant,
 }
 
@@ -40,7 +42,8 @@ impl Patience {
         Self { done: 0, began_at: now, looked_at: now, short: 0, tired_until: now }
     }
 
-    /// There is nothing to do, after so much was done in all. Says whether to look for events once more before the thread sleeps.
+    /// Records that the thread is idle, with `done` as its total count of completed work. Returns whether it
+    /// should poll once more instead of sleeping.
     pub(super) fn handle_idle(&mut self, now: Instant, done: u64) -> bool {
         if done != self.done {
             let is_short = self.looked_at.saturating_duration_since(self.began_at) < AWAKE_MAX;
@@ -53,7 +56,7 @@ impl Patience {
         self.is_awake()
     }
 
-    /// The thread has looked for events, or has slept until there was one.
+    /// Records that the thread has polled for events or woken up.
     pub(super) fn handle_look(&mut self, now: Instant) {
         if self.is_awake() && now.saturating_duration_since(self.looked_at) > AWAY_MAX {
             (self.short, self.tired_until) = (0, now + TIRED);
@@ -70,7 +73,7 @@ impl Patience {
 mod tests {
     use super::*;
 
-    /// A thread with its patience, and what it has done.
+    /// A simulated thread with its spin policy and count of completed work.
     struct Thread {
         now: Instant,
         done: u64,
@@ -83,8 +86,8 @@ mod tests {
             Self { now, done: 0, patience: Patience::new(now) }
         }
 
-        /// Does something, and waits for the next event, which comes after so many microseconds; each look takes so many. Says how many
-        /// looks it took awake, and whether the thread slept in the end.
+        /// Does one piece of work, then waits for an event that arrives after `event_us`, with each poll
+        /// taking `poll_us`. Returns the number of polls, and whether the thread slept in the end.
         fn wait(&mut self, event_us: u64, look_us: u64) -> (u32, bool) {
             self.done += 1;
             let (event, mut looks) = (self.now + Duration::from_micros(event_us), 0);
@@ -99,7 +102,7 @@ mod tests {
             }
         }
 
-        /// How many short waits it takes until one is awake.
+        /// Runs short waits until the thread spins, and returns how many that took.
         fn short_waits(&mut self) -> usize {
             (0..10_000).take_while(|_| self.wait(30, 1).1).count()
         }
@@ -112,7 +115,7 @@ mod tests {
         assert!((0..100).all(|_| !thread.wait(30, 1).1));
         let (looks, slept) = thread.wait(5_000, 1);
         assert!(slept && (90..=100).contains(&looks), "{looks}");
-        assert_eq!(thread.short_waits(), SHORT_MIN as usize, "the long one counts against it");
+        assert_eq!(thread.short_waits(), SHORT_MIN as usize, "a long wait resets the count");
     }
 
     #[test]
@@ -125,9 +128,9 @@ mod tests {
     fn a_core_that_others_need_is_theirs_for_a_while() {
         let mut thread = Thread::new();
         thread.short_waits();
-        assert_eq!(thread.wait(5_000, 60), (1, true), "it has no second look");
+        assert_eq!(thread.wait(5_000, 60), (1, true), "the thread sleeps after one slow poll");
         let tired = TIRED.as_micros() / 30;
         let waits = thread.short_waits() as u128;
-        assert!((tired / 2..tired * 2).contains(&waits), "{waits}: it tries again");
+        assert!((tired / 2..tired * 2).contains(&waits), "{waits}: spinning resumes after the cooldown");
     }
 }

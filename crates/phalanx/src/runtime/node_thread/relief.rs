@@ -1,4 +1,4 @@
-//! Looks after the breaks of a node's thread, and takes the place of a thread that does not come back from one.
+//! Monitors the node thread's breaks, and takes over from a thread that does not return from one.
 
 use std::io;
 use std::sync::atomic::Ordering;
@@ -10,10 +10,11 @@ use tokio::runtime::Runtime;
 
 use super::{Shared, run};
 
-/// How often another thread looks whether the thread is back from its break; it is relieved when it has been in the same one twice.
+/// How often the watcher checks the node thread. A thread that is in the same break at two consecutive checks
+/// is relieved.
 const LOOK_INTERVAL: Duration = Duration::from_millis(5);
 
-/// After how many looks at a thread that takes no breaks the looking ends, until it takes the next one.
+/// The number of checks without a break after which the watcher parks until the next break.
 const LOOKS_IN_VAIN_MAX: u32 = 200;
 
 impl Shared {
@@ -24,14 +25,14 @@ impl Shared {
         }
     }
 
-    /// Whether the thread has been in this break for so long that another one takes its place.
+    /// Takes over from the thread that is in break `number`. Returns `false` if that break has already ended.
     fn relieve(&self, number: u64) -> bool {
         number % 2 == 1
             && self.breaks.compare_exchange(number, number + 1, Ordering::AcqRel, Ordering::Acquire).is_ok()
     }
 }
 
-/// Starts who looks after breaks.
+/// Starts a thread that monitors the node thread's breaks.
 pub(super) fn start_watcher(shared: &Arc<Shared>, runtime: &Arc<Runtime>) -> io::Result<()> {
     let (shared, runtime) = (shared.clone(), runtime.clone());
     let watched = shared.clone();
@@ -41,7 +42,7 @@ pub(super) fn start_watcher(shared: &Arc<Shared>, runtime: &Arc<Runtime>) -> io:
     Ok(())
 }
 
-/// Looks after breaks, and takes the place of a thread that does not come back from one.
+/// Monitors breaks, and becomes the node thread if the current one does not return from its break.
 fn watch(shared: &Arc<Shared>, runtime: &Arc<Runtime>) {
     let (mut seen, mut looks_in_vain) = (0, 0);
     while !shared.is_over.load(Ordering::Acquire) {
@@ -50,10 +51,11 @@ fn watch(shared: &Arc<Shared>, runtime: &Arc<Runtime>) {
         if number != seen {
             (seen, looks_in_vain) = (number, 0);
         } else if number % 2 == 1 {
-            // Without a successor no thread would relieve this one: then it stays, and tries again.
+            // Take over only once a new watcher runs, or no thread could relieve this one. Otherwise keep
+            // watching and retry.
             if start_watcher(shared, runtime).is_ok() {
                 if shared.relieve(number) {
-                    tracing::debug!("a handler blocks the node's thread: another one goes on");
+                    tracing::debug!("a handler is blocking the node thread; a relief thread takes over");
                     shared.reliefs.fetch_add(1, Ordering::Relaxed);
                     shared.learn(true);
                     run(shared, runtime.clone());
@@ -64,7 +66,8 @@ fn watch(shared: &Arc<Shared>, runtime: &Arc<Runtime>) {
             looks_in_vain += 1;
         } else {
             shared.is_watched.store(false, Ordering::SeqCst);
-            // A break that has begun in between may have seen that another thread looks: see `take_break`.
+            // A break that began just now may still have seen `is_watched` set, so check `breaks` too. See
+            // `take_break`.
             while shared.breaks.load(Ordering::SeqCst) == seen
                 && !shared.is_watched.load(Ordering::SeqCst)
                 && !shared.is_over.load(Ordering::Acquire)

@@ -1,28 +1,29 @@
-//! The node's thread with code that is quick, blocks, waits or panics.
+//! Tests of the node thread with application code that is fast, blocks, awaits or panics.
 
-#![expect(clippy::disallowed_methods, reason = "a test waits for each thing that it sends")]
+#![expect(clippy::disallowed_methods, reason = "the tests wait for each message that they send")]
 
 use std::sync::mpsc::{Receiver, Sender, channel};
 
 use super::*;
 
-/// Far more than anything here takes.
+/// A timeout far above what any step of these tests takes.
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// Hands user code over as the framework does, on the node's thread.
+/// Spawns application code from the node thread, as the framework does.
 fn hand_over(node: &Arc<NodeThread>, work: impl FnOnce() + Send + 'static) {
     let there = node.clone();
     node.spawn(Box::pin(async move { there.spawn_user(Box::pin(async move { work() })) }));
 }
 
-/// Lets the framework say something, and waits for it.
+/// Runs a framework task and waits for it, which shows that the framework is responsive.
 fn framework_answers(node: &NodeThread) {
     let (sender, answer) = channel();
     node.spawn(Box::pin(async move { sender.send(thread::current().name().map(str::to_owned)).unwrap() }));
     answer.recv_timeout(PATIENCE).unwrap();
 }
 
-/// User code that blocks until it is let go, and says that it has begun.
+/// Spawns application code that signals `begun`, and then blocks until the returned sender is used or
+/// dropped.
 fn block(node: &Arc<NodeThread>, begun: &Sender<()>) -> Sender<()> {
     let (release, released): (Sender<()>, Receiver<()>) = channel();
     let begun = begun.clone();
@@ -50,7 +51,7 @@ fn code_goes_on_where_it_is_woken() {
     let node = Arc::new(NodeThread::start().unwrap());
     let (sender, names) = channel();
     let (to_code, from_framework) = async_channel::bounded(1);
-    // From a foreign thread, so that it begins on one of the user's.
+    // Spawned from an unrelated thread, so that it starts on a user thread.
     node.spawn_user(Box::pin(async move {
         while name().as_deref() != Some("phalanx-node") {
             sender.send("elsewhere").unwrap();
@@ -61,14 +62,14 @@ fn code_goes_on_where_it_is_woken() {
         }
         sender.send("back").unwrap();
     }));
-    // It may be told before it waits, and then it is not woken.
+    // If the message arrives before the code awaits it, there is no wake-up, so repeat.
     while names.recv_timeout(PATIENCE).unwrap() != "back" {
         let to_code = to_code.clone();
         node.spawn(Box::pin(async move { to_code.send(()).await.unwrap() }));
     }
 }
 
-/// Where a piece goes on that another thread wakes twice.
+/// Wakes a task twice from another thread, and returns the names of the threads on which it resumed.
 fn woken_twice(node: &Arc<NodeThread>) -> [String; 2] {
     let (sender, polls) = channel();
     let (wake, woken) = async_channel::bounded::<()>(1);
@@ -89,9 +90,9 @@ fn woken_twice(node: &Arc<NodeThread>) -> [String; 2] {
     }));
     [(); 2].map(|()| {
         let next = || polls.recv_timeout(PATIENCE).unwrap();
-        assert!(!next().0, "it waits");
+        assert!(!next().0, "the task must be pending");
         wake.send_blocking(()).unwrap();
-        // Some pieces are polled once more when they begin to wait, which tells them whom to wake.
+        // Some tasks are polled once more after they suspend, to register a real waker.
         loop {
             if let (true, thread) = next() {
                 break thread.unwrap();
@@ -100,8 +101,8 @@ fn woken_twice(node: &Arc<NodeThread>) -> [String; 2] {
     })
 }
 
-/// Most handlers wait once, and then answer, of which the node's thread has to hear anyway. On a busy machine the user's threads may
-/// have all work for a while, and it takes more than one.
+/// Most handlers await once and then respond, which involves the node thread anyway. On a busy machine all
+/// work may be offloaded for a while, so this can take several tries.
 #[test]
 fn what_another_thread_wakes_comes_back_once() {
     let node = Arc::new(NodeThread::start().unwrap());
@@ -141,14 +142,18 @@ fn code_that_waits_ends_with_its_node() {
     drop(node);
     drop(wake);
     let ended = waits.recv_timeout(PATIENCE);
-    assert_eq!(ended, Err(std::sync::mpsc::RecvTimeoutError::Disconnected), "it is dropped, not run");
+    assert_eq!(
+        ended,
+        Err(std::sync::mpsc::RecvTimeoutError::Disconnected),
+        "the task must be dropped, not run"
+    );
 }
 
 #[test]
 fn code_that_blocks_or_panics_holds_up_neither_the_framework_nor_other_code() {
     let node = Arc::new(NodeThread::start().unwrap());
     let (begun, blocked) = channel();
-    // More than there are threads for the user's code.
+    // Block more handlers than there are user threads.
     let cores = thread::available_parallelism().map_or(1, usize::from);
     let releases: Vec<Sender<()>> = (0..cores + 3).map(|_| block(&node, &begun)).collect();
     for _ in &releases {

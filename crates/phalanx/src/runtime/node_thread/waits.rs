@@ -1,4 +1,4 @@
-//! How a node's thread waits: awake where `patience` says so, else asleep.
+//! Hooks into the runtime so that an idle node thread spins if `spin` decides so, and sleeps otherwise.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -10,11 +10,12 @@ use tokio::time::Instant;
 
 use super::patience::Patience;
 
-/// The waits of one thread.
+/// The state that controls how one node thread waits when it is idle.
 pub(super) struct Waits {
-    /// Wakes the part that waits for a reason to leave the runtime. The runtime does not sleep once that was woken.
+    /// Wakes the future that waits for a reason to leave the runtime. Waking it also keeps the runtime from
+    /// sleeping.
     pub(super) leaver: AtomicWaker,
-    /// How often a part of the framework had its turn.
+    /// How often a framework task has been polled.
     turns: AtomicU64,
     patience: Mutex<Patience>,
 }
@@ -25,7 +26,7 @@ impl Waits {
         Arc::new(Self { leaver: AtomicWaker::new(), turns: AtomicU64::new(0), patience })
     }
 
-    /// Lets the runtime ask before it sleeps, where there are cores to spare.
+    /// Installs the park and unpark hooks that implement spinning, if the process has cores to spare.
     pub(super) fn guide(self: &Arc<Self>, runtime: &mut Builder) {
         if has_cores_to_spare() {
             let [idle, look] = [self.clone(), self.clone()];
@@ -34,7 +35,7 @@ impl Waits {
         }
     }
 
-    /// A part of the framework has its turn.
+    /// Counts one poll of a framework task.
     pub(super) fn note_turn(&self) {
         self.turns.fetch_add(1, Ordering::Relaxed);
     }
@@ -52,8 +53,8 @@ impl Waits {
     }
 }
 
-/// Whether this process has several cores, and all the time of each. Where the system counts its time, as that of a container with a
-/// limit, it would miss for its work what it spends awake.
+/// Whether this process has several cores and no CPU quota. Under a quota, as in a container with a limit,
+/// spinning would use up time that real work needs.
 fn has_cores_to_spare() -> bool {
     let usable = thread::available_parallelism().map_or(1, usize::from);
     #[cfg(target_os = "linux")]

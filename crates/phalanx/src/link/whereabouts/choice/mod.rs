@@ -1,16 +1,19 @@
-//! Decides where a control node says that others reach it, from what its machine and its links show.
+//! Selects the addresses that a control node advertises, based on its machine's interfaces and its links.
 //!
-//! An address of the machine's own goes first where workers of other machines reach the node, since workers are sent there; then one where
-//! control nodes see it. Where none does, one that leads there from outside is told too: that of a router that translates addresses, which
-//! goes first, or of a service, which leads to other nodes as well.
+//! Local addresses at which workers on other machines reach the node come first, because workers are
+//! redirected there. Next come local addresses at which control nodes see it. If none sees it at a local
+//! address, external addresses are advertised too: that of a NAT router, which then comes first, or that of a
+//! load balancer, which leads to other nodes as well.
 //!
-//! A worker on the node's own machine shows no way from another one: it reaches the node at each address that the machine has.
+//! A worker on the same machine is no evidence of a route from elsewhere, because it can reach every local
+//! address.
 //!
-//! What another control node tells leads to one of them at most, as an address that many private networks use. It is told only where there
-//! is no other, since a worker that dials it may reach another control node.
+//! An address that another control node also advertises, as is common in private networks, leads to at most
+//! one of them. It is advertised only if there is no other, because a worker that dials it may reach the
+//! wrong node.
 //!
-//! An address stays for as long as the machine has it, and in its place unless another one is clearly better, so that a node with two ways
-//! does not change between them.
+//! An address stays as long as the machine has it, and keeps its rank unless another is clearly better, so
+//! that a node with two routes does not flap between them.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,29 +24,33 @@ use phalanx_base::{Address, AddressList, NodeId};
 use super::machine::{Machine, is_known_elsewhere};
 use super::sight::{Reason, Sight, Way};
 
-/// How many addresses a node tells: each that leads nowhere costs who tries it some seconds.
+/// The maximum number of advertised addresses. Each dead one costs a dialler several seconds.
 const TOLD_MAX: usize = 4;
 
-/// How many shared addresses are remembered: far more than a machine ever has.
+/// The maximum number of remembered addresses that other nodes also advertise: far more than a machine has.
 const SHARED_MAX: usize = 64;
 
-/// The addresses that a node tells, and what they follow from.
+/// The addresses that a node advertises, and the evidence from which they were selected.
 #[derive(Debug)]
 pub(super) struct Choice {
     port: u16,
     told: Vec<SocketAddr>,
-    /// The last sight of each control node, and whether it saw an address that the machine had then.
+    /// The last observation from each control node, and whether the machine had the observed address at that
+    /// time.
     sights: BTreeMap<NodeId, (Sight, bool)>,
-    /// What another control node has told too. It is remembered: else two that drop it at one time would take it up again.
+    /// The addresses that another control node has also advertised. They are remembered, or two nodes that
+    /// drop one at the same time would both pick it up again.
     shared: BTreeSet<SocketAddr>,
-    /// How many workers of other machines reach the node at an address of its machine. It is zero where all have left, who may be back.
+    /// The number of workers on other machines that reach the node at each local address. An entry stays at
+    /// zero when they have all left, because they may return.
     workers: BTreeMap<IpAddr, usize>,
-    /// Where workers on this machine reach the node.
+    /// The local addresses at which workers on this machine reach the node.
     used_here: BTreeSet<IpAddr>,
 }
 
 impl Choice {
-    /// A node that has met no other: it tells what the machine has, or the loopback's address where there is nothing else.
+    /// Creates a selector for a node without links. It advertises the machine's default addresses, or the
+    /// loopback address if there are none.
     pub(super) fn new(port: u16, machine: &Machine) -> Self {
         let (sights, shared) = (BTreeMap::new(), BTreeSet::new());
         let (workers, used_here) = (BTreeMap::new(), BTreeSet::new());
@@ -54,13 +61,14 @@ impl Choice {
         choice
     }
 
-    /// What the node tells.
+    /// Returns the addresses to advertise, best first.
     pub(super) fn told(&self) -> AddressList {
         let addresses = self.told.iter().copied().map(Address::from);
-        AddressList::new(addresses).expect("fewer are told than a list takes")
+        AddressList::new(addresses)
+            .expect("the number of advertised addresses is within the limit of an address list")
     }
 
-    /// All workers that are linked reach the node in these ways. The next look takes them into account.
+    /// Records the routes of all currently linked workers, for the next [`update`](Self::update).
     pub(super) fn note_workers(&mut self, machine: &Machine, ways: impl IntoIterator<Item = Way>) {
         self.workers.values_mut().for_each(|workers| *workers = 0);
         self.used_here.clear();
@@ -76,8 +84,9 @@ impl Choice {
         }
     }
 
-    /// Takes in how things are: the machine, what the present links show, and what other control nodes tell of themselves. What lost links
-    /// have shown counts for as long as their peer is a member. Says whether the node tells something else from now on.
+    /// Selects the addresses again from the machine's state, the current links, and the addresses that
+    /// `others` advertise. Observations from lost links count while their peer is a member. Returns whether
+    /// the advertised addresses changed.
     pub(super) fn look(
         &mut self,
         machine: &Machine,
@@ -95,7 +104,7 @@ impl Choice {
         let same = best.len() == self.told.len()
             && best.first() == self.told.first()
             && best.iter().all(|address| self.told.contains(address));
-        // A machine without a network will have one again, most likely the same.
+        // Keep the addresses while the network is down. It will most likely return with the same ones.
         if same || best.is_empty() {
             return false;
         }
@@ -103,7 +112,7 @@ impl Choice {
         true
     }
 
-    /// The addresses to tell, best first.
+    /// Ranks the candidate addresses, and returns the best ones in order.
     fn best(&mut self, machine: &Machine, others: &BTreeSet<SocketAddr>) -> Vec<SocketAddr> {
         let reasons = |(sight, was_own): &(Sight, bool)| sight.reasons(self.port, machine, *was_own);
         let reasons: Vec<(Reason, SocketAddr)> = self.sights.values().flat_map(reasons).collect();
@@ -136,7 +145,8 @@ impl Choice {
             let is_shared = reason != Reason::Confirmed && self.shared.contains(&address);
             let workers =
                 self.workers.get(&address.ip()).filter(|_| !is_shared && address.port() == self.port);
-            // Those for workers come before all reasons, and of these the ones that have none now come last.
+            // Addresses that workers use rank above all other evidence. Among them, those without current
+            // workers come last.
             let reason = match workers {
                 Some(_) => None,
                 None => Some(if is_shared { Reason::Shared } else { reason }),

@@ -1,4 +1,4 @@
-//! What a node tells of where it is, by its machine, its links and its workers.
+//! Tests of which addresses a node advertises, given its machine, links and workers.
 
 use proptest::prelude::*;
 
@@ -16,7 +16,7 @@ fn machine(own: &[&str]) -> Machine {
     Machine::new(own(), own().take(1))
 }
 
-/// A node, and how things are around it.
+/// An address selector with a simulated machine and peers.
 struct Bench {
     choice: Choice,
     machine: Machine,
@@ -32,7 +32,7 @@ impl Bench {
         Self { choice, machine, sights: BTreeMap::new(), others: BTreeSet::new(), links: 0 }
     }
 
-    /// A new link to a peer, over which the machine sends from this address.
+    /// Adds a link to `peer`, to which the machine sends from `source`.
     fn link(mut self, peer: &str, source: &str, seen_at: Option<Seen>) -> Self {
         self.links += 1;
         let link = self.links;
@@ -46,7 +46,8 @@ impl Bench {
         self
     }
 
-    /// So many workers are linked, each with where it has dialled the node, and where it is.
+    /// Sets the linked workers. Each entry has the address that they dialled, their own address, and their
+    /// number.
     fn workers(&mut self, linked: &[(&str, &str, usize)]) {
         let ways = linked.iter().flat_map(|(at, from, count)| {
             let way = Way { at: ip(at), from: ip(from) };
@@ -58,7 +59,7 @@ impl Bench {
     fn look(&mut self) -> String {
         self.choice.look(&self.machine, self.sights.clone(), &self.others, |_| true);
         let again = self.choice.look(&self.machine, self.sights.clone(), &self.others, |_| true);
-        assert!(!again, "it goes on changing");
+        assert!(!again, "the selection must be stable for unchanged input");
         self.choice.told().to_string().replace("phalanx://", "")
     }
 }
@@ -77,21 +78,21 @@ fn without_links_it_is_what_the_machine_has() {
     let mut bench = Bench::new(&["10.0.0.1"]);
     assert_eq!(bench.look(), "10.0.0.1:7000");
     bench.machine = machine(&[]);
-    assert_eq!(bench.look(), "10.0.0.1:7000", "the cable will be back");
+    assert_eq!(bench.look(), "10.0.0.1:7000", "the addresses stay while the network is down");
     bench.machine = machine(&["10.0.0.2", "10.0.0.1"]);
-    assert_eq!(bench.look(), "10.0.0.1:7000,10.0.0.2:7000", "the first one is still good");
+    assert_eq!(bench.look(), "10.0.0.1:7000,10.0.0.2:7000", "the first address keeps its rank");
     bench.machine = machine(&["10.0.0.2"]);
     assert_eq!(bench.look(), "10.0.0.2:7000");
 }
 
 #[test]
 fn the_interface_that_has_the_peers_goes_first() {
-    // A peer of an earlier version says nothing.
+    // A peer of an older version does not report where it sees the node.
     let bench = Bench::new(&["192.168.0.5", "10.0.0.1"]).link("b", "10.0.0.1", None);
     let mut bench = bench.link("c", "10.0.0.1", reached("10.0.0.1:7000"));
     assert_eq!(bench.look(), "10.0.0.1:7000,192.168.0.5:7000");
     bench.sights.clear();
-    assert_eq!(bench.look(), "10.0.0.1:7000,192.168.0.5:7000", "lost links have shown it");
+    assert_eq!(bench.look(), "10.0.0.1:7000,192.168.0.5:7000", "observations from lost links still count");
 }
 
 #[test]
@@ -101,7 +102,7 @@ fn the_interface_where_workers_come_goes_before_that() {
     bench.workers(&[("10.0.2.1", "10.0.2.9", 1)]);
     assert_eq!(bench.look(), "10.0.2.1:7000,10.0.1.1:7000,10.0.0.1:7000");
     bench.workers(&[]);
-    assert_eq!(bench.look(), "10.0.2.1:7000,10.0.1.1:7000,10.0.0.1:7000", "they will be back");
+    assert_eq!(bench.look(), "10.0.2.1:7000,10.0.1.1:7000,10.0.0.1:7000", "the workers may return");
 }
 
 #[test]
@@ -111,9 +112,9 @@ fn an_address_that_has_no_workers_now_goes_behind_those_that_have_some() {
     bench.workers(&[(one, "10.0.0.9", 9), (other, "10.0.1.9", 1)]);
     assert_eq!(bench.look(), "10.0.0.1:7000,10.0.1.1:7000");
     bench.workers(&[(other, "10.0.1.9", 1)]);
-    assert_eq!(bench.look(), "10.0.1.1:7000,10.0.0.1:7000", "the nine have left");
+    assert_eq!(bench.look(), "10.0.1.1:7000,10.0.0.1:7000", "the nine workers have left");
     bench.workers(&[]);
-    assert_eq!(bench.look(), "10.0.1.1:7000,10.0.0.1:7000", "none is better");
+    assert_eq!(bench.look(), "10.0.1.1:7000,10.0.0.1:7000", "neither address is better");
     bench.workers(&[(one, "10.0.0.9", 1)]);
     assert_eq!(bench.look(), "10.0.0.1:7000,10.0.1.1:7000");
 }
@@ -124,15 +125,23 @@ fn an_address_that_only_this_machine_uses_goes_behind_those_that_others_use() {
     let here = [(bridge, bridge, 5), (bridge, lan, 5), (bridge, "127.0.0.1", 5)];
     let mut bench = Bench::new(&[lan, second, bridge]);
     bench.workers(&here);
-    assert_eq!(bench.look(), "10.0.0.1:7000,172.17.0.1:7000", "they reach the usual one too");
+    assert_eq!(
+        bench.look(),
+        "10.0.0.1:7000,172.17.0.1:7000",
+        "local workers can reach the default address too"
+    );
     bench.workers(&[here[0], here[1], here[2], (second, "10.0.1.9", 1)]);
     assert_eq!(bench.look(), "10.0.1.1:7000,10.0.0.1:7000,172.17.0.1:7000");
     bench.workers(&here);
-    assert!(bench.look().starts_with("10.0.1.1:7000,"), "the one of another machine may be back");
+    assert!(bench.look().starts_with("10.0.1.1:7000,"), "the remote worker may return");
 
     let mut linked = Bench::new(&[bridge, lan]).link("b", lan, from(lan));
     linked.workers(&here);
-    assert_eq!(linked.look(), "10.0.0.1:7000,172.17.0.1:7000", "a control node reaches it there");
+    assert_eq!(
+        linked.look(),
+        "10.0.0.1:7000,172.17.0.1:7000",
+        "the address that a control node sees comes first"
+    );
 }
 
 #[test]
@@ -141,7 +150,7 @@ fn behind_a_router_it_is_where_peers_see_the_node() {
     assert_eq!(outside().look(), "1.2.3.4:7000,10.0.2.15:7000");
     let forwarded = outside().link("c", "10.0.2.15", reached("1.2.3.4:7001"));
     assert_eq!(forwarded.link("d", "10.0.2.15", None).look(), "1.2.3.4:7001,1.2.3.4:7000,10.0.2.15:7000");
-    // Some peers are on this side of the router.
+    // Some peers are on the same side of the NAT router.
     let mut both = outside().link("c", "10.0.2.15", from("10.0.2.15"));
     assert_eq!(both.look(), "10.0.2.15:7000");
 }
@@ -154,8 +163,8 @@ fn what_two_nodes_tell_is_told_only_where_there_is_no_other() {
     hidden = hidden.link("b", "10.0.2.15", reached("1.2.3.4:7000"));
     assert_eq!(hidden.look(), "1.2.3.4:7000");
     hidden.others.clear();
-    assert_eq!(hidden.look(), "1.2.3.4:7000", "the other one has dropped it too");
-    // The address of a service, behind which each control node is.
+    assert_eq!(hidden.look(), "1.2.3.4:7000", "the address stays shared after the other node drops it");
+    // The address of a load balancer in front of all control nodes.
     assert_eq!(dialled("10.96.0.1:7000").look(), "10.0.2.15:7000,10.96.0.1:7000");
     let mut bench = dialled("10.96.0.1:7000").link("c", "10.0.2.15", from("10.96.0.9"));
     bench = bench.other("10.96.0.1:7000");
@@ -170,7 +179,7 @@ fn a_node_with_two_ways_does_not_change_between_them() {
     bench = bench.link("c", one, from(one)).link("d", one, from(one));
     assert_eq!(bench.look(), "10.0.1.1:7000,10.0.0.1:7000");
     bench = bench.link("e", one, from(one));
-    assert_eq!(bench.look(), "10.0.0.1:7000,10.0.1.1:7000", "three peers of four are there");
+    assert_eq!(bench.look(), "10.0.0.1:7000,10.0.1.1:7000", "three of four peers use the first address");
 }
 
 #[test]
@@ -191,7 +200,7 @@ fn a_peer_that_is_wrong_moves_nobody_away() {
     }
 }
 
-/// One of a few addresses, so that they meet often.
+/// Generates one of a few IP addresses, so that collisions are frequent.
 fn any_ip() -> impl Strategy<Value = &'static str> {
     prop::sample::select(vec![
         "10.0.0.1",
@@ -215,7 +224,8 @@ fn any_sight() -> impl Strategy<Value = Option<Seen>> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(256))]
 
-    /// Each moment: what the machine has, what new links show, and what others tell.
+    /// Each step has the machine's addresses, the observations from new links, and the addresses that other
+    /// nodes advertise.
     #[test]
     fn whatever_comes_few_addresses_are_told_and_they_rest_when_all_else_does(
         moments in prop::collection::vec((
@@ -231,7 +241,7 @@ proptest! {
                 bench = bench.link(&format!("n{peer}"), source, seen_at);
             }
             bench.others = others.into_iter().map(|other| SocketAddr::new(ip(other), PORT)).collect();
-            // It looks twice.
+            // `select` runs twice and asserts that the result is stable.
             let told = bench.look().split(',').count();
             prop_assert!((1..=TOLD_MAX).contains(&told));
         }
