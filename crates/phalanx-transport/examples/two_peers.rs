@@ -1,4 +1,4 @@
-//! Two nodes with the same secret link, and a third with another one is refused.
+//! Connects two nodes that share a secret, and shows that a third node with a different secret is refused.
 //!
 //! `cargo run -p phalanx-transport --example two_peers`
 
@@ -24,7 +24,7 @@ fn bind(name: &str, role: Role, credential: Credential) -> Result<Endpoint, Box<
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Box<dyn Error>> {
-    // Refusals are one line each; here they go to the terminal.
+    // Each refusal is logged as one line. Print the log to the terminal.
     tracing_subscriber::fmt().with_target(false).without_time().init();
     let entropy: Arc<dyn Entropy> = Arc::new(SystemEntropy::new());
     let secret = Secret::generate(&*entropy);
@@ -33,7 +33,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
 
     let control = bind("control-1", Role::Control, Credential::from(&secret))?;
     let worker = bind("camera-7", Role::Worker, secret.worker_credential().into())?;
-    let stranger = bind("stranger", Role::Worker, Secret::generate(&*entropy).into())?;
+    let stranger = bind("outsider", Role::Worker, Secret::generate(&*entropy).into())?;
     println!("listening {} on {}", control.local_node().boot, control.local_addr());
 
     let accepting = control.clone();
@@ -61,8 +61,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
     link.close(CloseReason::Shutdown);
 
     match stranger.dial(control.local_addr()).await {
-        Ok(link) => return Err(format!("a stranger was let in: {link:?}").into()),
-        Err(error) => println!("stranger  refused: {error}"),
+        Ok(link) => return Err(format!("a node with the wrong secret was admitted: {link:?}").into()),
+        Err(error) => println!("outsider  refused: {error}"),
     }
 
     for endpoint in [&control, &worker, &stranger] {

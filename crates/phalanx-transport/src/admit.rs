@@ -1,4 +1,5 @@
-//! Whom this node takes, once it has proved itself: the one decision that the layer above makes during a handshake.
+//! The admission hook, through which the caller accepts or refuses an authenticated peer. This is the only
+//! decision that the caller makes during a handshake.
 
 use std::net::SocketAddr;
 
@@ -6,32 +7,34 @@ use phalanx_base::{Boot, Role};
 
 use crate::handshake::{HandshakeError, Introduction, Refusal};
 
-/// Decides over diallers that have proved themselves, and hears of those that have not.
+/// Decides whether to admit authenticated diallers, and is notified of failed handshakes.
 ///
-/// Called on the task that accepts, so that it must not wait.
+/// The methods run on the task that accepts connections, so they must not block.
 pub trait Admit: Send + Sync + 'static {
-    /// Whether to take this peer. Asked after its proof and before it learns anything but ours.
+    /// Decides whether to admit `peer`. Called after the peer has authenticated and before it receives
+    /// anything but this node's own authentication.
     ///
     /// # Errors
-    /// The [`Refusal`] that the peer is told.
+    /// Returns the [`Refusal`] to send to the peer.
     fn admit(&self, peer: &Boot, role: Role) -> Result<(), Refusal>;
 
-    /// As [`admit`](Self::admit), for a caller that wants to know what the peer says of itself besides. The transport asks this;
-    /// without an implementation of its own it asks `admit`.
+    /// Like [`admit`](Self::admit), but also receives the peer's [`Introduction`]. The transport calls this
+    /// method. The default implementation delegates to `admit`.
     ///
     /// # Errors
-    /// The [`Refusal`] that the peer is told.
+    /// Returns the [`Refusal`] to send to the peer.
     fn admit_introduced(&self, peer: &Boot, role: Role, _introduction: &Introduction) -> Result<(), Refusal> {
         self.admit(peer, role)
     }
 
-    /// A dialler was refused, or refused us; it has been logged. For counters.
+    /// Reports that either end refused an incoming handshake. The failure has already been logged, so this
+    /// hook is intended for metrics.
     fn refused(&self, remote: SocketAddr, error: &HandshakeError) {
         let _ = (remote, error);
     }
 }
 
-/// Takes every peer that has proved itself.
+/// An admission policy that admits every authenticated peer.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct AdmitAll;
 

@@ -1,4 +1,4 @@
-//! Why there is no endpoint.
+//! The error returned when an endpoint cannot be bound.
 
 use std::io;
 use std::net::SocketAddr;
@@ -7,35 +7,35 @@ use phalanx_base::Role;
 
 use crate::trust::ClusterNameError;
 
-/// Why an endpoint could not be made; nothing remains of it.
+/// An error from binding an endpoint. No resources remain allocated.
 #[derive(Debug, thiserror::Error)]
 pub enum BindError {
-    /// The name of the cluster is not valid.
+    /// The cluster name is invalid.
     #[error(transparent)]
     Cluster(#[from] ClusterNameError),
-    /// The credential is not enough for the role.
+    /// The credential does not permit the requested role.
     #[error("the credential does not allow the role {role}: a control node needs the cluster secret")]
     RoleNotAllowed {
-        /// The role that was asked for.
+        /// The requested role.
         role: Role,
     },
-    /// There is no tokio runtime.
-    #[error("there is no tokio runtime here: call this inside one, with time and I/O enabled")]
+    /// The call was made outside a tokio runtime.
+    #[error("no tokio runtime is running; call this inside a runtime with time and I/O enabled")]
     NoRuntime,
-    /// The socket could not be bound.
+    /// The UDP socket could not be bound.
     #[error("cannot listen on {listen}: {source}")]
     Socket {
-        /// The address that was asked for.
+        /// The requested listen address.
         listen: SocketAddr,
-        /// What the system says.
+        /// The operating system's error.
         source: io::Error,
     },
-    /// The port is free for UDP, and cannot be bound for TCP.
-    #[error("cannot listen on {listen} for TCP: {source}; free the port, choose another, or do without TCP")]
+    /// The port is free for UDP but cannot be bound for TCP.
+    #[error("cannot listen on {listen} for TCP: {source}; free the port, choose another, or disable TCP")]
     Tcp {
-        /// The address that was asked for.
+        /// The requested listen address.
         listen: SocketAddr,
-        /// What the system says.
+        /// The operating system's error.
         source: io::Error,
     },
     /// TLS could not be set up.

@@ -1,8 +1,8 @@
-//! Addresses in one form, so that they can be compared.
+//! Normalization of socket addresses, so that they can be compared.
 
 use std::net::SocketAddr;
 
-/// An IPv4 address as such, also where a socket for both families saw it as IPv6.
+/// Converts an IPv4-mapped IPv6 address, as reported by a dual-stack socket, to plain IPv4.
 pub(crate) fn canonical(address: SocketAddr) -> SocketAddr {
     SocketAddr::new(address.ip().to_canonical(), address.port())
 }

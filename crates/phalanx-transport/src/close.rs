@@ -1,51 +1,53 @@
-//! Why a link ends: the reason that one end gives, what both ends learn of it, and its form on the wire.
+//! The reasons for closing or losing a link, and their wire encoding.
 //!
-//! A QUIC close carries a number and a few bytes. The numbers below are part of the wire format; those from
-//! `0x10` to `0x1f` belong to the handshake (see `handshake/error.rs`).
+//! A QUIC close carries a code and a few bytes of detail. The codes below are part of the wire format. `0x10`
+//! to `0x1f` are reserved for the handshake (see `handshake/error.rs`).
 
 use std::fmt;
 
-/// The first close code of the handshake's own range.
+/// The first close code reserved for the handshake.
 pub(crate) const HANDSHAKE_CODE_FIRST: u64 = 0x10;
-/// The last close code of the handshake's own range.
+/// The last close code reserved for the handshake.
 pub(crate) const HANDSHAKE_CODE_LAST: u64 = 0x1f;
-/// Application codes are added to this, so that they never collide with ours.
+/// The offset added to application close codes, so that they never collide with the transport's codes.
 const APPLICATION_CODE_BASE: u64 = 0x1_0000;
 
-/// Why a node closes a link or its endpoint; the peer learns it.
+/// The reason why a node closes a link or its endpoint. The reason is sent to the peer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum CloseReason {
     /// The node no longer uses the link: its last handle and its last stream were dropped.
     Dropped,
-    /// The node stops.
+    /// The node is shutting down.
     Shutdown,
     /// Another link to the same peer is kept instead of this one.
     Duplicate,
-    /// The peer broke the protocol, for example by a frame above its cap.
+    /// The peer violated the protocol, for example by sending a frame above its size limit.
     Violation,
-    /// The handshake was refused after one end believed it to be done.
+    /// The handshake was refused after one end had already considered it complete.
     NotProven,
-    /// The peer's host has reported that no process listens there any more, and no ping was answered. A peer that reads this lives.
+    /// The peer's host reported that its port is closed, and the peer answered no ping. A peer that receives
+    /// this reason was wrongly presumed dead.
     PresumedGone,
-    /// A reason of the layer above.
+    /// A reason defined by the application.
     Application {
-        /// The number that the layer above chose.
+        /// The application's close code.
         code: u16,
-        /// What went wrong, for people; cut to [`CloseReason::DETAIL_BYTES_MAX`] on the wire.
+        /// A human-readable description, truncated to [`CloseReason::DETAIL_BYTES_MAX`] on the wire.
         detail: String,
     },
-    /// A reason that this version does not know.
+    /// A close code that this version does not recognize.
     Unknown {
-        /// The number on the wire.
+        /// The close code as received.
         code: u64,
     },
 }
 
 impl CloseReason {
-    /// How many bytes of detail travel: a close must fit into one packet of the smallest size beside its headers.
+    /// The maximum number of detail bytes sent. A close must fit into one minimum-size packet along with its
+    /// headers.
     pub const DETAIL_BYTES_MAX: usize = 256;
 
-    /// The number and the bytes that travel.
+    /// Returns the close code and detail bytes to send.
     pub(crate) fn encode(&self) -> (u32, &[u8]) {
         match self {
             Self::Dropped => (0, b""),
@@ -62,7 +64,7 @@ impl CloseReason {
         }
     }
 
-    /// The reason that a number and bytes from the peer name.
+    /// Decodes the close code and detail bytes received from a peer.
     pub(crate) fn decode(code: u64, detail: &[u8]) -> Self {
         match code {
             0 => Self::Dropped,
@@ -79,7 +81,7 @@ impl CloseReason {
     }
 }
 
-/// Text from a peer, fit for a log: cut, and without control characters.
+/// Makes text from a peer safe to log by truncating it and replacing control characters.
 pub(crate) fn readable(detail: &[u8]) -> String {
     let cut = detail.get(..CloseReason::DETAIL_BYTES_MAX).unwrap_or(detail);
     String::from_utf8_lossy(cut).chars().map(|c| if c.is_control() { '\u{fffd}' } else { c }).collect()
@@ -89,38 +91,42 @@ impl fmt::Display for CloseReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Dropped => f.write_str("the node no longer uses the link"),
-            Self::Shutdown => f.write_str("the node stops"),
-            Self::Duplicate => f.write_str("another link to the same peer is kept"),
-            Self::Violation => f.write_str("the protocol was broken"),
+            Self::Shutdown => f.write_str("the node is shutting down"),
+            Self::Duplicate => f.write_str("the link duplicates another link to the same peer"),
+            Self::Violation => f.write_str("protocol violation"),
             Self::NotProven => f.write_str("the handshake was refused"),
-            Self::PresumedGone => f.write_str("the peer takes this process for dead: it answered no ping"),
+            Self::PresumedGone => {
+                f.write_str("the peer considers this process dead because it answered no ping")
+            }
             Self::Application { code, detail } => write!(f, "{detail} (code {code})"),
-            Self::Unknown { code } => write!(f, "a reason of a later version (code {code:#x})"),
+            Self::Unknown { code } => {
+                write!(f, "unknown reason, possibly from a newer version (code {code:#x})")
+            }
         }
     }
 }
 
-/// A link is gone; nothing that was sent and not answered is known to have arrived.
+/// The reason why a link ended. Data that was sent but not answered may not have arrived.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum LinkLost {
-    /// This node closed it.
-    #[error("the link was closed here: {0}")]
+    /// This node closed the link.
+    #[error("this node closed the link: {0}")]
     ClosedHere(CloseReason),
-    /// The peer closed it.
+    /// The peer closed the link.
     #[error("the peer closed the link: {0}")]
     ClosedByPeer(CloseReason),
-    /// Nothing was heard from the peer for the idle time.
-    #[error("the peer was silent for the idle time; dial again")]
+    /// Nothing was received from the peer within the idle timeout.
+    #[error("the peer sent nothing within the idle timeout; reconnect")]
     TimedOut,
-    /// The peer's host reports that no process listens there any more, and the peer has answered no ping since: its process
-    /// is dead.
-    #[error("the peer's host reports that no process listens there any more; dial again")]
+    /// The peer's process is dead: its host reported that the port is closed, and it has answered no ping
+    /// since.
+    #[error("the peer's host reports that no process listens on its port any more; reconnect")]
     ProcessGone,
-    /// The peer no longer knows the link: it has started anew.
-    #[error("the peer has restarted and does not know this link; dial again")]
+    /// The peer has restarted and no longer knows the link.
+    #[error("the peer has restarted and does not know this link; reconnect")]
     Reset,
-    /// The carrier failed below the link's own protocol.
-    #[error("the carrier failed: {0}")]
+    /// The underlying connection failed, for example with a QUIC, TLS or TCP error.
+    #[error("the underlying connection failed: {0}")]
     Carrier(String),
 }
 

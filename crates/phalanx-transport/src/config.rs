@@ -1,43 +1,52 @@
-//! What the user of an endpoint may set: times and limits.
+//! The timeouts and limits of an endpoint.
 
 use std::time::Duration;
 
-/// Times and limits of an [`Endpoint`](crate::Endpoint). The defaults suit a LAN and the internet.
+/// The timeouts and limits of an [`Endpoint`](crate::Endpoint). The defaults suit both a LAN and the
+/// internet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct EndpointConfig {
-    /// How long a peer may take from its first packet to its proof: 3 s. Longer lets strangers hold more of us.
+    /// How long a peer may take from its first packet until it has authenticated. Defaults to 3 s. A longer
+    /// timeout lets unauthenticated peers hold more resources.
     pub handshake_timeout: Duration,
-    /// How long a peer may take to answer [`Endpoint::dial`](crate::Endpoint::dial): 5 s, so that two lost first packets
-    /// are made up for. One that has answered may let this end wait for its turn, for twelve seconds in all.
+    /// How long a peer may take to answer [`Endpoint::dial`](crate::Endpoint::dial). Defaults to 5 s, which
+    /// allows for two lost initial packets. A peer that has answered may queue the dial, which can then take
+    /// up to 12 s in total.
     pub dial_timeout: Duration,
-    /// After how much silence a link is lost: 10 s. The smaller of both ends' counts.
+    /// How long a link may receive nothing before it is considered lost. Defaults to 10 s. The smaller of the
+    /// two ends' values applies.
     pub idle_timeout: Duration,
-    /// After how much silence the dialler sends a packet to prevent that: 1 s. When the peer's process is dead, its
-    /// host answers such a packet, and the link is lost within another second. Never longer than three fifths of `idle_timeout`.
+    /// How long a link may be idle before the dialler sends a keep-alive packet. Defaults to 1 s, and is
+    /// capped at three fifths of `idle_timeout`. If the peer's process is dead, its host answers the packet
+    /// with ICMP, and the link is lost within another second.
     pub keep_alive_interval: Duration,
-    /// The same of links between a control node and a worker, by both ends: 6 s, so that the control node's beat of each 5 s
-    /// keeps them alive. A control node has thousands of them, and such packets would be most of what it does at rest: with 10,000
-    /// workers, a packet a second each cost four times their reports.
+    /// The keep-alive interval for links between a control node and a worker, used by both ends. Defaults to
+    /// 6 s, so that the control node's heartbeat every 5 s keeps these links alive. A control node has
+    /// thousands of them, and keep-alives would dominate its idle load: with 10,000 workers, one packet per
+    /// second on each link costs four times as much as the workers' reports.
     pub worker_keep_alive_interval: Duration,
-    /// How many handshakes of diallers may be under way: 64, as many as a slow machine that has other work too ends within
-    /// `handshake_timeout`. More wait for their turn: if they were let in, all would be too late, and what was done for them in vain.
-    /// One address has all of them only while no other address wants any.
+    /// The maximum number of concurrent incoming handshakes. Defaults to 64, which a slow, busy machine can
+    /// finish within `handshake_timeout`. Further diallers are queued, because running them all at once would
+    /// make all of them time out. One address can use all slots only while no other address is waiting.
     pub half_open_max: usize,
-    /// How long a dialler may wait for its turn before it is told that this node is busy: 8 s. Less than the twelve that a dial takes
-    /// once it was answered, by what the handshake needs, and less than `idle_timeout`, after which its side is lost.
+    /// How long a dialler may wait for a handshake slot before it is refused as busy. Defaults to 8 s. This
+    /// leaves time for the handshake within the 12 s limit of an answered dial, and is below `idle_timeout`,
+    /// after which the dialler's connection is lost.
     pub turn_timeout: Duration,
-    /// From how many on a dialler must first show that packets reach it at the address that it gives: 32.
+    /// The number of concurrent handshakes at which new diallers must first pass QUIC address validation.
+    /// Defaults to 32.
     pub half_open_unchecked_max: usize,
-    /// Whether to take links by TLS over TCP, on the same port number: yes. For networks that block UDP. The bulk streams of
-    /// links over QUIC go that way too, on a connection of their own, since it moves more for the same work; without it they
-    /// stay on QUIC.
+    /// Whether to accept links over TLS on the TCP port with the same number, for networks that block UDP.
+    /// Defaults to `true`. QUIC links also use this port for their bulk connections, which have higher
+    /// throughput for the same CPU time. If disabled, bulk streams stay on QUIC.
     pub listen_tls: bool,
-    /// Whether to take links by WebSocket over TLS, on the same port: yes. For networks that let nothing else through.
+    /// Whether to accept links over WebSocket with TLS on the same port, for networks that allow nothing
+    /// else. Defaults to `true`.
     pub listen_websocket: bool,
 }
 
 impl EndpointConfig {
-    /// The same, whose links are not lost between two keep-alives.
+    /// Caps the keep-alive intervals so that links do not time out between two keep-alives.
     pub(crate) fn with_timely_keep_alives(mut self) -> Self {
         let longest = self.idle_timeout * 3 / 5;
         self.keep_alive_interval = self.keep_alive_interval.min(longest);

@@ -1,4 +1,4 @@
-//! Why a dial led to no link.
+//! The error returned when a dial fails.
 
 use std::net::SocketAddr;
 
@@ -7,32 +7,32 @@ use phalanx_base::{Generation, Role};
 use crate::close::{CloseReason, LinkLost};
 use crate::handshake::{HandshakeError, Refusal, WRONG_SECRET, WireRange};
 
-/// Why there is no link to an address; nothing remains of the attempt.
+/// An error from dialling an address. No resources of the attempt remain allocated.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum DialError {
-    /// This socket cannot send to that address, or the host there has said twice that no process listens.
+    /// The socket cannot send to the address, or the host there reported twice that the port is closed.
     #[error("{address} cannot be reached from this socket: {why}")]
     Unreachable {
-        /// The address.
+        /// The address that was dialled.
         address: SocketAddr,
-        /// What is wrong with it.
+        /// The reason why the address is unreachable.
         why: String,
     },
-    /// No peer answered, or not in time.
+    /// No peer answered within the dial timeout.
     #[error("no answer in time")]
     TimedOut,
-    /// The endpoint is closed.
+    /// The local endpoint is closed.
     #[error("this endpoint is closed")]
     Closed,
-    /// The peer takes no node now: it has too much to do, or it stops. QUIC has one answer for both.
-    #[error("the peer has too much to do, or stops: try another, or again later")]
+    /// The peer is overloaded or shutting down. QUIC uses the same refusal for both.
+    #[error("the peer is overloaded or shutting down; try another node or retry later")]
     Busy,
-    /// The peer belongs to a cluster with another name.
+    /// The peer belongs to a cluster with a different name.
     #[error("the peer belongs to the cluster {theirs:?}, not to {ours:?}")]
     WrongCluster {
-        /// The name of our cluster.
+        /// The name of this node's cluster.
         ours: String,
-        /// The name that the peer says.
+        /// The cluster name that the peer reported.
         theirs: String,
     },
     /// The peer does not have the same secret.
@@ -41,39 +41,39 @@ pub enum DialError {
     /// One end claimed a role that its credential does not allow.
     #[error("the credential does not allow the role {claimed} that was claimed with it")]
     RoleNotProven {
-        /// The role that was claimed.
+        /// The role that was claimed in the handshake.
         claimed: Role,
     },
     /// Neither end is a control node.
     #[error("neither end is a control node: workers and operators dial control nodes only")]
     NoControl,
-    /// The address leads back to this node.
+    /// The dialled address belongs to this node.
     #[error("the address leads back to this node itself")]
     Myself,
-    /// The peer, which has proved itself, knows a later boot of this node.
-    #[error("the peer knows a later boot of this node (generation {known}): take a generation above it")]
+    /// The authenticated peer knows a later boot of this node.
+    #[error("the peer knows a later boot of this node (generation {known}); use a higher generation")]
     Stale {
-        /// The generation that it knows.
+        /// The latest generation of this node that the peer knows.
         known: Generation,
     },
     /// This node is a worker, and the peer knows a control node of the same name.
-    #[error("a control node has this node's name: give the worker another one")]
+    #[error("a control node has this node's name; rename the worker")]
     NameTaken,
-    /// No wire version is common.
+    /// The two ends have no wire version in common.
     #[error("no wire version in common: ours {ours}, the peer's {theirs}; upgrade the older node")]
     Version {
-        /// What we speak.
+        /// The wire versions that this node supports.
         ours: WireRange,
-        /// What the peer speaks.
+        /// The wire versions that the peer supports.
         theirs: WireRange,
     },
-    /// The peer did not keep to the handshake, or says that we did not.
-    #[error("the handshake went wrong: {0}")]
+    /// The peer violated the handshake protocol, or reported that this node did.
+    #[error("the handshake failed: {0}")]
     Protocol(HandshakeError),
-    /// The peer closed the connection for a reason of its own.
+    /// The peer closed the connection for a reason unrelated to the handshake.
     #[error("the peer closed the connection: {0}")]
     Refused(CloseReason),
-    /// The connection was lost halfway, or the process that answered does not speak this protocol.
+    /// The connection was lost during the handshake, or the process that answered uses a different protocol.
     #[error(transparent)]
     Lost(LinkLost),
 }

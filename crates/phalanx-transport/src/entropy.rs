@@ -1,14 +1,14 @@
-//! Random bytes, and their real source: the operating system's, through ring.
+//! Random bytes from the operating system, obtained through ring.
 
 use phalanx_base::Entropy;
 use ring::rand::{SecureRandom, SystemRandom};
 
-/// Randomness from the operating system.
+/// An entropy source backed by the operating system's random number generator.
 #[derive(Debug, Clone)]
 pub struct SystemEntropy(SystemRandom);
 
 impl SystemEntropy {
-    /// Opens the operating system's source.
+    /// Creates a handle to the operating system's random number generator.
     #[must_use]
     pub fn new() -> Self {
         Self(SystemRandom::new())
@@ -24,12 +24,12 @@ impl Default for SystemEntropy {
 impl Entropy for SystemEntropy {
     fn fill(&self, bytes: &mut [u8]) {
         self.0.fill(bytes).expect(
-            "every system that we support has a random source, and without one no secret can be kept",
+            "the operating system must provide random bytes; keys cannot be generated safely without them",
         );
     }
 }
 
-/// Random bytes.
+/// Returns `N` random bytes from `entropy`.
 pub(crate) fn draw<const N: usize>(entropy: &dyn Entropy) -> [u8; N] {
     let mut bytes = [0; N];
     entropy.fill(&mut bytes);

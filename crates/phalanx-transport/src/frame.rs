@@ -1,42 +1,45 @@
-//! Frames: the unit of everything that travels on a stream of a link, `kind u8 ‖ length u32 little-endian ‖ body`.
+//! Frames, the unit of data on a link's streams. The format is `kind u8 ‖ length u32 little-endian ‖ body`.
 //!
-//! The reader says per kind how long a body may be, and that is checked as soon as the five bytes of the header are
-//! there, before anything is allocated for the body. Even then memory follows what has arrived, not what was announced.
+//! The reader sets a maximum body length for each kind. The limit is checked as soon as the five header bytes
+//! have arrived, before any memory is allocated for the body. After that, memory use grows with the bytes
+//! received rather than the announced length.
 
 use std::collections::VecDeque;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-/// The longest body of any kind: more belongs on a bulk stream, in pieces.
+/// The maximum body length of any frame. Send larger data in chunks on a bulk stream.
 pub const FRAME_BYTES_MAX: u32 = 16 * 1024 * 1024;
 
 const HEADER_BYTES: usize = 5;
-/// Bodies of this size or more travel and arrive as slices of larger buffers, shorter ones are copied: a copy of this
-/// length costs less than the bookkeeping, and a short body must not keep a large receive buffer alive.
+/// The body size from which bodies are sent and received as slices of shared buffers. Shorter bodies are
+/// copied, because the copy costs less than the bookkeeping and a short body must not keep a large receive
+/// buffer alive.
 const SHARE_BYTES_MIN: usize = 4096;
-/// What is reserved for a body before any of it has come.
+/// The maximum memory reserved for a body before any of it has arrived.
 const RESERVE_BYTES_MAX: usize = 64 * 1024;
-/// How many times what has come of a longer body is reserved then: enough for a chunk of a transfer, which is copied once.
+/// The factor by which a long body's buffer may exceed the bytes received so far. It is large enough that a
+/// transfer chunk is copied only once.
 const RESERVE_GROWTH: usize = 4;
 
 /// One message on a stream.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Frame {
-    /// What it means to the layer above.
+    /// The message type, whose meaning the application defines.
     pub kind: u8,
-    /// Its content.
+    /// The message payload.
     pub body: Bytes,
 }
 
 impl Frame {
-    /// A frame of this kind with this body.
+    /// Creates a frame with the given kind and body.
     #[must_use]
     pub fn new(kind: u8, body: impl Into<Bytes>) -> Self {
         Self { kind, body: body.into() }
     }
 }
 
-/// Which kinds of frame a reader takes, and how long the body of each may be.
+/// The frame kinds that a reader accepts, with the maximum body length of each.
 ///
 /// ```
 /// use phalanx_transport::FrameCaps;
@@ -48,24 +51,24 @@ impl Frame {
 pub struct FrameCaps([Option<u32>; 256]);
 
 impl FrameCaps {
-    /// Takes no kind at all.
+    /// Creates limits that accept no frame kind.
     #[must_use]
     pub const fn new() -> Self {
         Self([None; 256])
     }
 
-    /// Takes this kind too, with bodies of at most `bytes_max`.
+    /// Additionally accepts frames of `kind` with bodies of at most `bytes_max` bytes.
     ///
     /// # Panics
-    /// Where `bytes_max` is above [`FRAME_BYTES_MAX`]; in a `static` or `const` that is a compile error.
+    /// Panics if `bytes_max` exceeds [`FRAME_BYTES_MAX`]. In a `static` or `const` this is a compile error.
     #[must_use]
     pub const fn with(mut self, kind: u8, bytes_max: u32) -> Self {
-        assert!(bytes_max <= FRAME_BYTES_MAX, "no frame is longer than FRAME_BYTES_MAX");
+        assert!(bytes_max <= FRAME_BYTES_MAX, "bytes_max must not exceed FRAME_BYTES_MAX");
         self.0[kind as usize] = Some(bytes_max);
         self
     }
 
-    /// How long the body of a kind may be; `None` for a kind that is not taken.
+    /// Returns the maximum body length for `kind`, or `None` if that kind is not accepted.
     #[must_use]
     pub const fn bytes_max(&self, kind: u8) -> Option<u32> {
         self.0[kind as usize]
@@ -78,31 +81,31 @@ impl Default for FrameCaps {
     }
 }
 
-/// Why a frame was refused; its body was not read.
+/// The reason why a frame was rejected. Its body was not read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
-    /// The reader does not take this kind.
-    #[error("a frame of kind {kind} has no place here")]
+    /// The reader does not accept frames of this kind.
+    #[error("unexpected frame of kind {kind}")]
     UnknownKind {
-        /// The kind.
+        /// The kind of the rejected frame.
         kind: u8,
     },
-    /// The body is longer than this kind allows.
-    #[error("a frame of kind {kind} with {bytes} bytes is above its cap of {bytes_max}")]
+    /// The body exceeds the limit for this frame kind.
+    #[error("a frame of kind {kind} has {bytes} bytes, above its limit of {bytes_max}")]
     TooLarge {
-        /// The kind.
+        /// The kind of the rejected frame.
         kind: u8,
-        /// The length that its header announces.
+        /// The body length given in the frame's header.
         bytes: u32,
-        /// The longest that is allowed.
+        /// The maximum body length for this kind.
         bytes_max: u32,
     },
 }
 
-/// Writes frames to `chunks`, short ones packed together into one buffer taken from `scratch`.
+/// Encodes `frames` into `chunks`. Short frames are packed into one buffer taken from `scratch`.
 ///
 /// # Errors
-/// [`FrameError::TooLarge`] for a body above [`FRAME_BYTES_MAX`]; then nothing was written.
+/// Returns [`FrameError::TooLarge`] if a body exceeds [`FRAME_BYTES_MAX`]. Nothing is written in that case.
 pub(crate) fn encode_frames<'a>(
     frames: impl Iterator<Item = (u8, &'a Bytes)> + Clone,
     scratch: &mut BytesMut,
@@ -133,9 +136,9 @@ pub(crate) fn encode_frames<'a>(
     Ok(())
 }
 
-/// Makes frames of the bytes of a stream, however they are split.
+/// Decodes frames from the bytes of a stream, regardless of how the bytes are split into chunks.
 ///
-/// Feed it by [`push`](Self::push), then take frames by [`next_frame`](Self::next_frame) until it returns `None`.
+/// Add bytes with [`push`](Self::push), then call [`next_frame`](Self::next_frame) until it returns `None`.
 #[derive(Debug, Default)]
 pub struct FrameDecoder {
     chunks: VecDeque<Bytes>,
@@ -144,7 +147,7 @@ pub struct FrameDecoder {
     partial: Option<Partial>,
 }
 
-/// A frame whose header was accepted.
+/// A frame whose header was accepted and whose body is still incomplete.
 #[derive(Debug)]
 struct Partial {
     kind: u8,
@@ -153,30 +156,30 @@ struct Partial {
 }
 
 impl FrameDecoder {
-    /// A decoder at the beginning of a stream.
+    /// Creates a decoder positioned at the start of a stream.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// The next bytes of the stream.
+    /// Appends the next bytes of the stream.
     pub fn push(&mut self, chunk: Bytes) {
         if !chunk.is_empty() {
             self.chunks.push_back(chunk);
         }
     }
 
-    /// Whether all that was fed has been taken out as whole frames.
+    /// Returns whether all pushed bytes have been returned as complete frames.
     #[must_use]
     pub fn is_between_frames(&self) -> bool {
         self.chunks.is_empty() && self.header_filled == 0 && self.partial.is_none()
     }
 
-    /// The next whole frame; `None` when more bytes are needed.
+    /// Returns the next complete frame, or `None` if more bytes are needed.
     ///
     /// # Errors
-    /// [`FrameError`] where the header asks for what `caps` does not allow. The stream cannot be read on: every
-    /// further call returns the same.
+    /// Returns a [`FrameError`] if `caps` does not allow the frame's kind or length. The stream cannot be
+    /// read further, and every later call returns the same error.
     pub fn next_frame(&mut self, caps: &FrameCaps) -> Result<Option<Frame>, FrameError> {
         if self.partial.is_none() {
             if !self.fill_header() {
@@ -210,7 +213,7 @@ impl FrameDecoder {
         Ok(self.partial.take().map(|partial| Frame { kind: partial.kind, body: partial.body.freeze() }))
     }
 
-    /// Takes bytes into the header until it is whole.
+    /// Moves buffered bytes into the header, and returns whether the header is complete.
     fn fill_header(&mut self) -> bool {
         while self.header_filled < HEADER_BYTES {
             let Some(front) = self.chunks.front_mut() else { return false };
@@ -231,7 +234,7 @@ impl FrameDecoder {
             Some(bytes_max) if bytes > bytes_max => Err(FrameError::TooLarge { kind, bytes, bytes_max }),
             Some(_) => {
                 let length = bytes as usize;
-                // A body that can be shared is not copied, so that nothing is reserved for it.
+                // A body that can be shared is not copied, so it needs no buffer.
                 let whole = self.chunks.front().is_some_and(|front| front.len() >= length);
                 let reserve =
                     if whole && length >= SHARE_BYTES_MIN { 0 } else { length.min(RESERVE_BYTES_MAX) };
@@ -282,7 +285,7 @@ mod tests {
         let error = FrameError::TooLarge { kind: 1, bytes: u32::MAX, bytes_max: 9 };
         assert_eq!(decoder.next_frame(&FrameCaps::new().with(1, 9)), Err(error));
         assert!(decoder.partial.is_none());
-        assert_eq!(decoder.next_frame(&FrameCaps::new().with(1, 9)), Err(error), "and for ever");
+        assert_eq!(decoder.next_frame(&FrameCaps::new().with(1, 9)), Err(error), "the error is permanent");
     }
 
     #[test]
@@ -291,7 +294,10 @@ mod tests {
         decoder.push(Bytes::from_static(b"\x01\0\0\0\x01beginning"));
         assert_eq!(decoder.next_frame(&any_kind(FRAME_BYTES_MAX)), Ok(None));
         let reserved = decoder.partial.as_ref().map_or(0, |partial| partial.body.capacity());
-        assert!(reserved <= 2 * RESERVE_BYTES_MAX, "{reserved} bytes for 9 of the 16 MiB announced");
+        assert!(
+            reserved <= 2 * RESERVE_BYTES_MAX,
+            "reserved {reserved} bytes after receiving 9 bytes of an announced 16 MiB"
+        );
     }
 
     #[test]
@@ -309,7 +315,7 @@ mod tests {
         let frames = [Frame::new(1, "fits"), Frame::new(2, vec![0; FRAME_BYTES_MAX as usize + 1])];
         let (mut scratch, mut chunks) = (BytesMut::new(), VecDeque::new());
         assert!(encode_frames(parts(&frames), &mut scratch, &mut chunks).is_err());
-        assert!(scratch.is_empty() && chunks.is_empty(), "not even the frame before it");
+        assert!(scratch.is_empty() && chunks.is_empty(), "the preceding frame must not be written either");
     }
 
     proptest! {

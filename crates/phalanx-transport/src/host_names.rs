@@ -1,4 +1,5 @@
-//! By which names peers were given: what stands between the nodes of a strict network reads them.
+//! The host names under which peers were configured. Proxies and firewalls in restrictive networks inspect
+//! these names.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -6,16 +7,18 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use phalanx_base::DnsName;
 
-/// How many names are remembered: several times as many peers as a node dials. Beyond that the first address has none.
+/// The maximum number of names stored, several times as many as the peers a node dials. When the table is
+/// full, the lowest address is evicted.
 const NAMES_MAX: usize = 4096;
 
-/// The names of IP addresses. Each endpoint has such a table, and says a peer's name where it dials over WebSocket: in the
-/// TLS handshake (SNI), to the server (`Host`), and to a proxy. Clones are the same table.
+/// A table of host names by IP address. Each endpoint has one. When it dials over WebSocket, it sends the
+/// peer's name in the TLS handshake (SNI), in the `Host` header and to the proxy. Clones share the same
+/// table.
 #[derive(Debug, Clone, Default)]
 pub struct HostNames(Arc<Mutex<BTreeMap<IpAddr, DnsName>>>);
 
 impl HostNames {
-    /// A peer at this address was given by this name; the last one counts.
+    /// Records that `name` resolved to `ip`, replacing any earlier name for that address.
     pub fn note(&self, ip: IpAddr, name: &DnsName) {
         let mut names = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if names.get(&ip.to_canonical()) == Some(name) {
@@ -27,7 +30,7 @@ impl HostNames {
         names.insert(ip.to_canonical(), name.clone());
     }
 
-    /// The name of an address, without a dot at its end.
+    /// Returns the host name of `ip` without a trailing dot.
     pub(crate) fn of(&self, ip: IpAddr) -> Option<String> {
         let names = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         names.get(&ip.to_canonical()).map(|name| name.as_str().trim_end_matches('.').to_owned())

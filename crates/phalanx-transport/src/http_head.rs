@@ -1,16 +1,17 @@
-//! The head of an HTTP answer, which a stranger may make as long as it likes.
+//! Reads the head of an HTTP message with a size limit, because an unauthenticated peer controls its length.
 
 use std::io;
 
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 
-/// The longest head of a request or an answer: a stranger's, so that little is kept of it. Browsers send all cookies of a host.
+/// The maximum size of an HTTP request or response head. It is small because the sender is unauthenticated,
+/// but leaves space for the cookies that browsers send.
 pub(crate) const HEAD_BYTES_MAX: usize = 16 * 1024;
-/// How many lines one has.
+/// The maximum number of headers in an HTTP head.
 pub(crate) const HEADERS_MAX: usize = 100;
 
-/// Reads up to the empty line, and no byte more: the other end may say the first words after it. `None` where the head is too
-/// long.
+/// Reads an HTTP head up to and including the empty line. Reads no further, because the peer's first data may
+/// follow directly. Returns `None` if the head is too long.
 pub(crate) async fn read_head(io: &mut (impl AsyncRead + Unpin)) -> io::Result<Option<Vec<u8>>> {
     let mut head = Vec::new();
     while !head.ends_with(b"\r\n\r\n") {

@@ -1,4 +1,4 @@
-//! For tests: real sockets behind a network that can be told to lie and to swallow.
+//! A test network that wraps real sockets and can drop packets and inject ICMP messages.
 
 use std::io::{self, IoSliceMut};
 use std::net::SocketAddr;
@@ -11,15 +11,15 @@ use tokio::sync::{Mutex as AsyncMutex, mpsc};
 use crate::network::{Network, Received, Tcp, Transmit, UdpSocket, Unreachable, Writable};
 use crate::network_tokio::TokioNetwork;
 
-/// Real sockets; what no host said can be heard on them, and nothing goes through while they are mute.
+/// A network of real sockets that can drop UDP datagrams and report forged ICMP port-unreachable messages.
 #[derive(Debug, Clone)]
 pub(crate) struct Liar {
     forge: mpsc::Sender<SocketAddr>,
     forged: Arc<AsyncMutex<mpsc::Receiver<SocketAddr>>>,
     mute: Arc<AtomicBool>,
-    /// The longest datagram that goes through.
+    /// The maximum size of a datagram that is delivered, in bytes.
     longest: Arc<AtomicUsize>,
-    /// The longest that its first hop takes; 0: as the real one.
+    /// The maximum datagram size reported for the first hop, or 0 to report the real one.
     first_hop: usize,
 }
 
@@ -30,27 +30,27 @@ impl Liar {
         Self { forge, forged: Arc::new(AsyncMutex::new(forged)), mute: Arc::default(), longest, first_hop: 0 }
     }
 
-    /// Looks like a network whose frames are so long.
+    /// Makes the network report that its first hop carries datagrams of up to `bytes` bytes.
     pub(crate) fn with_first_hop(self, bytes: usize) -> Self {
         Self { first_hop: bytes, ..self }
     }
 
-    /// From now on nothing goes through.
+    /// Drops all UDP datagrams from now on.
     pub(crate) fn mute(&self) {
         self.mute.store(true, Ordering::SeqCst);
     }
 
-    /// From now on no datagram goes through that is longer.
+    /// Drops outgoing datagrams longer than `bytes` from now on.
     pub(crate) fn swallow_longer_than(&self, bytes: usize) {
         self.longest.store(bytes, Ordering::SeqCst);
     }
 
-    /// From now on all goes through.
+    /// Reverses [`block`](Self::block).
     pub(crate) fn unmute(&self) {
         self.mute.store(false, Ordering::SeqCst);
     }
 
-    /// What a host says whose process is dead.
+    /// Injects an ICMP port-unreachable message for `address`.
     pub(crate) fn say_dead(&self, address: SocketAddr) {
         self.forge.try_send(address).unwrap();
     }

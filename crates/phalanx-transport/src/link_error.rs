@@ -1,49 +1,54 @@
-//! Why a link did not carry what it was given: the errors of its streams and datagrams.
+//! The errors of a link's streams and datagrams.
 
 use crate::close::LinkLost;
 use crate::frame::FrameError;
 
-/// Why a stream ended before its clean end. The link may well live on.
+/// The reason why a stream ended abnormally. The link may still be open.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum StreamError {
-    /// The link is gone.
+    /// The stream's link has ended.
     #[error(transparent)]
     Link(LinkLost),
-    /// The connection that carried this bulk stream is lost. The link lives on: open another stream.
-    #[error("the connection that carried this stream is lost, and the link lives on: open another stream")]
+    /// The bulk connection that carried this stream was lost. The link is still open, so a new stream can be
+    /// opened.
+    #[error(
+        "the bulk connection that carried this stream was lost, but the link is still open; open \
+         another stream"
+    )]
     AnnexLost,
-    /// The peer gave up sending; what it sent last may be missing.
-    #[error("the peer gave up this stream")]
+    /// The peer reset the stream. The last data that it sent may be missing.
+    #[error("the peer reset this stream")]
     Reset,
-    /// The peer does not read this stream any more; what was sent last may not have been read.
-    #[error("the peer does not read this stream any more")]
+    /// The peer stopped reading the stream. It may not have read the last data sent.
+    #[error("the peer stopped reading this stream")]
     Stopped,
     /// The stream was finished, reset or dropped on this side.
-    #[error("this stream is finished here")]
+    #[error("this stream was already closed locally")]
     Finished,
-    /// The stream ended inside a frame.
+    /// The stream ended in the middle of a frame.
     #[error("the stream ended inside a frame")]
     Truncated,
-    /// A frame was refused. Received: nothing more of this stream is read. To be sent: nothing was sent.
+    /// A frame was rejected. When receiving, the rest of the stream is not read. When sending, nothing was
+    /// sent.
     #[error(transparent)]
     Frame(#[from] FrameError),
 }
 
-/// Why a datagram was not sent. Even one that was sent may be lost on the way.
+/// The reason why a datagram was not sent. A datagram that was sent can still be lost in transit.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum DatagramError {
-    /// It does not fit into a packet.
-    #[error("a datagram of {bytes} bytes is longer than {bytes_max}, what this link takes now")]
+    /// The datagram does not fit into a packet.
+    #[error("a datagram of {bytes} bytes exceeds this link's current limit of {bytes_max}")]
     TooLarge {
-        /// Its length.
+        /// The length of the datagram.
         bytes: usize,
-        /// The longest that fits now.
+        /// The link's current maximum datagram size.
         bytes_max: usize,
     },
-    /// The peer takes no datagrams.
-    #[error("the peer takes no datagrams")]
+    /// The peer does not accept datagrams.
+    #[error("the peer does not accept datagrams")]
     Unsupported,
-    /// The link is gone.
+    /// The link has ended.
     #[error(transparent)]
     Link(LinkLost),
 }

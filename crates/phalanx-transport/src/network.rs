@@ -1,7 +1,8 @@
-//! The seam for the network: sockets as traits of our own, so that a simulator can replace the wire and nothing else.
+//! Traits that abstract over sockets, so that a simulator can replace the network and nothing else.
 //!
-//! The shape follows what fast UDP needs (several datagrams in one call, congestion marks, the local address of each
-//! datagram); an in-memory network may ignore all of it and take the defaults. It may do without TCP, too.
+//! The interface supports what fast UDP needs: several datagrams per call, congestion marks, and the local
+//! address of each datagram. An in-memory network can ignore these features and use the defaults. TCP support
+//! is optional too.
 
 use std::fmt::Debug;
 use std::future::{Future, ready};
@@ -15,60 +16,62 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 use crate::proxy::FindingProxy;
 
-/// Where sockets come from.
+/// A network on which sockets can be created.
 pub trait Network: Send + Sync + 'static {
-    /// Binds a UDP socket to an address; port 0 lets the system choose.
+    /// Binds a UDP socket to `listen`. Port 0 lets the operating system choose a port.
     ///
     /// # Errors
-    /// What the system says, for example that the port is taken.
+    /// Returns the operating system's error, for example if the port is in use.
     fn bind(&self, listen: SocketAddr) -> io::Result<Arc<dyn UdpSocket>>;
 
-    /// Its TCP side, over which links go where UDP is blocked; `None` where it has none.
+    /// Returns the network's TCP implementation, which links use if UDP is blocked, or `None` if it has no
+    /// TCP.
     fn tcp(&self) -> Option<Arc<dyn Tcp>> {
         None
     }
 }
 
-/// Ordered bytes in both directions, such as a TCP connection.
+/// An ordered, bidirectional byte stream, such as a TCP connection.
 pub trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> ByteStream for T {}
 
-/// Ready with a connection, see [`Tcp::connect`].
+/// The future returned by [`Tcp::connect`], which resolves to a connection.
 pub type Connecting = Pin<Box<dyn Future<Output = io::Result<Box<dyn ByteStream>>> + Send>>;
 
-/// Where TCP connections come from.
+/// The TCP side of a [`Network`], which creates listeners and outgoing connections.
 pub trait Tcp: Send + Sync + 'static {
-    /// Listens on an address.
+    /// Starts listening for TCP connections on `listen`.
     ///
     /// # Errors
-    /// What the system says, for example that the port is taken.
+    /// Returns the operating system's error, for example if the port is in use.
     fn listen(&self, listen: SocketAddr) -> io::Result<Box<dyn TcpListener>>;
 
-    /// Connects from one of this host's addresses, or from any where `from` is unspecified. Nothing remains of a future
-    /// that was dropped.
+    /// Connects to `address` from the local address `from`, or from any local address if `from` is
+    /// unspecified. Dropping the future cancels the attempt.
     fn connect(&self, from: IpAddr, address: SocketAddr) -> Connecting;
 
-    /// The HTTP proxy through which this machine reaches the web, where there is one on the way to this address. The host has
-    /// this name where it was given by one. WebSocket goes through it.
+    /// Finds the HTTP proxy, if any, through which WebSocket connections to `address` must go. `name` is the
+    /// peer's host name, if known.
     fn web_proxy(&self, name: Option<&str>, address: SocketAddr) -> FindingProxy {
         let _ = (name, address);
         Box::pin(ready(Ok(None)))
     }
 }
 
-/// Takes TCP connections; until it is dropped.
+/// A listener that accepts TCP connections until it is dropped.
 pub trait TcpListener: Send + Sync + 'static {
-    /// The next connection, and where it comes from.
+    /// Polls for the next connection and its remote address.
     ///
     /// # Errors
-    /// What the system says; the next call may succeed.
+    /// Returns the operating system's error. The next call may succeed.
     fn poll_accept(&self, cx: &mut Context<'_>) -> Poll<io::Result<(Box<dyn ByteStream>, SocketAddr)>>;
 
-    /// The address it is bound to.
+    /// Returns the address that the listener is bound to.
     ///
     /// # Errors
-    /// What the system says; [`io::ErrorKind::Unsupported`] where a network does not say it.
+    /// Returns the operating system's error, or [`io::ErrorKind::Unsupported`] if the network does not
+    /// provide the address.
     fn local_addr(&self) -> io::Result<SocketAddr> {
         Err(io::ErrorKind::Unsupported.into())
     }
@@ -77,73 +80,78 @@ pub trait TcpListener: Send + Sync + 'static {
 /// Explicit congestion notification (RFC 3168) of a datagram.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CongestionMark {
-    /// The sender understands marks, code point ECT(0).
+    /// The sender supports ECN, code point ECT(0).
     Ect0,
-    /// The sender understands marks, code point ECT(1).
+    /// The sender supports ECN, code point ECT(1).
     Ect1,
-    /// A router on the way was congested.
+    /// A router on the path was congested.
     Congested,
 }
 
 /// Datagrams to send in one call.
 #[derive(Debug, Clone)]
 pub struct Transmit<'a> {
-    /// Whom to.
+    /// The address to send the datagrams to.
     pub destination: SocketAddr,
-    /// The mark to set.
+    /// The ECN mark to set on the datagrams.
     pub mark: Option<CongestionMark>,
-    /// One datagram; or several of `segment_bytes` each, of which the last may be shorter.
+    /// One datagram, or several of `segment_bytes` each, of which the last may be shorter.
     pub contents: &'a [u8],
-    /// The size of each datagram where `contents` holds several.
+    /// The size of each datagram if `contents` holds several.
     pub segment_bytes: Option<usize>,
-    /// From which of this host's addresses.
+    /// The local address to send from.
     pub source: Option<IpAddr>,
 }
 
-/// What is known about the datagrams received into one buffer.
+/// Metadata about the datagrams received into one buffer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Received {
-    /// Who sent them.
+    /// The sender's address.
     pub source: SocketAddr,
     /// How many bytes of the buffer are filled.
     pub bytes: usize,
-    /// The size of each datagram where the buffer holds several, of which the last may be shorter; else `bytes`.
+    /// The size of each datagram if the buffer holds several, of which the last may be shorter. Otherwise
+    /// equal to `bytes`.
     pub segment_bytes: usize,
-    /// The mark they carry.
+    /// The ECN mark on the datagrams.
     pub mark: Option<CongestionMark>,
-    /// To which of this host's addresses they came.
+    /// The local address that the datagrams were sent to.
     pub destination: Option<IpAddr>,
 }
 
 impl Default for Received {
-    /// A value to be overwritten.
+    /// Returns a placeholder to be overwritten by a receive call.
     fn default() -> Self {
         let source = SocketAddr::new(Ipv6Addr::UNSPECIFIED.into(), 0);
         Self { source, bytes: 0, segment_bytes: 0, mark: None, destination: None }
     }
 }
 
-/// Ready when a socket may take another datagram.
+/// A future that resolves when a socket may be able to send another datagram.
 pub type Writable = Pin<Box<dyn Future<Output = io::Result<()>> + Send + Sync>>;
 
-/// Ready with an address at which no process listens, see [`UdpSocket::unreachable`].
+/// The future returned by [`UdpSocket::unreachable`], which resolves to an address whose port is closed.
 pub type Unreachable = Pin<Box<dyn Future<Output = SocketAddr> + Send>>;
 
 /// A UDP socket that any number of tasks send on and one receives from.
 pub trait UdpSocket: Send + Sync + Debug + 'static {
-    /// Sends, or says [`io::ErrorKind::WouldBlock`]; then a caller that wants to send awaits [`writable`](Self::writable).
+    /// Sends datagrams without blocking. After [`io::ErrorKind::WouldBlock`], await
+    /// [`writable`](Self::writable) and retry.
     ///
     /// # Errors
-    /// `WouldBlock`; any other error loses these datagrams and nothing else.
+    /// Returns `WouldBlock` if the send buffer is full. Any other error only loses these datagrams.
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()>;
 
-    /// A future of its own for each caller, ready when a datagram may be taken. An in-memory network is always ready.
+    /// Returns a future that resolves when the socket may be able to send. Each caller gets an independent
+    /// future. An in-memory network is always ready.
     fn writable(self: Arc<Self>) -> Writable;
 
-    /// Receives into as many buffers as are ready, describing each in `received`; returns how many.
+    /// Receives datagrams into `buffers` and describes each filled buffer in `received`. Returns the number
+    /// of buffers filled.
     ///
     /// # Errors
-    /// Any error ends the endpoint, unless it tells of one peer only, such as [`io::ErrorKind::ConnectionRefused`].
+    /// An error ends the endpoint unless it concerns only one peer, such as
+    /// [`io::ErrorKind::ConnectionRefused`].
     fn poll_recv(
         &self,
         cx: &mut Context<'_>,
@@ -151,39 +159,40 @@ pub trait UdpSocket: Send + Sync + Debug + 'static {
         received: &mut [Received],
     ) -> Poll<io::Result<usize>>;
 
-    /// The next address for which the network says that no process listens there: a host answers so (ICMP, port
-    /// unreachable) when the process that had the port is dead. It is a hint, since any host can forge it. One caller
-    /// at a time; hints that no caller awaits may be lost. A network that has none never says anything.
+    /// Waits for the next ICMP port-unreachable message and returns the address it concerns. A host sends one
+    /// when the process that had the port is dead. Treat it only as a hint, since any host can forge it. Only
+    /// one caller may wait at a time, and hints may be lost while none does. On a network without such
+    /// messages, the future never resolves.
     ///
     /// Cancellation safe.
     fn unreachable(self: Arc<Self>) -> Unreachable {
         Box::pin(std::future::pending())
     }
 
-    /// The address it is bound to.
+    /// Returns the address that the socket is bound to.
     ///
     /// # Errors
-    /// What the system says.
+    /// Returns the operating system's error.
     fn local_addr(&self) -> io::Result<SocketAddr>;
 
-    /// How many datagrams one [`Transmit`] may hold.
+    /// Returns the maximum number of datagrams in one [`Transmit`].
     fn transmit_segments_max(&self) -> usize {
         1
     }
 
-    /// How many datagrams one buffer may hold after [`poll_recv`](Self::poll_recv).
+    /// Returns the maximum number of datagrams that [`poll_recv`](Self::poll_recv) puts into one buffer.
     fn receive_segments_max(&self) -> usize {
         1
     }
 
-    /// The longest datagram that leaves for an address in one piece, as far as the network knows; `None` where it does not say. One that
-    /// is longer than Ethernet usually takes is tried where this allows it.
+    /// Returns the largest datagram that can be sent to `towards` without fragmentation, or `None` if
+    /// unknown. Datagrams above the usual Ethernet size are tried only if this limit allows them.
     fn datagram_bytes_max(&self, towards: SocketAddr) -> Option<usize> {
         let _ = towards;
         None
     }
 
-    /// Whether the network may split a datagram; if so, no larger packet size is searched for.
+    /// Returns whether the network may fragment datagrams. If so, path MTU discovery is disabled.
     fn may_fragment(&self) -> bool {
         false
     }

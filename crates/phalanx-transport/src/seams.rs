@@ -1,4 +1,4 @@
-//! What an endpoint takes from outside, in one value: a simulator replaces exactly this.
+//! An endpoint's external dependencies, bundled so that a simulator can replace them.
 
 use std::fmt::{self, Debug, Formatter};
 use std::future::Future;
@@ -15,21 +15,22 @@ use crate::entropy::SystemEntropy;
 use crate::network::Network;
 use crate::network_tokio::TokioNetwork;
 
-/// The network, randomness, cryptography and tasks of an [`Endpoint`](crate::Endpoint).
+/// The network, randomness, cryptography and task spawner that an [`Endpoint`](crate::Endpoint) uses.
 #[derive(Clone)]
 pub struct Seams<'a> {
-    /// Where sockets come from.
+    /// The network on which sockets are created.
     pub network: &'a dyn Network,
-    /// Random bytes.
+    /// The source of random bytes.
     pub entropy: Arc<dyn Entropy>,
-    /// The algorithms of TLS, and their own randomness.
+    /// The TLS algorithms, which have their own source of randomness.
     pub tls: TlsProvider,
-    /// How QUIC's tasks are started.
+    /// The spawner for the endpoint's background tasks.
     pub spawn: Arc<dyn Spawn>,
 }
 
 impl Seams<'_> {
-    /// The real world; tasks go to the tokio runtime that runs the task which starts them.
+    /// Returns the production implementations. Tasks are spawned on the tokio runtime of the task that starts
+    /// them.
     #[must_use]
     pub fn real() -> Self {
         Self {
@@ -41,14 +42,15 @@ impl Seams<'_> {
     }
 }
 
-/// The cryptography of TLS: ring's unless a build needs another one, such as a validated module, or a simulator one whose
-/// keys come from a seed. It must offer TLS 1.3 with Ed25519 and AES-128-GCM, which QUIC's first packets are made with.
+/// The cryptography provider for TLS. The default is ring. A build can substitute a validated module, and a
+/// simulator one with seeded keys. The provider must support TLS 1.3 with Ed25519 and AES-128-GCM, which
+/// QUIC's initial packets use.
 #[derive(Clone)]
 pub struct TlsProvider(pub(crate) Arc<CryptoProvider>);
 
 impl TlsProvider {
-    /// ring's, AES-128 first: an attacker breaks neither, and with it comes SHA-256, in which processors have instructions
-    /// for what a handshake hashes.
+    /// Returns the ring provider with AES-128-GCM preferred. AES-128 is secure enough, and its cipher suite
+    /// uses SHA-256, which processors accelerate in hardware.
     #[must_use]
     pub fn ring() -> Self {
         let mut provider = rustls::crypto::ring::default_provider();
@@ -56,13 +58,13 @@ impl TlsProvider {
         Self(Arc::new(provider))
     }
 
-    /// Another one.
+    /// Wraps a custom rustls provider.
     #[must_use]
     pub fn new(provider: CryptoProvider) -> Self {
         Self(Arc::new(provider))
     }
 
-    /// What rustls takes.
+    /// Returns the underlying rustls provider.
     #[must_use]
     pub fn provider(&self) -> Arc<CryptoProvider> {
         self.0.clone()
@@ -75,7 +77,7 @@ impl Debug for TlsProvider {
     }
 }
 
-/// Starts everything where the caller runs.
+/// A spawner that starts all tasks on the caller's tokio runtime.
 struct OnTokio;
 
 impl Spawn for OnTokio {
@@ -92,7 +94,7 @@ impl Spawn for OnTokio {
     }
 }
 
-/// quinn's view of the runtime: tokio's clock and timers, and tasks through the seam.
+/// A quinn runtime that uses tokio's clock and timers, and starts tasks through a [`Spawn`].
 pub(crate) struct SpawnRuntime(pub(crate) Arc<dyn Spawn>);
 
 impl Debug for SpawnRuntime {

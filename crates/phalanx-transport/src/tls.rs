@@ -1,8 +1,9 @@
-//! TLS 1.3 for links: a fresh self-signed Ed25519 certificate per start, and verifiers that ask no authority.
+//! TLS 1.3 for links, with a new self-signed Ed25519 certificate at each start and no certificate authority.
 //!
-//! The certificate says nothing about who the peer is; that comes from the proof, which is bound to the TLS session
-//! by its exporter. The handshake signature is still checked: without that, the session would not even be with the holder
-//! of the certificate. Sessions are not resumed and no early data is sent, so that each link has a handshake of its own.
+//! The TLS certificate does not identify the peer. The link's handshake does that, and is bound to the TLS
+//! session by its exporter. The TLS signature is still verified, since otherwise the session would not even
+//! be with the certificate's holder. Session resumption and early data are disabled, so each link has a full
+//! handshake.
 
 use std::sync::Arc;
 
@@ -19,53 +20,53 @@ use zeroize::Zeroizing;
 
 use crate::seams::TlsProvider;
 
-/// The application protocol of every link but those over WebSocket.
+/// The ALPN protocol of all links except those over WebSocket.
 pub(crate) const ALPN: &[u8] = b"phalanx/1";
-/// The protocol of an annex, which carries the bulk streams of a link over QUIC.
+/// The ALPN protocol of a bulk connection, which carries the bulk streams of a QUIC link.
 pub(crate) const ALPN_ANNEX: &[u8] = b"phalanx-annex/1";
-/// The protocol of which WebSocket is an upgrade.
+/// The ALPN protocol of WebSocket connections, which start as HTTP.
 pub(crate) const ALPN_HTTP: &[u8] = b"http/1.1";
-/// The name that TLS wants a server to have. Neither end checks it.
+/// The server name that TLS requires. Neither end checks it.
 pub(crate) const SERVER_NAME: &str = "phalanx";
 
-/// The DER of a PKCS #8 private key of Ed25519 (RFC 8410, section 7) up to the seed.
+/// The DER prefix of a PKCS #8 Ed25519 private key (RFC 8410, section 7), which the seed follows.
 const PKCS8_ED25519: [u8; 16] =
     [0x30, 0x2e, 0x02, 0x01, 0x00, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x04, 0x22, 0x04, 0x20];
 
-/// Why no TLS could be set up.
+/// The reason why TLS could not be set up.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum TlsError {
-    #[error("the certificate cannot be made: {0}")]
+    #[error("cannot generate the TLS certificate: {0}")]
     Certificate(#[from] rcgen::Error),
-    #[error("the TLS library refuses its settings: {0}")]
+    #[error("the TLS library rejected the configuration: {0}")]
     Rustls(#[from] rustls::Error),
-    #[error("the TLS library has no cipher for the first packets of QUIC")]
+    #[error("the TLS provider lacks the cipher suite for QUIC's initial packets")]
     Cipher(#[from] quinn::crypto::rustls::NoInitialCipherSuite),
 }
 
-/// The two halves of TLS for one endpoint.
+/// The server and client TLS configurations of one endpoint.
 pub(crate) struct Tls {
     pub(crate) server: Arc<QuicServerConfig>,
     pub(crate) client: Arc<QuicClientConfig>,
     pub(crate) over_tcp: TlsOverTcp,
 }
 
-/// The same over TCP, where one port serves several protocols.
+/// The TLS configurations for TCP, where one port serves several ALPN protocols.
 pub(crate) struct TlsOverTcp {
     server: rustls::ServerConfig,
     client: rustls::ClientConfig,
 }
 
 impl TlsOverTcp {
-    /// The end that listens, for these protocols.
+    /// Returns a server configuration that offers the ALPN `protocols`.
     pub(crate) fn server(&self, protocols: &[&[u8]]) -> Arc<rustls::ServerConfig> {
         let mut server = self.server.clone();
         server.alpn_protocols = protocols.iter().map(|protocol| protocol.to_vec()).collect();
         Arc::new(server)
     }
 
-    /// The end that dials, for this protocol. Where that is HTTP it says the name of its peer, if there is one (SNI): what
-    /// stands between them may let through by names only.
+    /// Returns a client configuration for the ALPN `protocol`. For HTTP it also sends the peer's host name,
+    /// if known (SNI), because proxies and firewalls may filter by name.
     pub(crate) fn client(&self, protocol: &[u8]) -> Arc<rustls::ClientConfig> {
         let mut client = self.client.clone();
         client.enable_sni = protocol == ALPN_HTTP;
@@ -98,7 +99,7 @@ impl Tls {
     }
 }
 
-/// A self-signed certificate whose key comes from `entropy`, so that a seeded run makes the same one.
+/// Generates a self-signed certificate with a key from `entropy`, so that a seeded run produces the same one.
 fn certificate(
     entropy: &dyn Entropy,
 ) -> Result<(CertificateDer<'static>, PrivatePkcs8KeyDer<'static>), TlsError> {
@@ -112,7 +113,7 @@ fn certificate(
     Ok((certificate.into(), key))
 }
 
-/// Takes any certificate, and checks that the peer has its key.
+/// A verifier that accepts any certificate, but checks that the peer holds its private key.
 #[derive(Debug)]
 struct AnyCertificate {
     provider: Arc<CryptoProvider>,

@@ -1,16 +1,17 @@
-//! What goes over a link, whatever carries it: how many streams, which of them goes first, and how many datagrams wait.
+//! The limits that apply to a link on every transport: stream counts, lane priorities and datagram buffers.
 
 use phalanx_base::{Lane, Role};
 
-/// Datagrams kept until they are read or sent; beyond that the oldest are dropped. Fifty packets of gossip.
+/// The size of a datagram send or receive buffer, about fifty gossip packets. On overflow, the oldest
+/// datagrams are dropped.
 pub(crate) const DATAGRAM_BUFFER_BYTES: usize = 64 * 1024;
 
-/// The code of a stream that its owner gave up.
+/// The error code of a stream that the application reset or stopped.
 pub(crate) const GIVEN_UP: u32 = 0;
-/// The code of a stream whose frames were refused.
+/// The error code of a stream that was stopped because one of its frames was rejected.
 pub(crate) const FRAME_REFUSED: u32 = 2;
 
-/// How urgent a lane is among the streams of a link; the greater goes first.
+/// Returns the priority of a lane's streams. Higher values are sent first.
 pub(crate) fn priority(lane: Lane) -> i32 {
     match lane {
         Lane::Control => 3,
@@ -20,7 +21,7 @@ pub(crate) fn priority(lane: Lane) -> i32 {
     }
 }
 
-/// How many streams each end may have open at the other one.
+/// The maximum number of streams that each end of a link may have open.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct StreamsMax {
     pub(crate) ours: u16,
@@ -33,15 +34,16 @@ impl StreamsMax {
     }
 }
 
-/// How many streams they may have open at us. QUIC keeps a place for each whether it is used or not: at a link end with
-/// 1,024 places they take 86 kB, with 256 they take 21 kB, with 24 they take 1.4 kB. A control node has thousands of links to
-/// workers, which open their session's lanes and no more, and only a hundred to its peers.
+/// Returns how many streams a peer with the role `theirs` may have open at a node with the role `ours`. QUIC
+/// allocates state for each allowed stream, used or not: 86 kB per link end for 1,024 streams, 21 kB for 256,
+/// and 1.4 kB for 24. A control node has thousands of links to workers, which open only their session's
+/// lanes, but only about a hundred to other control nodes.
 fn opened_max(ours: Role, theirs: Role) -> u16 {
     match (ours, theirs) {
         (Role::Control, Role::Control) => 1024,
         (Role::Control, Role::Worker) => 24,
         (Role::Worker, _) | (_, Role::Worker) => 256,
-        // A person's program asks a few things at a time.
+        // An operator's client makes only a few requests at a time.
         (Role::Operator, _) | (_, Role::Operator) => 16,
     }
 }

@@ -1,6 +1,6 @@
-//! What a link promises, on every carrier: each test body runs over each transport on real sockets, and in memory.
+//! Tests of a link's guarantees. Each test body runs over every transport on real sockets, and in memory.
 
-// Helpers of tests may panic as tests do.
+// Test helpers may panic, like the tests themselves.
 #![allow(clippy::unwrap_used)]
 
 use std::pin::pin;
@@ -17,7 +17,7 @@ use phalanx_transport::{
 
 static CAPS: FrameCaps = FrameCaps::new().with(1, 64).with(2, 4 * 1024 * 1024);
 
-/// Two ends of a link, and what must live as long.
+/// Both ends of a link, and the endpoints that must stay alive with them.
 struct Ends {
     a: Link,
     b: Link,
@@ -28,7 +28,7 @@ fn boot(name: &str) -> Boot {
     Boot { node: NodeId::new(name).unwrap(), generation: Generation::from_u64(1) }
 }
 
-/// The acceptor is of an earlier version, as in memory.
+/// Creates a link over `transport` whose acceptor speaks only wire version 1, like the in-memory link.
 async fn over(transport: TransportKind) -> Ends {
     link(transport, WireRange { min: 1, max: 1 }).await
 }
@@ -105,13 +105,13 @@ on_every_carrier! {
         let (b, a) = (ends.a.peer(), ends.b.peer());
         assert_eq!((b.boot.node.as_str(), b.role, b.dialled), ("b", Role::Worker, true));
         assert_eq!((a.boot.node.as_str(), a.role, a.dialled), ("a", Role::Control, false));
-        assert_eq!((ends.a.wire(), ends.b.wire()), (1, 1), "the highest that both know");
-        assert!(ends.a.introduction().is_empty(), "an earlier version says nothing");
+        assert_eq!((ends.a.wire(), ends.b.wire()), (1, 1), "the highest common version is used");
+        assert!(ends.a.introduction().is_empty(), "an older version sends no introduction");
         assert_ne!(ends.a.id(), ends.b.id());
         assert_eq!(ends.a.clone().id(), ends.a.id());
     }
 
-    async fn a_peer_answers_for_as_long_as_it_lives(ends: Ends) {
+    async fn peer_answers_until_the_link_closes(ends: Ends) {
         for end in [&ends.a, &ends.b] {
             assert!(end.answers(Duration::from_secs(10)).await);
         }
@@ -121,7 +121,7 @@ on_every_carrier! {
         assert!(!ends.b.answers(Duration::from_secs(10)).await);
     }
 
-    async fn frames_go_round_on_each_lane(ends: Ends) {
+    async fn frames_round_trip_on_each_lane(ends: Ends) {
         for lane in Lane::ALL {
             for (from, to) in [(&ends.a, &ends.b), (&ends.b, &ends.a)] {
                 let (mut ask, mut answer) = from.open(lane).await.unwrap();
@@ -132,7 +132,7 @@ on_every_carrier! {
                 assert_eq!(arrived, lane);
                 assert_eq!(asked.next(&CAPS).await, Ok(Some(Frame::new(1, "ping"))));
                 assert_eq!(asked.next(&CAPS).await, Ok(None));
-                assert_eq!(asked.next(&CAPS).await, Ok(None), "the end stays");
+                assert_eq!(asked.next(&CAPS).await, Ok(None), "the end of the stream is permanent");
                 let large = Frame::new(2, vec![5; 3_000_000]);
                 let (sent, got) =
                     tokio::join!(reply.send(large.kind, large.body.clone()), answer.next(&CAPS));
@@ -160,10 +160,10 @@ on_every_carrier! {
             got
         };
         let ((), got) = tokio::join!(send, receive);
-        assert!(got == frames, "dropping the sender finishes, after {} frames", got.len());
+        assert!(got == frames, "dropping the sender must finish the stream cleanly; received {} frames", got.len());
     }
 
-    async fn frames_that_are_not_taken_are_refused_and_the_link_lives_on(ends: Ends) {
+    async fn invalid_frames_are_rejected_without_closing_the_link(ends: Ends) {
         for (frame, error) in [
             (Frame::new(1, vec![0; 65]), FrameError::TooLarge { kind: 1, bytes: 65, bytes_max: 64 }),
             (Frame::new(9, ""), FrameError::UnknownKind { kind: 9 }),
@@ -173,8 +173,8 @@ on_every_carrier! {
             let (_, _sender, mut receiver) = ends.b.accept().await.unwrap();
             assert_eq!(receiver.next(&CAPS).await, Ok(Some(Frame::new(1, "fine"))));
             assert_eq!(receiver.next(&CAPS).await, Err(StreamError::Frame(error)));
-            assert_eq!(receiver.next(&CAPS).await, Err(StreamError::Frame(error)), "and stays so");
-            // The sender learns that nobody reads.
+            assert_eq!(receiver.next(&CAPS).await, Err(StreamError::Frame(error)), "the error is permanent");
+            // The sender learns that the receiver has stopped reading.
             let told = loop {
                 if let Err(error) = sender.send(1, "more").await {
                     break error;
@@ -191,8 +191,8 @@ on_every_carrier! {
         assert_eq!(receiver.next(&CAPS).await, Ok(Some(Frame::new(1, "still here"))));
     }
 
-    /// `next` is given up again and again while a long frame arrives in pieces.
-    async fn nothing_is_lost_by_a_receive_that_was_cancelled(ends: Ends) {
+    /// `next` is cancelled repeatedly while a long frame arrives in pieces.
+    async fn cancelled_receive_loses_no_data(ends: Ends) {
         let large = Frame::new(2, vec![7; 3_000_000]);
         let (mut sender, _receiver) = ends.a.open(Lane::Bulk).await.unwrap();
         let receive = async {
@@ -210,13 +210,14 @@ on_every_carrier! {
         assert!(sent.is_ok() && got == large && cancelled > 1, "cancelled {cancelled} times");
     }
 
-    /// A send is given up while the window is full; the frame is whole all the same, and before the next one.
-    async fn no_frame_is_torn_by_a_send_that_was_cancelled(ends: Ends) {
+    /// A send is cancelled while the window is full. Its frame still arrives complete, and before the next
+    /// one.
+    async fn cancelled_send_does_not_corrupt_frames(ends: Ends) {
         let large = Frame::new(2, vec![7; 3_000_000]);
         let (mut sender, _receiver) = ends.a.open(Lane::Bulk).await.unwrap();
         tokio::select! {
             biased;
-            sent = sender.send(2, large.body.clone()) => panic!("no window is that large: {sent:?}"),
+            sent = sender.send(2, large.body.clone()) => panic!("the send must block on flow control: {sent:?}"),
             () = tokio::task::yield_now() => {}
         }
         let receive = async {
@@ -228,7 +229,7 @@ on_every_carrier! {
         assert_eq!(got, [Ok(Some(large)), Ok(Some(Frame::new(1, "next")))]);
     }
 
-    async fn giving_up_a_stream_is_told(ends: Ends) {
+    async fn stream_reset_reaches_the_peer(ends: Ends) {
         let (mut sender, _receiver) = ends.a.open(Lane::Request).await.unwrap();
         sender.send(1, "begun").await.unwrap();
         let (_, _sender, mut receiver) = ends.b.accept().await.unwrap();
@@ -237,11 +238,12 @@ on_every_carrier! {
         assert_eq!(receiver.next(&CAPS).await, Err(StreamError::Reset));
         assert_eq!(sender.send(1, "late").await, Err(StreamError::Finished));
 
-        // A send that was given up halfway leaves no way to finish: the peer must not take the half for a whole.
+        // After a cancelled send, dropping the sender resets the stream, so the peer cannot mistake the
+        // partial data for a clean end.
         let (mut sender, _receiver) = ends.a.open(Lane::Request).await.unwrap();
         tokio::select! {
             biased;
-            sent = sender.send(2, vec![7; 3_000_000]) => panic!("no window is that large: {sent:?}"),
+            sent = sender.send(2, vec![7; 3_000_000]) => panic!("the send must block on flow control: {sent:?}"),
             () = tokio::task::yield_now() => {}
         }
         let (_, _sender, mut receiver) = ends.b.accept().await.unwrap();
@@ -249,7 +251,7 @@ on_every_carrier! {
         assert_eq!(receiver.next(&CAPS).await, Err(StreamError::Reset));
     }
 
-    async fn datagrams_go_both_ways(ends: Ends) {
+    async fn datagrams_are_delivered_in_both_directions(ends: Ends) {
         for (from, to) in [(&ends.a, &ends.b), (&ends.b, &ends.a)] {
             assert!(from.datagram_bytes_max() >= 1100);
             let long = Bytes::from(vec![3; from.datagram_bytes_max()]);
@@ -263,14 +265,14 @@ on_every_carrier! {
         }
     }
 
-    async fn datagrams_that_nobody_reads_are_dropped_and_not_kept(ends: Ends) {
+    async fn unread_datagrams_are_dropped(ends: Ends) {
         for n in 0..1_000_u32 {
             ends.a.send_datagram([n.to_le_bytes().to_vec(), vec![0; 1_000]].concat().into()).unwrap();
             tokio::task::yield_now().await;
         }
         let mut kept = 0;
         loop {
-            // The last one may be lost on the way as any other; then it is sent again.
+            // The last datagram can be lost like any other, in which case it is sent again.
             match tokio::time::timeout(Duration::from_secs(1), ends.b.recv_datagram()).await {
                 Ok(datagram) if datagram.clone().unwrap().starts_with(&999_u32.to_le_bytes()) => break,
                 Ok(_) => kept += 1,
@@ -309,9 +311,9 @@ on_every_carrier! {
         }
     }
 
-    /// More than any window holds is under way when the link is closed, and nothing is missing; the peer reads the last of
-    /// it after the close.
-    async fn a_close_that_flushes_loses_nothing_that_was_sent(ends: Ends) {
+    /// More than a flow-control window is in flight when the link is closed. Nothing is lost, and the peer
+    /// reads the rest after the close.
+    async fn flushing_close_loses_no_sent_data(ends: Ends) {
         let (mut kept, _kept) = ends.a.open(Lane::Control).await.unwrap();
         let reason = CloseReason::Application { code: 7, detail: "moved".into() };
         let send = async {
@@ -341,11 +343,12 @@ on_every_carrier! {
             }
         }
         assert_eq!((large, small), (40, 1));
-        assert!(!ends.a.close_flushed(CloseReason::Shutdown, Duration::ZERO).await, "it was closed before");
+        assert!(!ends.a.close_flushed(CloseReason::Shutdown, Duration::ZERO).await, "the link was already closed");
     }
 
-    /// Who waits already when the link closes, and has its turn only after that, gets what came before.
-    async fn a_close_takes_nothing_from_who_waits(ends: Ends) {
+    /// A task that is already waiting when the link closes, and is polled only afterwards, still gets the
+    /// data that arrived before the close.
+    async fn waiting_readers_get_data_that_arrived_before_the_close(ends: Ends) {
         let (mut sender, _receiver) = ends.a.open(Lane::Request).await.unwrap();
         sender.send(1, "first").await.unwrap();
         let (_, _reply, mut receiver) = ends.b.accept().await.unwrap();
@@ -361,8 +364,9 @@ on_every_carrier! {
         assert_eq!(accepted.await.unwrap().0, Lane::Event);
     }
 
-    /// Streams that the peer stopped give their places back, though the link keeps their sending halves for a while.
-    async fn stopped_streams_take_no_place(ends: Ends) {
+    /// Streams that the peer has stopped no longer count against the stream limit, although the link keeps
+    /// their sending halves for a while.
+    async fn stopped_streams_do_not_count_against_the_limit(ends: Ends) {
         for _ in 0..600 {
             let (mut sender, receiver) = ends.a.open(Lane::Request).await.unwrap();
             sender.send(1, "unwanted").await.unwrap();
@@ -374,11 +378,11 @@ on_every_carrier! {
         }
     }
 
-    async fn a_link_that_nobody_holds_is_closed(ends: Ends) {
+    async fn link_closes_when_all_handles_are_dropped(ends: Ends) {
         let Ends { a, b, _endpoints } = ends;
         let (sender, receiver) = a.open(Lane::Control).await.unwrap();
         drop(a);
-        // A stream holds the link too.
+        // A stream also keeps the link open.
         let (_, mut reply, _asked) = b.accept().await.unwrap();
         reply.send(1, "still here").await.unwrap();
         assert!(!b.is_closed());
@@ -386,7 +390,7 @@ on_every_carrier! {
         assert_eq!(b.closed().await, LinkLost::ClosedByPeer(CloseReason::Dropped));
     }
 
-    async fn no_more_streams_than_agreed(ends: Ends) {
+    async fn open_waits_at_the_stream_limit(ends: Ends) {
         let mut held = Vec::new();
         for _ in 0..256 {
             held.push(ends.a.open(Lane::Bulk).await.unwrap());
@@ -402,7 +406,7 @@ on_every_carrier! {
         tokio::pin!(one_more);
         let accepted = tokio::select! {
             biased;
-            opened = &mut one_more => panic!("one too many: {opened:?}"),
+            opened = &mut one_more => panic!("opened a stream beyond the limit: {opened:?}"),
             accepted = accept_all => accepted,
         };
         drop((held, accepted));

@@ -1,7 +1,7 @@
-//! A peer whose process is killed: its host says so, and the link is lost long before silence would prove it. The peer
-//! is this same program, started again.
+//! Tests that when a peer's process is killed, its host's ICMP messages end the link long before the idle
+//! timeout. The peer is a second instance of this test binary.
 
-// Helpers of tests may panic as tests do.
+// Test helpers may panic, like the tests themselves.
 #![allow(clippy::unwrap_used)]
 
 use std::io::{BufRead, BufReader, Write};
@@ -17,13 +17,13 @@ use phalanx_transport::{
 };
 use tokio::time::Instant;
 
-/// Tells this program to be the peer, with the secret as its value.
+/// The environment variable that makes this binary act as the peer. Its value is the secret.
 const BE_THE_PEER: &str = "PHALANX_TEST_PEER_SECRET";
-/// Sooner than silence would have ended the link. `docs/design/transport.md` promises two seconds; the figures are printed, since how
-/// fast it is says something about a loaded machine too.
+/// The time within which a link must be lost, which is below the idle timeout. `docs/design/transport.md`
+/// promises two seconds. The actual times are only printed, since they depend on the machine's load.
 const LOST_WITHIN: Duration = Duration::from_secs(8);
 
-/// So many links to one process: each is lost for itself.
+/// The number of links to the one peer process. Each must detect the loss on its own.
 const LINKS: usize = 20;
 
 fn bind(name: &str, secret: &Secret, listen: &str) -> Endpoint {
@@ -33,7 +33,8 @@ fn bind(name: &str, secret: &Secret, listen: &str) -> Endpoint {
     Endpoint::bind(config, local, secret.into(), listen, &Seams::real(), Arc::new(AdmitAll)).unwrap()
 }
 
-/// The peer: says where it listens, and holds every link until it is killed. As an ordinary test it does nothing.
+/// Acts as the peer: prints its address and holds every link until it is killed. Does nothing when run as an
+/// ordinary test.
 #[tokio::test]
 async fn peer() {
     let Ok(secret) = std::env::var(BE_THE_PEER) else { return };
@@ -46,7 +47,7 @@ async fn peer() {
     }
 }
 
-/// Killed at the latest when it is dropped.
+/// The peer's child process, which is killed on drop.
 struct Peer {
     child: Child,
     address: SocketAddr,
@@ -88,7 +89,7 @@ async fn a_killed_process_is_noticed_without_a_word_to_say() {
     for _ in 0..LINKS {
         links.push(node.dial(peer.address).await.unwrap());
     }
-    // Idle for a while, so that nothing is on its way that could tell.
+    // Stay idle for a while, so that no packet in flight can reveal the kill.
     assert!(tokio::time::timeout(Duration::from_millis(1500), links[0].closed()).await.is_err());
     peer.kill();
     let killed = Instant::now();
@@ -98,14 +99,15 @@ async fn a_killed_process_is_noticed_without_a_word_to_say() {
     let took = killed.elapsed();
     println!("{LINKS} links lost {took:?} after the kill");
     assert!(took <= LOST_WITHIN, "{took:?}");
-    // And who dials it is told at once.
+    // A dial to the dead peer fails immediately.
     let dialled = Instant::now();
     let error = node.dial(peer.address).await.unwrap_err();
     println!("a dial failed after {:?}", dialled.elapsed());
     assert!(matches!(error, DialError::Unreachable { .. }), "{error}");
 }
 
-/// Nobody says that the port is dead, since it is not. The new process has the key of the old one for that.
+/// No ICMP message arrives, because the port is open again. Instead, the new process has the old one's key
+/// for stateless resets.
 #[tokio::test]
 async fn a_process_that_starts_anew_on_the_same_port_ends_the_links_of_the_old_one() {
     let secret = Secret::generate(&SystemEntropy::new());

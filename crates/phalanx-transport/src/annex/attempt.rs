@@ -1,4 +1,4 @@
-//! How an annex comes to be: one end tells the other its name, over a stream of the link, and the other dials.
+//! Negotiation of a bulk connection: one end sends a name over a stream of the link, and the other end dials.
 
 use std::sync::{Arc, Weak};
 
@@ -11,13 +11,13 @@ use crate::quic::carrier::QuicCarrier;
 use crate::traffic::priority;
 use phalanx_base::Lane;
 
-/// Makes an annex for this link, which wants one.
+/// Returns a future that tries to establish a bulk connection for `link`.
 pub(super) fn attempt(
     annexes: Arc<Annexes>,
     link: &Arc<QuicCarrier>,
 ) -> impl Future<Output = ()> + Send + 'static {
     let (connection, end) = (link.connection().clone(), link.annex().end);
-    // The connection must not keep a link alive that no caller holds.
+    // The attempt must not keep the link alive after callers have dropped it.
     let link = Arc::downgrade(link);
     async move {
         let work = async {
@@ -32,9 +32,9 @@ pub(super) fn attempt(
     }
 }
 
-/// Takes a signal of the peer, whose link wants an annex.
+/// Handles the peer's request for a bulk connection.
 pub(crate) fn handle_signal(link: &Arc<QuicCarrier>, streams: (SendStream, RecvStream)) {
-    // Dropped, the stream says that there will be none.
+    // Dropping the stream declines the request.
     let Some(annexes) = link.annex().annexes.clone() else { return };
     let (connection, end) = (link.connection().clone(), link.annex().end);
     let link = Arc::downgrade(link);
@@ -51,12 +51,12 @@ pub(crate) fn handle_signal(link: &Arc<QuicCarrier>, streams: (SendStream, RecvS
     }));
 }
 
-/// Until it is done, or takes too long, or the link is gone.
+/// Runs `work` until it completes, the handshake timeout expires or the QUIC connection closes.
 async fn run(annexes: &Annexes, connection: &Connection, work: impl Future<Output = Option<()>>) {
     tokio::select! {
         biased;
         _ = connection.closed() => {}
-        // Whatever came of it is seen at the link.
+        // The outcome is recorded in the link's state.
         _ = timeout(annexes.handshake_timeout, work) => {}
     }
 }
@@ -67,7 +67,7 @@ fn settle(link: &Weak<QuicCarrier>) {
     }
 }
 
-/// Opens the stream that is about the annex.
+/// Opens the signal stream, on which the bulk connection is negotiated.
 async fn signal(connection: &Connection) -> Option<(SendStream, RecvStream)> {
     let (mut send, recv) = connection.open_bi().await.ok()?;
     send.set_priority(priority(Lane::Control)).ok()?;
@@ -75,7 +75,8 @@ async fn signal(connection: &Connection) -> Option<(SendStream, RecvStream)> {
     Some((send, recv))
 }
 
-/// Hears a name, and dials. The stream ends when that has come to its end, either way.
+/// Reads the name from the signal stream and dials the bulk connection. The stream is closed when the dial
+/// succeeds or fails.
 async fn dial(
     annexes: &Annexes,
     link: &Weak<QuicCarrier>,
@@ -86,7 +87,7 @@ async fn dial(
     annexes.dial(link, name).await
 }
 
-/// Tells a name, and waits until the peer has dialled, or has given up.
+/// Sends a new name on the signal stream, and waits until the peer has dialled or abandoned the attempt.
 async fn expect(
     annexes: &Annexes,
     link: &Weak<QuicCarrier>,
@@ -94,6 +95,6 @@ async fn expect(
 ) -> Option<()> {
     let name = annexes.expect(&link.upgrade()?);
     send.write_all(&name).await.ok()?;
-    // Says nothing; its end does.
+    // The peer sends no data. It closes the stream when it is done.
     recv.read_to_end(0).await.ok().map(drop)
 }

@@ -1,4 +1,5 @@
-//! What a link knows of its annex: whether there is one, whether another may be made, and the streams that have come over it.
+//! The bulk connection state of one link: the current connection, whether another may be attempted, and the
+//! streams received on it.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -16,30 +17,34 @@ use crate::mux::carrier::{Halves, MuxCarrier};
 use crate::prove::annex::Name;
 use crate::quic::carrier::QuicCarrier;
 
-/// How long a caller that opens a bulk stream waits for an annex, beside the round trips that it takes: what a busy peer needs
-/// to answer. Longer than that, and the transfer had better begin.
+/// How long opening a bulk stream waits for a bulk connection, in addition to the round trips. This allows
+/// for a busy peer. After that it is better to start the transfer over QUIC.
 const PATIENCE: Duration = Duration::from_millis(300);
-/// The round trips of an annex: the name, TCP, TLS, and the tags, with one to spare for a packet that was lost.
+/// The number of round trips allowed for setting up a bulk connection: the name, TCP, TLS and the tags, plus
+/// one for a lost packet.
 const ROUND_TRIPS: u32 = 6;
-/// For how long bulk stays on QUIC where no annex came to be. Firewalls are seldom changed, and each attempt holds up one
-/// transfer.
+/// How long bulk streams stay on QUIC after a bulk connection could not be established. Firewalls rarely
+/// change, and each attempt delays one transfer.
 const KEPT: Duration = Duration::from_secs(300);
-/// How many annexes a link may have: one, and those that are about to end. A peer that piles them up gets no more.
+/// The maximum number of bulk connections per link, counting the current one and those about to close.
+/// Further ones are rejected.
 const ANNEXES_MAX: usize = 4;
-/// After how long without a stream none is opened on an annex any more. The peer sees the same quiet a little earlier or
-/// later, and closes it only some time after that, so that no stream meets a close on the way.
+/// The idle time after which no new stream is opened on a bulk connection. The peer sees the idle period
+/// start slightly earlier or later, and waits a little longer before it closes the connection, so a new
+/// stream never races with the close.
 pub(super) const QUIET_MAX: Duration = Duration::from_secs(30);
 
-/// The annex of one link, or its place.
+/// The slot for a link's bulk connection, which may be empty.
 pub(crate) struct Annex {
-    /// `None` where the network has no TCP.
+    /// The endpoint's connector, or `None` if the network has no TCP.
     pub(super) annexes: Option<Arc<Annexes>>,
-    /// Which end dials: the dialler here is the one that does.
+    /// Whether this node dials or accepts the bulk connection. This can differ from which end dialled the
+    /// link.
     pub(super) end: End,
     state: Mutex<State>,
-    /// A stream has come, or no more will come.
+    /// Notified when a stream arrives or a bulk connection ends.
     arrived: Notify,
-    /// An attempt has come to its end.
+    /// Notified when a connection attempt ends.
     settled: Notify,
 }
 
@@ -47,11 +52,12 @@ pub(crate) struct Annex {
 pub(super) struct State {
     current: Option<Arc<MuxCarrier>>,
     attempt: Attempt,
-    /// Streams that came over annexes and were not accepted: as many as the peer may have open.
+    /// Streams received on bulk connections and not yet accepted. Bounded by the number of streams that the
+    /// peer may have open.
     arrivals: VecDeque<Halves>,
-    /// How many annexes are tended: one, and those that end.
+    /// The number of bulk connections being served, including those about to close.
     tended: usize,
-    /// Under which name the next one is expected.
+    /// The name that the next bulk connection must present.
     pub(super) name: Option<Name>,
 }
 
@@ -60,15 +66,15 @@ enum Attempt {
     #[default]
     None,
     UnderWay,
-    /// The last one failed, or takes too long.
+    /// The last attempt failed or took too long. No new one starts before this time.
     NotBefore(Instant),
 }
 
-/// What to do for a stream.
+/// The path that a new bulk stream takes.
 enum Way {
     Over(Arc<MuxCarrier>),
     Quic,
-    /// An annex is to be made, or is being made.
+    /// The stream must wait for a bulk connection. If `begin` is set, the caller starts the attempt.
     Wait {
         begin: bool,
     },
@@ -90,13 +96,14 @@ impl State {
     }
 }
 
-/// Whether streams may be opened on an annex.
+/// Returns whether new streams may be opened on the bulk connection `mux`.
 fn may_open(mux: &MuxCarrier, now: Instant) -> bool {
     mux.close_reason().is_none() && mux.quiet_since().is_none_or(|since| now < since + QUIET_MAX)
 }
 
 impl Annex {
-    /// Of a link between these roles, which this end has dialled or accepted.
+    /// Creates an empty slot for a link to a peer with the role `theirs`. `end` says whether this node
+    /// dialled or accepted the link.
     pub(crate) fn new(annexes: Option<Arc<Annexes>>, end: End, theirs: Role) -> Self {
         let ours = annexes.as_ref().map_or(Role::Worker, |annexes| annexes.role);
         let end = match (ours, theirs) {
@@ -107,17 +114,18 @@ impl Annex {
         Self { annexes, end, state: Mutex::default(), arrived: Notify::new(), settled: Notify::new() }
     }
 
-    /// No code that holds this lock can panic halfway through a change.
+    /// Locks the state. Poisoning is ignored because no code that holds the lock can panic during an update.
     pub(super) fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The annex that there is, whether streams may be opened on it or not.
+    /// Returns the current bulk connection, even if it no longer takes new streams.
     pub(crate) fn current(&self) -> Option<Arc<MuxCarrier>> {
         self.state().current.clone()
     }
 
-    /// An attempt is over; where it came to nothing, there is none for some time.
+    /// Ends the current connection attempt. If it produced no connection, the next attempt waits for
+    /// [`RETRY_BACKOFF`].
     pub(super) fn settle(&self) {
         let mut state = self.state();
         if state.attempt == Attempt::UnderWay {
@@ -127,7 +135,8 @@ impl Annex {
         self.settled.notify_waiters();
     }
 
-    /// Takes an annex whose ends have proved themselves, unless there are too many. The future looks after it and must be run.
+    /// Installs an authenticated bulk connection and returns the future that serves it, which the caller must
+    /// run. Returns `None` if the link has too many.
     pub(super) fn attach(
         &self,
         link: &Arc<QuicCarrier>,
@@ -149,7 +158,7 @@ impl Annex {
         self.state().tended
     }
 
-    /// An annex is over, and everything that came over it is here.
+    /// Removes a bulk connection that has ended. All its streams have been queued by now.
     pub(super) fn detach(&self, mux: &Arc<MuxCarrier>) {
         let mut state = self.state();
         state.current.take_if(|current| Arc::ptr_eq(current, mux));
@@ -163,29 +172,31 @@ impl Annex {
         self.arrived.notify_one();
     }
 
-    /// A stream that the peer has opened.
+    /// Takes the next stream that the peer has opened on a bulk connection.
     pub(crate) fn pop_arrival(&self) -> Option<Halves> {
         let halves = self.state().arrivals.pop_front()?;
         halves.0.take();
         Some(halves)
     }
 
-    /// Waits until there may be another stream, or there will be none. Cancellation safe.
+    /// Waits until a stream may have arrived or a bulk connection has ended. Cancellation safe.
     pub(crate) async fn arrived(&self) {
         self.arrived.notified().await;
     }
 
-    /// Whether streams may still come though the link is closed: those that the peer sent before.
+    /// Returns whether streams can still be accepted after the link has closed, because the peer sent them
+    /// before the close.
     pub(crate) fn may_arrive(&self) -> bool {
         let state = self.state();
         state.tended > 0 || !state.arrivals.is_empty()
     }
 
-    /// The annex, made for this where there is none; `None` where that does not go, or takes too long.
+    /// Returns the bulk connection, establishing one if needed. Returns `None` if that fails or takes too
+    /// long.
     async fn reach(&self, link: &Arc<QuicCarrier>) -> Option<Arc<MuxCarrier>> {
         let annexes = self.annexes.as_ref().filter(|annexes| self.end == End::Dialler || annexes.listens)?;
         let mut settled = std::pin::pin!(self.settled.notified());
-        // Listens from now on, so that no attempt ends between the look and the wait.
+        // Register now, so that an attempt that ends between the check and the wait is not missed.
         settled.as_mut().enable();
         match self.state().way(Instant::now()) {
             Way::Over(mux) => return Some(mux),
@@ -195,8 +206,8 @@ impl Annex {
         }
         let is_settled = timeout(PATIENCE + ROUND_TRIPS * link.round_trip(), settled).await.is_ok();
         if !is_settled {
-            tracing::debug!(remote = %link.remote(), "no annex in time: bulk goes over QUIC");
-            // It may come to be all the same, and is used then.
+            tracing::debug!(remote = %link.remote(), "no bulk connection was established in time; bulk streams use QUIC");
+            // The attempt may still succeed, and the connection is then used.
             self.settle();
         }
         self.state().current.clone()
@@ -214,17 +225,17 @@ impl Drop for Annex {
 
 impl std::fmt::Debug for Annex {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Annex").field("current", &self.state().current).finish_non_exhaustive()
+        f.debug_struct("BulkSlot").field("current", &self.state().current).finish_non_exhaustive()
     }
 }
 
-/// Opens a bulk stream on the link's annex; `None` where it is to go over QUIC.
+/// Opens a stream on the link's bulk connection. Returns `None` if the stream should use QUIC instead.
 pub(crate) async fn open(link: &Arc<QuicCarrier>) -> Option<Halves> {
     if link.is_ending() {
         return None;
     }
-    // On the heap: it is rare, and would make each future large that opens a stream.
+    // Boxed because this path is rare and would otherwise enlarge every future that opens a stream.
     let mux = Box::pin(link.annex().reach(link)).await?;
-    // Fails where the annex has just been lost.
+    // Fails if the bulk connection has just been lost.
     mux.open(Lane::Bulk).await.ok()
 }

@@ -1,25 +1,26 @@
-//! Annexes: an *annex* is a connection of TLS over TCP that belongs to a QUIC link and carries its bulk streams, and nothing
-//! else. TLS over TCP moves several times what QUIC does for the same work, and what has a connection of its own does not
-//! stand in the way of small messages.
+//! Bulk connections. A *bulk connection* is a TLS connection over TCP that belongs to a QUIC link and carries
+//! only its bulk streams. TLS over TCP has several times the throughput of QUIC for the same CPU time, and a
+//! separate connection keeps large transfers from delaying small messages.
 //!
-//! It is made when the first bulk stream is opened, at either end, and closed when there was none for some time. Control
-//! nodes listen for TCP, on the port of their QUIC socket, so that the other end dials:
+//! The connection is established when either end opens the first bulk stream, and is closed after a period
+//! without streams. Control nodes listen for TCP on the port of their QUIC socket, so the other end dials:
 //!
 //! ```text
-//! who dials                              who listens
-//!   stream of the link   ANNEX →                        or   ← ANNEX ‖ name
+//! dialler                                listener
+//!   stream on the link   SIGNAL →                       or   ← SIGNAL ‖ name
 //!                                     ← name
 //!   TLS over TCP         name ‖ tag →
 //!                                     ← tag
 //! ```
 //!
-//! The name is random and good for one annex. A tag is an HMAC over the exporter of the annex's own TLS session, under a key
-//! that the exporter of the QUIC connection gives for that name. Only the two ends of the link have that key, and they have
-//! proved themselves over it: so no other process can attach a connection to it, nor sit in the middle of one, and there is no
-//! second handshake, nor anything to admit. See `prove/annex.rs`.
+//! The name is random and valid for one bulk connection. A tag is an HMAC over the exporter of the bulk
+//! connection's own TLS session, with a key that the QUIC connection's exporter derives for that name. Only
+//! the two authenticated ends of the link have that key. No other process can therefore attach a connection
+//! to the link or intercept one, and no second handshake or admission is needed. See `auth/bulk.rs`.
 //!
-//! Where no annex comes to be, bulk goes over QUIC: a firewall that lets only UDP through, a peer that does not listen, an
-//! older one that refuses the stream. That is remembered for some minutes.
+//! If no bulk connection can be established, bulk streams use QUIC. This happens when a firewall allows only
+//! UDP, the peer does not listen, or an older peer refuses the signal stream. The failure is remembered for a
+//! few minutes.
 
 mod attempt;
 mod link;
@@ -44,22 +45,26 @@ use crate::quic::carrier::QuicCarrier;
 use crate::seams::Seams;
 use crate::tcp::{Secured, TcpSide};
 
-/// What a stream begins with that is about the annex, where others name their lane. Versions that do not know it refuse it.
+/// The first byte of a stream that negotiates a bulk connection, sent in place of a lane code. Versions
+/// without bulk connections refuse such a stream.
 pub(crate) const SIGNAL: u8 = 0x40;
 
-/// How many streams of this kind a peer may have open: one asks for an annex, and there is no more to say.
+/// The maximum number of signal streams that a peer may have open. One is enough to request a bulk
+/// connection.
 pub(crate) const SIGNALS_MAX: u16 = 1;
 
-/// What the annexes of an endpoint need.
+/// Dials and accepts the bulk connections of all links of an endpoint.
 pub(crate) struct Annexes {
-    /// Gone with the endpoint: its links go on, and their annexes, without new ones.
+    /// The endpoint's TCP side. After the endpoint is dropped, its links and their bulk connections keep
+    /// working, but no new bulk connection is established.
     tcp: Weak<TcpSide>,
     role: Role,
     listens: bool,
     entropy: Arc<dyn Entropy>,
     spawn: Arc<dyn Spawn>,
     handshake_timeout: Duration,
-    /// Which links wait for an annex, by its name: one name a link at most.
+    /// The links that are waiting for a bulk connection, by the name it will present. Each link has at most
+    /// one name.
     expected: Mutex<BTreeMap<Name, Weak<QuicCarrier>>>,
 }
 
@@ -76,12 +81,13 @@ impl Annexes {
         }
     }
 
-    /// No code that holds this lock can panic.
+    /// Locks the map of waiting links. Poisoning is ignored because no code that holds the lock can panic.
     fn expected(&self) -> MutexGuard<'_, BTreeMap<Name, Weak<QuicCarrier>>> {
         self.expected.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Makes a name under which this link waits for its annex; an earlier one counts no more.
+    /// Generates and registers the name that the next bulk connection of `link` must present. Any earlier
+    /// name of the link becomes invalid.
     pub(crate) fn expect(&self, link: &Arc<QuicCarrier>) -> Name {
         let name = draw(&*self.entropy);
         let former = link.annex().state().name.replace(name);
@@ -95,38 +101,42 @@ impl Annexes {
         self.expected().remove(name);
     }
 
-    /// Dials the annex that the peer knows by this name.
+    /// Dials the bulk connection that the peer expects under `name`, and attaches it to `link`. Returns
+    /// `None` on failure.
     pub(crate) async fn dial(&self, link: &Weak<QuicCarrier>, name: Name) -> Option<()> {
         let tcp = self.tcp.upgrade()?;
         let remote = link.upgrade()?.remote();
         let mut secured = match tcp.connect_annex(remote).await {
             Ok(secured) => secured,
             Err(error) => {
-                tracing::debug!(%remote, %error, "no annex: bulk stays on QUIC");
+                tracing::debug!(%remote, %error, "cannot open a bulk connection; bulk streams stay on QUIC");
                 return None;
             }
         };
         let exporter = secured.exporter?;
         let key = link.upgrade()?.annex_key(&name)?;
         if let Err(error) = show(&mut secured.io, &name, &key, &exporter).await {
-            tracing::debug!(%remote, %error, "no annex: another process than the peer of the link answers there");
+            tracing::debug!(%remote, %error, "cannot open a bulk connection: the process that answered is not the link's peer");
             return None;
         }
         self.attach(&link.upgrade()?, End::Dialler, secured);
         Some(())
     }
 
-    /// Takes a connection that says that it is an annex, if it is one.
+    /// Verifies an incoming bulk connection and attaches it to its link. Drops the connection if verification
+    /// fails.
     pub(crate) async fn incoming(&self, mut secured: Secured, deadline: Instant) {
         let remote = canonical(secured.route.remote);
         let Some(exporter) = secured.exporter else { return };
-        // A peer that guesses a name has used it up, and no more.
+        // A peer that guesses a name can only invalidate it.
         let link = |name: &Name| self.expected().remove(name).and_then(|link| link.upgrade());
         let key = |name: &Name| link(name).and_then(|link| Some((link.annex_key(name)?, link)));
         match timeout_at(deadline, expect(&mut secured.io, key, &exporter)).await {
             Ok(Ok(link)) => self.attach(&link, End::Acceptor, secured),
-            Ok(Err(error)) => tracing::warn!(%remote, %error, "a connection is no annex of a link here"),
-            Err(_elapsed) => tracing::debug!(%remote, "an annex did not prove itself in time"),
+            Ok(Err(error)) => {
+                tracing::warn!(%remote, %error, "rejected a bulk connection that does not belong to any link of this node")
+            }
+            Err(_elapsed) => tracing::debug!(%remote, "a bulk connection did not authenticate in time"),
         }
     }
 
@@ -135,8 +145,10 @@ impl Annexes {
         let mux = tcp.links.begin_annex(secured.io, end, secured.route);
         match link.annex().attach(link, mux) {
             Some(tending) => self.spawn.spawn(Box::pin(tending)),
-            // Dropped, it is closed.
-            None => tracing::warn!(remote = %link.remote(), "a peer wants too many annexes"),
+            // Dropping the connection closes it.
+            None => {
+                tracing::warn!(remote = %link.remote(), "rejected a bulk connection: the peer has opened too many")
+            }
         }
     }
 }

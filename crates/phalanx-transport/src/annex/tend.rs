@@ -1,4 +1,5 @@
-//! Looks after one annex: hands on the streams that the peer opens, and closes it with its link or when no stream needs it.
+//! The task that serves one bulk connection. It queues the streams that the peer opens, and closes the
+//! connection when it is idle or its link closes.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -12,10 +13,12 @@ use crate::close::CloseReason;
 use crate::mux::carrier::MuxCarrier;
 use crate::quic::carrier::QuicCarrier;
 
-/// How long after [`QUIET_MAX`] an annex is closed: longer than any stream that was opened before is on its way.
+/// How long after [`IDLE_MAX`] an idle bulk connection is closed. This exceeds the transit time of any stream
+/// opened earlier.
 const FAREWELL: Duration = Duration::from_secs(5);
 
-/// Tells the link when the annex is over, also where the runtime ends first.
+/// A guard that closes a bulk connection and detaches it from its link when dropped, even if the runtime
+/// shuts down first.
 struct Tended {
     link: Weak<QuicCarrier>,
     mux: Arc<MuxCarrier>,
@@ -30,7 +33,7 @@ impl Drop for Tended {
     }
 }
 
-/// Until the annex or its link is gone.
+/// Returns a future that serves the bulk connection `mux` until it or its link closes.
 pub(super) fn tend(
     link: &Arc<QuicCarrier>,
     mux: Arc<MuxCarrier>,
@@ -51,11 +54,12 @@ pub(super) fn tend(
                         link.annex().push_arrival(halves);
                     }
                     Ok((lane, _)) => {
-                        tracing::warn!(?lane, "a peer opened a stream on an annex that has no place there");
+                        tracing::warn!(?lane, "the peer opened a non-bulk stream on a bulk connection");
                         return mux.close(CloseReason::Violation);
                     }
                     Err(_lost) => {
-                        // The first that is heard of a peer whose process has died. Its host answers the next packet: see `evidence`.
+                        // This is the first sign that the peer's process has died. If so, its host answers
+                        // the ping with ICMP: see `evidence`.
                         if let Some(link) = link.upgrade() {
                             link.ping();
                         }
@@ -70,7 +74,7 @@ pub(super) fn tend(
                 }
             }
         }
-        // What the peer had sent when it closed the link has arrived, and is still accepted.
+        // Streams that the peer sent before it closed the link have arrived and can still be accepted.
         while let Some(Ok((Lane::Bulk, halves))) = mux.arrival().now_or_never() {
             let Some(link) = link.upgrade() else { return };
             link.annex().push_arrival(halves);

@@ -1,8 +1,8 @@
-//! Dialling: one transport, or each of them in turn until one leads to a link.
+//! Dialling, over one given transport or over each in turn until one yields a link.
 //!
-//! As happy eyeballs do for addresses (RFC 8305), a transport that does not answer is not waited for: after a moment the
-//! next one is tried beside it. Only one of them proves at a time, so that the peer sees one link, and not two of which one
-//! is dropped.
+//! As Happy Eyeballs (RFC 8305) does for addresses, the dialler does not wait for an unresponsive transport,
+//! but starts the next one in parallel after a short delay. Only one attempt authenticates at a time, so the
+//! peer sees a single link rather than two of which one is dropped.
 
 mod paths;
 mod proofs;
@@ -28,16 +28,18 @@ use crate::trust::Credential;
 use paths::Paths;
 use proofs::Proofs;
 
-/// How long QUIC has for itself: its first packet, and two more should that be lost.
+/// How long QUIC is tried alone. This covers its first packet and two retransmissions.
 const HEAD_START: Duration = Duration::from_secs(2);
 
-/// How long TLS over TCP has before WebSocket is tried beside it. Shorter, so that this one has time to connect too.
+/// How long TLS over TCP is tried before WebSocket starts in parallel. Shorter than QUIC's head start, so
+/// that WebSocket also has time to connect.
 const TCP_HEAD_START: Duration = Duration::from_secs(1);
 
-/// How long a dial may take after the first answer: a peer to which many come lets them wait for their turn.
+/// The total time allowed for a dial that the peer has answered. A busy peer queues diallers until a
+/// handshake slot is free.
 const ANSWERED_MAX: Duration = Duration::from_secs(12);
 
-/// What dials.
+/// The outgoing side of an endpoint, which dials peers and authenticates the connections.
 pub(crate) struct Dialler {
     pub(crate) quinn: quinn::Endpoint,
     pub(crate) client: quinn::ClientConfig,
@@ -59,7 +61,7 @@ impl Dialler {
         Self { quinn, client, prover, tcp, timeout, paths: Mutex::default(), proofs: Mutex::default() }
     }
 
-    /// Every transport there is, in the order in which to try them.
+    /// Returns the available transports in the order in which to try them for `address`.
     fn order(&self, address: SocketAddr) -> Vec<TransportKind> {
         if self.tcp.is_none() {
             return vec![TransportKind::Quic];
@@ -77,8 +79,8 @@ impl Dialler {
         self.proofs.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Dials over one transport, or each in turn. A peer that refuses the present secret is dialled again with an older one, while there is
-    /// one.
+    /// Dials `address` over the transport `over`, or over each in turn. If the peer rejects the current
+    /// secret, retries with each older secret.
     pub(crate) async fn dial(
         &self,
         address: SocketAddr,
@@ -116,15 +118,16 @@ impl Dialler {
         let mut deadline = began + self.timeout;
         let mut order = over.map_or_else(|| self.order(address), |kind| vec![kind]).into_iter();
         let proving = AsyncMutex::new(());
-        // A busy peer has answered over one transport long before it has proven itself: to try the others too would make it
-        // busier still.
+        // A busy peer answers on one transport long before it authenticates. Trying the other transports too
+        // would only add to its load.
         let (heard, mut is_heard) = (Notify::new(), false);
-        // Where a connection stands, its handshake has the time of a whole dial, whatever was tried before.
+        // Once a TCP connection is established, its handshake gets a full dial timeout, regardless of earlier
+        // attempts.
         let reached = Notify::new();
         let reach = || reached.notify_one();
         let hear = || {
             heard.notify_one();
-            // Fails where it was told before.
+            // Fails if it is already set.
             let _ = answered.set(());
         };
         let (mut attempts, mut next_at, mut failed) = (FuturesUnordered::new(), Instant::now(), None);
@@ -140,7 +143,8 @@ impl Dialler {
             let has_next = order.len() > 0 && !is_heard;
             tokio::select! {
                 biased;
-                // First: what was heard of an attempt that ends now says nothing about the next one.
+                // Checked first, so that a response to an attempt that is ending is not attributed to the
+                // next attempt.
                 () = heard.notified() => {
                     is_heard = true;
                     deadline = deadline.max(began + ANSWERED_MAX);
@@ -155,7 +159,7 @@ impl Dialler {
                     }
                     Err(error) if !is_of_the_way(&error) => return Err(error),
                     Err(error) => {
-                        tracing::debug!(%address, %kind, %error, "a transport did not get through");
+                        tracing::debug!(%address, %kind, %error, "cannot connect over this transport");
                         failed.get_or_insert(error);
                         (is_heard, next_at) = (false, Instant::now());
                     }
@@ -166,12 +170,12 @@ impl Dialler {
         }
     }
 
-    /// Fails where the host has just said that no process listens there.
+    /// Fails if the process at `address` was recently found dead.
     fn check_alive(&self, address: SocketAddr) -> Result<(), DialError> {
         if !self.prover.evidence.is_gone(address) {
             return Ok(());
         }
-        Err(DialError::Unreachable { address, why: "its process has died a moment ago".to_owned() })
+        Err(DialError::Unreachable { address, why: "the process at that address has just died".to_owned() })
     }
 
     async fn attempt(
@@ -183,7 +187,7 @@ impl Dialler {
         hear: &(dyn Fn() + Sync),
         reach: &(dyn Fn() + Sync),
     ) -> (TransportKind, Result<Link, DialError>) {
-        // A dial is rare, and its future would make each one large that dials somewhere below.
+        // Boxed because dials are rare and these futures would otherwise enlarge the future of every caller.
         let outcome = match kind {
             TransportKind::Quic => Box::pin(self.over_quic(secret, address, proving, hear)).await,
             TransportKind::Tls | TransportKind::WebSocket => {
@@ -212,7 +216,7 @@ impl Dialler {
             biased;
             connection = connecting => connection?,
             () = watch.unreachable(hear) => {
-                let why = "its host reports that no process listens there".to_owned();
+                let why = "its host reports that no process listens on that port".to_owned();
                 return Err(DialError::Unreachable { address, why });
             }
         };
@@ -241,7 +245,7 @@ impl Dialler {
     }
 }
 
-/// How long a transport has for itself before the next one is tried beside it.
+/// Returns how long a transport is tried before the next one starts in parallel.
 fn head_start(kind: TransportKind) -> Duration {
     match kind {
         TransportKind::Quic => HEAD_START,
@@ -249,7 +253,8 @@ fn head_start(kind: TransportKind) -> Duration {
     }
 }
 
-/// Whether an error tells of the way to a peer, which another transport may not take, and not of the peer.
+/// Returns whether `error` concerns the network path rather than the peer, so that another transport may
+/// succeed.
 fn is_of_the_way(error: &DialError) -> bool {
     matches!(error, DialError::Unreachable { .. } | DialError::TimedOut | DialError::Lost(_))
 }

@@ -1,7 +1,7 @@
-//! Which transports a dial tries, and in which order. No I/O and no clock.
+//! The order in which a dial tries the transports. No I/O and no clock.
 //!
-//! QUIC comes first, always. Where it did not get through and another transport did, that one comes first for a while: else
-//! each dial in a network without UDP would wait for QUIC.
+//! QUIC comes first by default. If QUIC failed and another transport succeeded, that transport comes first
+//! for a while. Otherwise every dial on a network without UDP would wait for QUIC.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -10,12 +10,13 @@ use std::time::Duration;
 use phalanx_base::TransportKind;
 use tokio::time::Instant;
 
-/// For how long a transport other than QUIC comes first where it was the one that got through: then QUIC is tried again.
+/// How long a successful fallback transport is preferred before QUIC is tried first again.
 const KEPT: Duration = Duration::from_secs(600);
-/// How many peers are remembered: several times as many as a node dials. Beyond that the one forgotten next is forgotten now.
+/// The maximum number of peers remembered, several times as many as a node dials. When the map is full, the
+/// entry closest to expiry is evicted.
 const PATHS_MAX: usize = 4096;
 
-/// What got through to whom.
+/// The fallback transport that last succeeded for each peer address.
 #[derive(Debug, Default)]
 pub(super) struct Paths(BTreeMap<SocketAddr, Path>);
 
@@ -26,17 +27,17 @@ struct Path {
 }
 
 impl Paths {
-    /// Every transport, in the order in which they are to be tried.
+    /// Returns all transports in the order in which to try them for `address`.
     pub(super) fn order(&self, now: Instant, address: SocketAddr) -> Vec<TransportKind> {
         let mut order = TransportKind::ALL.to_vec();
         if let Some(path) = self.0.get(&address).filter(|path| now < path.until) {
-            // Stable: the others stay as they were.
+            // The sort is stable, so the other transports keep their order.
             order.sort_by_key(|kind| *kind != path.kind);
         }
         order
     }
 
-    /// A transport has led to a link.
+    /// Records that the transport `kind` produced a link to `address`.
     pub(super) fn proven(&mut self, now: Instant, address: SocketAddr, kind: TransportKind) {
         if kind == TransportKind::Quic {
             self.0.remove(&address);
@@ -48,7 +49,7 @@ impl Paths {
         }
         let path = Path { kind, until: now + KEPT };
         match self.0.get_mut(&address) {
-            // Not prolonged, so that QUIC has its turn though the peer is dialled often.
+            // The expiry is not extended, so that QUIC is retried even if the peer is dialled often.
             Some(present) if present.kind == kind && now < present.until => {}
             Some(present) => *present = path,
             None => drop(self.0.insert(address, path)),
@@ -71,7 +72,11 @@ mod tests {
         assert_eq!(paths.order(start, address(1)), [Quic, Tls, WebSocket]);
         paths.proven(start, address(1), WebSocket);
         assert_eq!(paths.order(start, address(1)), [WebSocket, Quic, Tls]);
-        assert_eq!(paths.order(start, address(2)), [Quic, Tls, WebSocket], "of this peer only");
+        assert_eq!(
+            paths.order(start, address(2)),
+            [Quic, Tls, WebSocket],
+            "the preference applies to one peer only"
+        );
         let later = start + KEPT - Duration::from_secs(1);
         paths.proven(later, address(1), WebSocket);
         assert_eq!(paths.order(later, address(1)), [WebSocket, Quic, Tls]);

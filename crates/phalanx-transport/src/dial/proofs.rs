@@ -1,7 +1,7 @@
-//! By which of several secrets a peer is dialled first. No I/O and no clock.
+//! The order in which a dial tries several secrets. No I/O and no clock.
 //!
-//! While a cluster changes its secret some nodes know only the older one, and refuse the present one. What a peer has taken comes first for
-//! a while, so that this costs a handshake only once.
+//! During a secret rotation, some nodes know only the older secret and reject the current one. The secret
+//! that a peer accepted is tried first for a while, so that only one handshake is wasted.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -11,25 +11,27 @@ use tokio::time::Instant;
 
 use crate::trust::{Credential, ProvedBy};
 
-/// For how long the older secret comes first: then the present one has its turn, which the peer may know by now.
+/// How long an older secret is preferred. After that the current secret is tried first again, since the peer
+/// may have received it.
 const KEPT: Duration = Duration::from_secs(600);
-/// How many peers are remembered. Beyond that the one forgotten next is forgotten now.
+/// The maximum number of peers remembered. When the map is full, the entry closest to expiry is evicted.
 const PROOFS_MAX: usize = 4096;
 
-/// Who has taken another secret than the present one.
+/// The peers that accepted an older secret, each with that secret's public key and the entry's expiry time.
 #[derive(Debug, Default)]
 pub(super) struct Proofs(BTreeMap<SocketAddr, (ProvedBy, Instant)>);
 
 impl Proofs {
-    /// Puts the secrets into the order in which they are to be tried.
+    /// Sorts `secrets` into the order in which to try them for `address`.
     pub(super) fn order(&self, now: Instant, address: SocketAddr, secrets: &mut [Credential]) {
         if let Some((taken, _)) = self.0.get(&address).filter(|(_, until)| now < *until) {
-            // Stable: the others stay as they were.
+            // The sort is stable, so the other secrets keep their order.
             secrets.sort_by_key(|secret| secret.present_public() != *taken);
         }
     }
 
-    /// A peer has taken a secret, which may be the present one.
+    /// Records that the peer at `address` accepted `secret`. Accepting the current secret clears the peer's
+    /// entry.
     pub(super) fn taken(&mut self, now: Instant, address: SocketAddr, secret: &ProvedBy, is_present: bool) {
         if is_present {
             self.0.remove(&address);
@@ -39,7 +41,8 @@ impl Proofs {
             let next = self.0.iter().min_by_key(|(_, (_, until))| *until).map(|(address, _)| *address);
             next.and_then(|next| self.0.remove(&next));
         }
-        // Not prolonged, so that the present one has its turn though the peer is dialled often.
+        // The expiry is not extended, so that the current secret is retried even if the peer is dialled
+        // often.
         let taken = self.0.entry(address).or_insert((*secret, now + KEPT));
         if taken.0 != *secret || taken.1 <= now {
             *taken = (*secret, now + KEPT);
@@ -70,7 +73,7 @@ mod tests {
         proofs.taken(start, address(1), &older, false);
         assert_eq!([1, 2].map(|n| first(&proofs, start, n)), [older, present]);
         proofs.taken(start + KEPT / 2, address(1), &older, false);
-        assert_eq!(first(&proofs, start + KEPT, 1), present, "not prolonged");
+        assert_eq!(first(&proofs, start + KEPT, 1), present, "the expiry is not extended");
         proofs.taken(start + KEPT, address(1), &older, false);
         assert_eq!(first(&proofs, start + KEPT, 1), older);
         proofs.taken(start + KEPT, address(1), &present, true);

@@ -1,4 +1,4 @@
-//! Dials where UDP does not get through.
+//! Tests of dialling when UDP is blocked.
 
 use super::*;
 use crate::config::EndpointConfig;
@@ -7,7 +7,7 @@ use crate::liar::Liar;
 use crate::{AdmitAll, CloseReason, LinkLost, LocalNode, Seams, Secret, SystemEntropy};
 use phalanx_base::{Boot, Generation, NodeId, Role};
 
-/// Two nodes whose UDP sockets swallow everything.
+/// Two endpoints whose UDP sockets drop all packets.
 struct Scene {
     a: Endpoint,
     b: Endpoint,
@@ -27,11 +27,11 @@ fn scene(config: EndpointConfig) -> Scene {
 }
 
 impl Scene {
-    /// Dials, and says how long it took.
+    /// Dials `b` from `a`, and returns the result and the time it took.
     async fn dial(&self) -> (Result<Link, DialError>, Duration) {
         let begin = Instant::now();
         let dial = self.a.dial(self.b.local_addr());
-        // Kept: a link that is dropped at once may be closed before the dialler has read the verdict.
+        // Keep accepted links. A link dropped at once may close before the dialler has read the verdict.
         let mut accepted = Vec::new();
         let accept = async {
             while let Some(link) = self.b.accept().await {
@@ -41,7 +41,7 @@ impl Scene {
         let outcome = tokio::select! {
             biased;
             outcome = dial => outcome,
-            () = accept => unreachable!("it is not closed"),
+            () = accept => unreachable!("the endpoint is still open"),
         };
         (outcome, begin.elapsed())
     }
@@ -52,10 +52,10 @@ async fn tls_gets_through_where_udp_is_blocked_and_comes_first_the_next_time() {
     let scene = scene(EndpointConfig::default());
     let (link, first) = scene.dial().await;
     assert_eq!(link.unwrap().transport(), Some(TransportKind::Tls));
-    assert!(first >= HEAD_START, "QUIC had {first:?} for itself");
+    assert!(first >= HEAD_START, "QUIC's head start was only {first:?}");
     let (link, second) = scene.dial().await;
     assert_eq!(link.unwrap().transport(), Some(TransportKind::Tls));
-    assert!(second < HEAD_START, "it took {second:?} though TLS is known to get through");
+    assert!(second < HEAD_START, "the dial took {second:?} although TLS is known to work");
     scene.liar.unmute();
     scene.a.dialler().proven(scene.b.local_addr(), TransportKind::Quic);
     let (link, _) = scene.dial().await;

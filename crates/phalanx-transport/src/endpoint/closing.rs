@@ -1,4 +1,4 @@
-//! How an endpoint ends: its peers hear why, and its port is free.
+//! Endpoint shutdown: sends the close reason to peers and releases the port.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -9,11 +9,12 @@ use tokio::time::timeout;
 use super::Endpoint;
 use crate::close::CloseReason;
 
-/// How long peers may take to hear of the end.
+/// How long [`Endpoint::wait_idle`] waits for peers to receive the close.
 const LAST_WORDS_MAX: Duration = Duration::from_secs(3);
 
 impl Endpoint {
-    /// Closes every link and every handshake at once, and accepts and dials no more. Does nothing the second time.
+    /// Closes all links and handshakes immediately, and stops accepting and dialling. A second call has no
+    /// effect.
     pub fn close(&self, reason: CloseReason) {
         let reason = self.0.prover.endpoint_closed.get_or_init(|| reason);
         let (code, detail) = reason.encode();
@@ -25,10 +26,13 @@ impl Endpoint {
         self.0.is_closed.store(true, Ordering::Release);
     }
 
-    /// Closes as [`close`](Self::close) does, once every peer has what was sent to it, at the latest after `limit`;
-    /// whether all of them have. See [`Link::close_flushed`](crate::Link::close_flushed) for what that covers. The endpoint dials no peer from the call on.
+    /// Waits up to `limit` until every peer has received the data sent to it, then closes the endpoint like
+    /// [`close`](Self::close). Returns whether all peers received their data. See
+    /// [`Link::close_flushed`](crate::Link::close_flushed) for which data is covered. New dials fail from the
+    /// start of the call.
     ///
-    /// Cancellation: a call that was dropped has closed the links and not the endpoint; call [`close`](Self::close).
+    /// If the call is cancelled, the links are closed but the endpoint is not. Call [`close`](Self::close) to
+    /// finish.
     pub async fn close_flushed(&self, reason: CloseReason, limit: Duration) -> bool {
         let reason = self.0.prover.endpoint_closed.get_or_init(|| reason).clone();
         let carriers = self.0.prover.evidence.carriers();
@@ -42,9 +46,10 @@ impl Endpoint {
         flushed.into_iter().chain(flushed_tcp).all(|flushed| flushed)
     }
 
-    /// Waits until every peer has heard of the end of its link, or three seconds are over. Call it after
-    /// [`close`](Self::close) and before the program ends. Then the port is free, even if a caller still holds the
-    /// endpoint or a link of it. Before a close it waits until there is no link, and frees nothing.
+    /// Waits up to three seconds until every peer has been notified that its link is closed. Call this after
+    /// [`close`](Self::close) and before the process exits. The port is then released, even if the endpoint
+    /// or one of its links is still held. If called before a close, waits until no link remains and does not
+    /// release the port.
     ///
     /// Cancellation safe.
     pub async fn wait_idle(&self) {
@@ -57,7 +62,7 @@ impl Endpoint {
         if !self.0.is_closed.load(Ordering::Acquire) {
             return idle.await;
         }
-        // Strangers that have dialled and say nothing more would hold this up for longer.
+        // Without the timeout, unauthenticated peers that dialled and then stalled would delay this.
         let _ = timeout(LAST_WORDS_MAX, idle).await;
         self.0.adapter.release();
     }

@@ -1,4 +1,5 @@
-//! The diallers that have no link yet: those that are proving themselves, and those that wait for their turn.
+//! Admission control for incoming connections: the running handshakes and the diallers queued for a handshake
+//! slot.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -15,17 +16,19 @@ use crate::prove::Prover;
 use crate::quic::settings::WAITING_MAX;
 use crate::tcp::TcpSide;
 
-/// How many connections over TCP wait for their turn; each is an open file. One more is closed, of the source that has most.
+/// The maximum number of TCP connections queued for a handshake slot. Each uses a file descriptor. On
+/// overflow, a connection from the source with the most is closed.
 const TCP_WAITING_MAX: usize = 256;
 
-/// How long a peer waits for a first handshake while another source has more than half of all places. Places become free sooner than
-/// that unless strangers hold them.
+/// How long a source waits for its first handshake slot before it evicts a handshake of a source that holds
+/// more than half of all slots. Slots are freed sooner than this unless stalling peers hold them.
 const PATIENCE: Duration = Duration::from_millis(500);
 
-/// The diallers.
+/// The running and queued handshakes of incoming connections.
 pub(super) struct Entrance {
     pub(super) inside: Inside,
-    /// Each has shown that packets reach it at the address that it gives.
+    /// QUIC connections that wait for a handshake slot. While slots are scarce, they must pass address
+    /// validation first.
     pub(super) over_quic: Waiting<Incoming>,
     pub(super) over_tcp: Waiting<(Box<dyn ByteStream>, SocketAddr)>,
 }
@@ -41,18 +44,18 @@ impl Default for Entrance {
 }
 
 impl Entrance {
-    /// How many there are.
+    /// Returns the number of running and queued handshakes.
     pub(super) fn len(&self) -> usize {
         self.inside.len() + self.over_quic.len() + self.over_tcp.len()
     }
 
-    /// A peer that is dropped is sent away.
+    /// Drops all queued connections, which refuses them.
     pub(super) fn clear_waiting(&mut self) {
         self.over_quic.clear();
         self.over_tcp.clear();
     }
 
-    /// Lets in who waits, as far as there are places.
+    /// Starts handshakes for queued connections while slots are free.
     pub(super) fn fill(&mut self, half_open_max: usize, prover: &Arc<Prover>, tcp: Option<&Arc<TcpSide>>) {
         while self.inside.len() < half_open_max {
             let turns = self.turns();
@@ -69,21 +72,22 @@ impl Entrance {
         }
     }
 
-    /// The source that has more than half of all places while another one waits for its first, and until when it keeps them.
+    /// Returns when to evict a handshake and from which source, if one source holds more than half of all
+    /// slots while another waits for its first.
     pub(super) fn crowded_out(&self, half_open_max: usize) -> Option<(Instant, Source)> {
         let crowd = self.inside.source_of_more_than(half_open_max / 2)?;
         let first = self.turns().into_iter().flatten().min().filter(|turn| turn.inside == 0)?;
         Some((first.since + PATIENCE, crowd))
     }
 
-    /// Whose turn it is over QUIC, and over TCP.
+    /// Returns the next candidates of the QUIC queue and the TCP queue, in that order.
     fn turns(&self) -> [Option<Turn>; 2] {
         let inside = |source| self.inside.of(source);
         [self.over_quic.next(inside), self.over_tcp.next(inside)]
     }
 }
 
-/// Waits until that time, and says whose it is; for ever where there is none.
+/// Sleeps until the given time and returns the source paired with it. Never completes if `time` is `None`.
 pub(super) async fn at(time: Option<(Instant, Source)>) -> Source {
     match time {
         Some((time, source)) => {
@@ -95,6 +99,6 @@ pub(super) async fn at(time: Option<(Instant, Source)>) -> Source {
 }
 
 pub(super) fn send_away(incoming: Incoming) {
-    tracing::debug!(remote = %incoming.remote_address(), "too many handshakes are under way");
+    tracing::debug!(remote = %incoming.remote_address(), "refused a connection: too many handshakes are in progress");
     incoming.refuse();
 }

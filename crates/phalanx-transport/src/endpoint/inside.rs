@@ -1,4 +1,4 @@
-//! The handshakes that are under way, and whose they are.
+//! The incoming handshakes in flight, tracked by source.
 
 use std::collections::BTreeMap;
 use std::panic::AssertUnwindSafe;
@@ -10,14 +10,15 @@ use futures_util::{FutureExt as _, StreamExt as _};
 use super::source::Source;
 use crate::link::Link;
 
-/// A handshake that has ended: where its dialler is, its number, and the link that has become of it.
+/// The result of a handshake: the dialler's source, the handshake's sequence number, and the link if it
+/// succeeded.
 type Ended = (Source, u64, Option<Link>);
 
-/// The diallers that are proving themselves.
+/// The set of incoming handshakes in flight.
 #[derive(Default)]
 pub(super) struct Inside {
     handshakes: FuturesUnordered<BoxFuture<'static, Ended>>,
-    /// By which each is given up, by source and number.
+    /// The abort handle of each handshake, by source and sequence number.
     sources: BTreeMap<Source, BTreeMap<u64, AbortHandle>>,
     count: u64,
 }
@@ -27,12 +28,13 @@ impl Inside {
         self.handshakes.len()
     }
 
-    /// How many are of this source.
+    /// Returns the number of running handshakes from `source`.
     pub(super) fn of(&self, source: Source) -> usize {
         self.sources.get(&source).map_or(0, BTreeMap::len)
     }
 
-    /// Begins one. Its panic, which is a fault of ours, costs only its dialler the link: strangers come as far as this.
+    /// Starts a handshake. A panic in it is a bug, but is caught so that it affects only that dialler,
+    /// because unauthenticated peers can reach this code.
     pub(super) fn begin(
         &mut self,
         source: Source,
@@ -47,7 +49,7 @@ impl Inside {
                 Ok(ended) => ended.ok().flatten(),
                 Err(_) => {
                     tracing::error!(
-                        "a handshake has panicked, and its dialler is sent away: please report this"
+                        "a handshake panicked and its connection was dropped; please report this bug"
                     );
                     None
                 }
@@ -56,7 +58,8 @@ impl Inside {
         })));
     }
 
-    /// The next one that ends, with what has become of it; never while there is none. Cancellation safe.
+    /// Waits for the next handshake to end, and returns its link if it succeeded. Never completes while no
+    /// handshake is running. Cancellation safe.
     pub(super) async fn next(&mut self) -> Option<Link> {
         let Some((source, number, link)) = self.handshakes.next().await else {
             return std::future::pending().await;
@@ -70,12 +73,12 @@ impl Inside {
         link
     }
 
-    /// The source of more than so many.
+    /// Returns a source that has more than `count` running handshakes.
     pub(super) fn source_of_more_than(&self, count: usize) -> Option<Source> {
         self.sources.iter().find(|(_, of_source)| of_source.len() > count).map(|(source, _)| *source)
     }
 
-    /// Gives up the oldest one of a source: it ends next, without a link.
+    /// Aborts the oldest handshake from `source`. The handshake then completes without a link.
     pub(super) fn give_up_oldest(&mut self, source: Source) {
         if let Some((_, give_up)) = self.sources.get(&source).and_then(BTreeMap::first_key_value) {
             give_up.abort();

@@ -1,4 +1,4 @@
-//! An endpoint: one socket that dials and accepts, and gives out links to peers that have proved themselves.
+//! The endpoint: a socket that dials and accepts connections and yields links to authenticated peers.
 
 mod closing;
 mod entrance;
@@ -36,9 +36,10 @@ use crate::tls::Tls;
 use crate::trust::{Credential, LocalNode, check_name};
 use entrance::{Entrance, at, send_away};
 
-/// One socket that dials and accepts. Cheap to clone; all clones are the same endpoint.
+/// A socket that dials peers and accepts their connections. Clones are cheap and refer to the same endpoint.
 ///
-/// Links outlive it: dropping the last clone stops accepting, and each link goes on until it is closed or dropped.
+/// Links outlive the endpoint. Dropping the last clone stops accepting connections, but each link works until
+/// it is closed or dropped.
 #[derive(Clone)]
 pub struct Endpoint(Arc<Inner>);
 
@@ -51,19 +52,21 @@ struct Inner {
     prover: Arc<Prover>,
     adapter: Arc<Adapter>,
     is_closed: AtomicBool,
-    /// Driven by the task that awaits [`Endpoint::accept`].
+    /// The running and queued incoming handshakes, driven by the task that awaits [`Endpoint::accept`].
     entrance: Mutex<Entrance>,
-    /// How many diallers have no link yet.
+    /// The number of running and queued incoming handshakes.
     at_entrance: AtomicUsize,
 }
 
 impl Endpoint {
-    /// Binds a socket and listens. Must be called inside a tokio runtime, whose clock QUIC's timers follow.
+    /// Binds a socket and starts listening. Must be called inside a tokio runtime, whose clock drives QUIC's
+    /// timers.
     ///
-    /// Peers are let in only while a caller awaits [`accept`](Self::accept), also those that this same endpoint dials.
+    /// Incoming handshakes make progress only while a caller awaits [`accept`](Self::accept). This also
+    /// applies when the endpoint dials itself.
     ///
     /// # Errors
-    /// [`BindError`]
+    /// Returns a [`BindError`] if the cluster name or role is invalid, or the socket cannot be set up.
     pub fn bind(
         config: EndpointConfig,
         local: LocalNode,
@@ -75,10 +78,11 @@ impl Endpoint {
         Self::bind_speaking(WireRange::SUPPORTED, config, local, credential, listen, seams, admit)
     }
 
-    /// As [`bind`](Self::bind), for a node that says it speaks these versions of the wire: for tests of mixed clusters.
+    /// Like [`bind`](Self::bind), but advertises the wire versions `wire`. Intended for tests of
+    /// mixed-version clusters.
     ///
     /// # Errors
-    /// [`BindError`]
+    /// Returns a [`BindError`] if the cluster name or role is invalid, or the socket cannot be set up.
     #[doc(hidden)]
     pub fn bind_speaking(
         wire: WireRange,
@@ -114,15 +118,16 @@ impl Endpoint {
         Self::bind_unchecked(config, prover, listen, seams)
     }
 
-    /// Says to each peer from now on that this start of the node follows that boot of it: see
-    /// [`Introduction::previous`](crate::Introduction::previous). Call it before the first dial and the first
-    /// [`accept`](Self::accept). It holds for as long as the endpoint lives: a second call does nothing.
+    /// Sets the generation of this node's previous boot, which is sent to peers in all later handshakes (see
+    /// [`Introduction::previous`](crate::Introduction::previous)). Call this before the first dial and the
+    /// first [`accept`](Self::accept). The value lasts for the endpoint's lifetime, and a second call does
+    /// nothing.
     pub fn follow(&self, previous: Generation) {
-        // Fails where it was said before.
+        // Fails if it is already set.
         let _ = self.0.prover.previous.set(previous);
     }
 
-    /// Does not ask whether the credential is enough for the role; a node that lies would not either.
+    /// Binds an endpoint without checking that the credential permits the role, as a malicious node would.
     pub(crate) fn bind_unchecked(
         config: EndpointConfig,
         mut prover: Prover,
@@ -182,32 +187,37 @@ impl Endpoint {
         })))
     }
 
-    /// Dials an address and proves both ends. Takes at most [`EndpointConfig::dial_timeout`].
+    /// Dials `address` and authenticates both ends. The peer must answer within
+    /// [`EndpointConfig::dial_timeout`].
     ///
-    /// QUIC has two seconds for itself. Then TLS over TCP is tried beside it, and a second later WebSocket: the first that gets
-    /// through is taken. Once a TCP connection stands it has that time anew. For ten minutes what got through comes first for this address; then QUIC has its turn again.
+    /// QUIC is tried alone for two seconds. TLS over TCP then starts in parallel, and WebSocket one second
+    /// later. The first to succeed is used. The timeout restarts when a TCP connection is established. A
+    /// successful fallback transport is tried first for this address for ten minutes, after which QUIC comes
+    /// first again.
     ///
-    /// Cancellation safe: nothing remains of a call that was dropped; the peer may have seen a link for a moment.
+    /// Cancellation safe: a dropped call leaves nothing behind, although the peer may briefly have seen a
+    /// link.
     ///
     /// # Errors
-    /// [`DialError`]; where no transport gets through, that of the first.
+    /// Returns a [`DialError`]. If no transport succeeds, this is the error of the first one that failed.
     pub async fn dial(&self, address: SocketAddr) -> Result<Link, DialError> {
         self.dial_answered(address, None, &SetOnce::new()).await
     }
 
-    /// Dials as [`dial`](Self::dial) does, over this transport only.
+    /// Like [`dial`](Self::dial), but uses only `transport`.
     ///
     /// # Errors
-    /// [`DialError`]
+    /// Returns a [`DialError`] if the peer is unreachable or the handshake fails.
     pub async fn dial_over(&self, address: SocketAddr, transport: TransportKind) -> Result<Link, DialError> {
         self.dial_answered(address, Some(transport), &SetOnce::new()).await
     }
 
-    /// Dials over this transport, or as [`dial`](Self::dial) does, and sets `answered` as soon as anything comes from the peer. One
-    /// to which many come may let this end wait for its turn from then on; else an answer means little: any host can forge it.
+    /// Dials over the transport `over`, or like [`dial`](Self::dial) if it is `None`, and sets `answered` as
+    /// soon as any packet arrives from the peer. A busy peer may queue the dial from then on. Do not rely on
+    /// `answered` for anything else, because any host can forge an answer.
     ///
     /// # Errors
-    /// [`DialError`]
+    /// Returns a [`DialError`] if the peer is unreachable or the handshake fails.
     pub async fn dial_answered(
         &self,
         address: SocketAddr,
@@ -217,15 +227,15 @@ impl Endpoint {
         if self.0.prover.endpoint_closed.get().is_some() {
             return Err(DialError::Closed);
         }
-        // On the heap: callers hold many of these, and most of the time each waits.
+        // Boxed because callers hold many of these futures, and most of them are waiting.
         Box::pin(self.0.dialler.dial(address, over, answered)).await
     }
 
-    /// The next link of a peer that dialled and has proved itself; `None` once the endpoint is closed. The handshakes of
-    /// all diallers run inside this call, side by side, and each refusal is one line in the log.
+    /// Returns the next link from an authenticated dialler, or `None` once the endpoint is closed. All
+    /// incoming handshakes run concurrently inside this call, and each refusal is logged as one line.
     ///
-    /// Cancellation safe: handshakes under way go on in the next call. Of several callers at once one works, and each
-    /// gets links of its own.
+    /// Cancellation safe: handshakes in flight continue in the next call. If several callers wait at once,
+    /// one at a time drives the handshakes, and each link goes to exactly one caller.
     pub async fn accept(&self) -> Option<Link> {
         let mut entrance = self.0.entrance.lock().await;
         let entrance = &mut *entrance;
@@ -264,7 +274,7 @@ impl Endpoint {
                 },
                 (io, remote) = accept_tcp(self.0.tcp.as_deref()) => {
                     if !self.is_closing() {
-                        // A peer that is one too many sees the end of the connection.
+                        // A dialler that does not fit in the queue sees its connection closed.
                         drop(over_tcp.push(remote.into(), (io, remote)));
                     }
                 }
@@ -272,12 +282,13 @@ impl Endpoint {
         }
     }
 
-    /// Whether the links are being flushed: a new one would come too late.
+    /// Returns whether the endpoint has begun to close, in which case it takes no new links.
     fn is_closing(&self) -> bool {
         self.0.prover.endpoint_closed.get().is_some()
     }
 
-    /// Sends a dialler away when this endpoint closes, and back for a token when there are many; otherwise gives it back.
+    /// Screens an incoming QUIC connection. Refuses it if the endpoint is closing, and requires address
+    /// validation if many handshakes are running. Otherwise returns it.
     fn consider(&self, incoming: Incoming, half_open: usize) -> Option<Incoming> {
         if self.is_closing() {
             incoming.refuse();
@@ -285,7 +296,7 @@ impl Endpoint {
         }
         let EndpointConfig { half_open_max, half_open_unchecked_max, .. } = self.0.config;
         if half_open >= half_open_unchecked_max.min(half_open_max) && !incoming.remote_address_validated() {
-            // Fails only for an address that is validated, and this one is not.
+            // Fails only for a validated address, which this one is not.
             let _ = incoming.retry();
             return None;
         }
@@ -302,38 +313,39 @@ impl Endpoint {
         &self.0.prover.evidence
     }
 
-    /// The address that the socket is bound to.
+    /// Returns the address that the socket is bound to.
     #[must_use]
     pub fn local_addr(&self) -> SocketAddr {
         self.0.local_addr
     }
 
-    /// How many nodes have dialled this one and have no link yet: they prove themselves, or wait for their turn.
+    /// Returns the number of incoming handshakes that are running or queued.
     #[must_use]
     pub fn handshakes(&self) -> usize {
         self.0.at_entrance.load(Ordering::Relaxed)
     }
 
-    /// The names of peers, for a program that looks them up to fill. WebSocket says them; without TCP no name is said.
+    /// Returns the table of peers' host names, to be filled by the code that resolves them. WebSocket
+    /// connections send these names. The table is unused if the network has no TCP.
     #[must_use]
     pub fn host_names(&self) -> HostNames {
         self.0.tcp.as_ref().map(|tcp| tcp.names.clone()).unwrap_or_default()
     }
 
-    /// What this node says of itself.
+    /// Returns the identity that this node presents to its peers.
     #[must_use]
     pub fn local_node(&self) -> &LocalNode {
         &self.0.prover.local
     }
 
-    /// The versions of the wire that this node says it speaks.
+    /// Returns the wire versions that this node advertises.
     #[must_use]
     pub fn wire_range(&self) -> WireRange {
         self.0.prover.wire
     }
 }
 
-/// The next connection over TCP; never where there is no TCP.
+/// Accepts the next TCP connection. Never completes if `tcp` is `None`.
 async fn accept_tcp(tcp: Option<&TcpSide>) -> (Box<dyn ByteStream>, SocketAddr) {
     match tcp {
         Some(tcp) => tcp.accept().await,

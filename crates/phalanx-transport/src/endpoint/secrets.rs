@@ -1,17 +1,18 @@
-//! What an endpoint proves itself with, and the links that a former secret has proved.
+//! Access to an endpoint's credential and to the links that were authenticated with a retired secret.
 
 use super::Endpoint;
 use crate::link::Link;
 use crate::trust::Credential;
 
 impl Endpoint {
-    /// What this node proves itself with.
+    /// Returns the credential with which this node authenticates.
     #[must_use]
     pub fn credential(&self) -> &Credential {
         &self.0.prover.credential
     }
 
-    /// The links that stand and were proved by a secret of which the [credential](Self::credential) has no keys any more, the oldest first.
+    /// Returns the open links that were authenticated with a secret that is no longer part of the
+    /// [credential](Self::credential), oldest first.
     #[must_use]
     pub fn links_of_former_secrets(&self) -> Vec<Link> {
         self.0.prover.proved.former(&self.0.prover.credential)

@@ -1,10 +1,11 @@
-//! Where diallers come from, as far as one of them can be told from another before the proof.
+//! The origin of a dialler, as far as it can be identified before authentication.
 
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
 use crate::canonical::canonical;
 
-/// An address, or the network of one host. A host that has an address of IPv6 has 2^64 of them, but for those of the link.
+/// The host that a connection comes from: an IPv4 address, a link-local IPv6 address, or an IPv6 /64 prefix,
+/// since one host usually controls a whole /64.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Source(IpAddr);
 
@@ -34,6 +35,6 @@ mod tests {
         assert!(is_one("[2001:db8:1:2::1]:1", "[2001:db8:1:2:ffff::9]:2"));
         assert!(!is_one("[2001:db8:1:2::1]:1", "[2001:db8:1:3::1]:1"));
         assert!(is_one("[::ffff:10.0.0.1]:1", "10.0.0.1:1"));
-        assert!(!is_one("[fe80::1]:1", "[fe80::2]:1"), "neighbours on one link");
+        assert!(!is_one("[fe80::1]:1", "[fe80::2]:1"), "link-local addresses are separate sources");
     }
 }

@@ -1,11 +1,12 @@
-//! Diallers that wait for their turn while as many handshakes as there may be are under way.
+//! The queue of diallers that wait while all handshake slots are in use.
 //!
-//! A peer that is sent away comes again, and each time costs both ends the cryptography of a first packet; when thousands come at
-//! one time, as after the loss of a control node, most of what all nodes do would be that. A peer that waits costs a packet's
-//! memory, or an open file.
+//! A refused peer retries, and each retry costs both ends the cryptography of an initial packet. When
+//! thousands dial at once, as after the loss of a control node, that would dominate the work of all nodes. A
+//! queued peer costs only the memory of one packet, or one file descriptor.
 //!
-//! The turn goes to the source with the fewest handshakes under way, and to the first of those that are equal. So thousands behind one
-//! address have all places while no other source wants any, and one stranger keeps no peer out.
+//! The next slot goes to the source with the fewest handshakes in flight, and ties go to the earliest
+//! arrival. Thousands of peers behind one address can thus use all slots while no other source needs any, but
+//! one attacker cannot lock out other peers.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -14,18 +15,18 @@ use tokio::time::Instant;
 
 use super::source::Source;
 
-/// Who waits, at most so many.
+/// A bounded queue of diallers that shares handshake slots fairly between sources.
 #[derive(Debug)]
 pub(super) struct Waiting<T> {
     places: usize,
     len: usize,
-    /// How many have come.
+    /// The number of diallers ever queued, used as a sequence number.
     count: u64,
-    /// Those of each source, in their order.
+    /// The queued diallers of each source, in arrival order.
     sources: BTreeMap<Source, VecDeque<Waiter<T>>>,
-    /// The first of each source, by its number.
+    /// The sources, keyed by the sequence number of their first queued dialler.
     firsts: BTreeMap<u64, Source>,
-    /// How many each source has.
+    /// The sources, ordered by their number of queued diallers.
     sizes: BTreeSet<(usize, Source)>,
 }
 
@@ -36,10 +37,10 @@ struct Waiter<T> {
     dialler: T,
 }
 
-/// Whose turn it is: a smaller one comes first.
+/// A source's claim to the next handshake slot. The smallest value wins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Turn {
-    /// How many handshakes of its source are under way.
+    /// The number of handshakes in flight from this source.
     pub(super) inside: usize,
     pub(super) since: Instant,
     pub(super) source: Source,
@@ -51,7 +52,8 @@ impl<T> Waiting<T> {
         Self { places, len: 0, count: 0, sources, firsts, sizes }
     }
 
-    /// One more. Returns who has to go where that is one too many: the last one of the source that has most.
+    /// Queues a dialler. If the queue overflows, evicts and returns the newest dialler of the source that has
+    /// the most.
     pub(super) fn push(&mut self, source: Source, dialler: T) -> Option<T> {
         self.count += 1;
         let waiter = Waiter { number: self.count, since: Instant::now(), dialler };
@@ -64,7 +66,7 @@ impl<T> Waiting<T> {
         self.len
     }
 
-    /// The first one of a source.
+    /// Removes and returns the oldest queued dialler of `source`.
     pub(super) fn pop(&mut self, source: Source) -> Option<T> {
         self.change(source, VecDeque::pop_front).map(|waiter| waiter.dialler)
     }
@@ -90,7 +92,8 @@ impl<T> Waiting<T> {
         *self = Self::new(self.places);
     }
 
-    /// Whose turn it is, where so many handshakes of a source are under way. It looks at no more sources than have some.
+    /// Returns the claim that wins the next slot. `running` gives a source's number of handshakes in flight.
+    /// The scan stops at the first source that has none.
     pub(super) fn next(&self, inside: impl Fn(Source) -> usize) -> Option<Turn> {
         let mut next: Option<Turn> = None;
         for source in self.firsts.values() {
@@ -104,7 +107,7 @@ impl<T> Waiting<T> {
         next
     }
 
-    /// When the peer that came first has waited for so long, and where it is from.
+    /// Returns when the oldest queued dialler will have waited for `timeout`, and its source.
     pub(super) fn late(&self, timeout: Duration) -> Option<(Instant, Source)> {
         let source = self.firsts.values().next()?;
         Some((self.sources.get(source)?.front()?.since + timeout, *source))
@@ -123,7 +126,7 @@ mod tests {
         SocketAddr::from(([10, 0, 0, number], 1)).into()
     }
 
-    /// Lets in whose turn it is.
+    /// Dequeues the next dialler and counts its handshake as running.
     fn enter(waiting: &mut Waiting<u32>, inside: &mut BTreeMap<Source, usize>) -> Option<u32> {
         let turn = waiting.next(|source| inside.get(&source).copied().unwrap_or_default())?;
         *inside.entry(turn.source).or_default() += 1;
@@ -157,8 +160,8 @@ mod tests {
     }
 
     proptest! {
-        /// Whichever peers come, there are never more than there are places, and a source that has no more than an equal share of them
-        /// stays.
+        /// The queue never exceeds its capacity, and a source with no more than an equal share of it is never
+        /// evicted.
         #[test]
         fn a_flood_sends_away_its_own(comes in prop::collection::vec(prop_oneof![4 => Just(0_u8), 1 => 1..5_u8], 1..200)) {
             let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
@@ -167,7 +170,7 @@ mod tests {
             for from in comes {
                 *there.entry(from).or_default() += 1;
                 if let Some(gone) = waiting.push(source(from), from) {
-                    prop_assert!(there[&gone] > 5, "{} had {} of 25 places", gone, there[&gone]);
+                    prop_assert!(there[&gone] > 5, "source {} was evicted with only {} of 25 slots", gone, there[&gone]);
                     *there.get_mut(&gone).unwrap() -= 1;
                 }
                 prop_assert!(waiting.len <= 25);

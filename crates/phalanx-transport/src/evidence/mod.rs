@@ -1,13 +1,13 @@
-//! Evidence that a peer's process is dead, before silence proves it.
+//! Early detection of dead peer processes, before the idle timeout expires.
 //!
-//! A host answers packets for a port that no process has any more with ICMP, port unreachable. Our sockets hear of it (see
-//! [`UdpSocket::unreachable`](crate::UdpSocket::unreachable)). Any host can forge such a message, so that it is a hint and
-//! never a verdict: it makes this end ping the peer at once, and a link is lost only when no ping is answered. What
-//! a forger gets for one message is one small packet a second, and a link that would survive silence of a second
-//! otherwise.
+//! A host answers packets sent to a closed port with an ICMP port-unreachable message, which the sockets
+//! report (see [`UdpSocket::unreachable`](crate::UdpSocket::unreachable)). Any host can forge such a message,
+//! so it is only a *hint*: this end pings the peer at once, and the link is lost only if no ping is answered.
+//! A forger gains at most one small packet per second, and the loss of a link that would otherwise have
+//! survived a one-second outage.
 //!
-//! A dial to a port without a process fails by the same hints, after a second one: a first may be forged, or be about
-//! an earlier process with that port.
+//! A dial to a closed port fails on the same hints, but only after the second one. The first may be forged or
+//! may concern an earlier process on that port.
 
 mod probe;
 pub(crate) mod quiet;
@@ -26,50 +26,50 @@ use crate::quic::carrier::QuicCarrier;
 use probe::{Probe, Step};
 use table::{Key, Table};
 
-/// How far apart two hints about a dial must be: a first packet and its repetition are 300 ms apart, a forger's burst
-/// or one packet that was answered twice is not.
+/// The minimum time between two hints that fail a dial. An initial packet and its retransmission are 300 ms
+/// apart, whereas a forged burst or a duplicate reply arrives faster.
 const HINTS_APART: Duration = Duration::from_millis(100);
 
-/// The links and dials of one endpoint, and what becomes of them when the network says that a peer is dead.
+/// Tracks an endpoint's links and dials, and reacts to ICMP messages that report a peer's port as closed.
 #[derive(Debug, Default)]
 pub(crate) struct Evidence {
     table: Mutex<Table<Weak<QuicCarrier>, watch::Sender<Word>>>,
-    /// How many dials are watched, so that packets cost next to nothing while there is none.
+    /// The number of dials being watched. While it is zero, incoming packets skip the table lock.
     dials: AtomicUsize,
 }
 
-/// What was heard last about a dial.
+/// The latest network feedback about a dialled address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Word {
-    /// Its host reports that no process listens there, or nothing has been heard.
+    /// The host reported that the port is closed. This is also the initial value.
     Nobody,
-    /// Something has come from there.
+    /// A packet has arrived from the address.
     Answer,
 }
 
 impl Evidence {
-    /// No code that holds this lock can panic halfway through a change.
+    /// Locks the table. Poisoning is ignored because no code that holds the lock can panic during an update.
     fn table(&self) -> MutexGuard<'_, Table<Weak<QuicCarrier>, watch::Sender<Word>>> {
         self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Watches a link for as long as it lives.
+    /// Registers a link, so that ICMP hints about its peer reach it for as long as it exists.
     pub(crate) fn watch(&self, carrier: &Arc<QuicCarrier>) {
         let address = carrier.remote();
         self.table().add_link(address, Arc::downgrade(carrier), |link| link.strong_count() > 0);
     }
 
-    /// The links that are there.
+    /// Returns the carriers of all QUIC links that still exist.
     pub(crate) fn carriers(&self) -> Vec<Arc<QuicCarrier>> {
         self.table().links().filter_map(Weak::upgrade).collect()
     }
 
-    /// Whether the process at an address was found dead a moment ago.
+    /// Returns whether the process at `address` was recently found dead.
     pub(crate) fn is_gone(&self, address: SocketAddr) -> bool {
         self.table().is_gone(Instant::now(), canonical(address))
     }
 
-    /// Watches a dial until the value is dropped.
+    /// Watches a dial to `address` for hints and answers until the returned value is dropped.
     pub(crate) fn watch_dial(self: &Arc<Self>, address: SocketAddr) -> DialWatch {
         let (sender, words) = watch::channel(Word::Nobody);
         self.dials.fetch_add(1, Ordering::Relaxed);
@@ -77,7 +77,7 @@ impl Evidence {
         DialWatch { evidence: self.clone(), key, words }
     }
 
-    /// A packet has come from an address.
+    /// Notifies the dials to `address` that a packet has arrived from there.
     pub(crate) fn heard_from(&self, address: SocketAddr) {
         if self.dials.load(Ordering::Relaxed) > 0 {
             for dial in self.table().dials(canonical(address)) {
@@ -86,7 +86,7 @@ impl Evidence {
         }
     }
 
-    /// The network reports that no process listens at an address. Must be called within a tokio runtime.
+    /// Handles an ICMP report that the port at `address` is closed. Must be called within a tokio runtime.
     pub(crate) fn hint(self: &Arc<Self>, address: SocketAddr) {
         let address = canonical(address);
         let (hinted, probed) = {
@@ -99,13 +99,14 @@ impl Evidence {
         };
         hinted.iter().for_each(|link| link.note_hint());
         for (key, link) in probed {
-            tracing::debug!(remote = %address, "a host reports that no process listens there: pinging its peer");
+            tracing::debug!(remote = %address, "the peer's host reports that no process listens on its port; pinging the peer");
             tokio::spawn(run(self.clone(), key, link));
         }
     }
 }
 
-/// Probes one link until there is a verdict, or its last handle is dropped, or its peer has moved: then it was not meant.
+/// Probes one link until the peer answers or is declared dead. Stops early if the link is closed or dropped,
+/// or if the peer has moved to an address that the hint does not concern.
 async fn run(evidence: Arc<Evidence>, key: Key, link: Weak<QuicCarrier>) {
     let mut probe = None;
     let is_meant = |carrier: &Arc<QuicCarrier>| carrier.close_reason().is_none() && carrier.remote() == key.0;
@@ -120,8 +121,8 @@ async fn run(evidence: Arc<Evidence>, key: Key, link: Weak<QuicCarrier>) {
             }
             Step::Answered => break,
             Step::Gone => {
-                tracing::debug!(remote = %key.0, "no ping was answered: the link is lost");
-                // First, so that a node that hears of the loss and dials anew is told.
+                tracing::debug!(remote = %key.0, "the peer answered no ping; the link is lost");
+                // Record this first, so that a redial triggered by the link's loss fails immediately.
                 evidence.table().handle_gone(now, key.0);
                 carrier.process_gone();
             }
@@ -130,7 +131,7 @@ async fn run(evidence: Arc<Evidence>, key: Key, link: Weak<QuicCarrier>) {
     evidence.table().handle_verdict(Instant::now(), key);
 }
 
-/// Hears of hints about one dial.
+/// Receives the ICMP hints and answers that concern one dial.
 pub(crate) struct DialWatch {
     evidence: Arc<Evidence>,
     key: Key,
@@ -138,10 +139,11 @@ pub(crate) struct DialWatch {
 }
 
 impl DialWatch {
-    /// Waits for two hints that are some time apart, and tells of an answer meanwhile. Must be awaited to its end.
+    /// Completes when two hints have arrived at least [`HINT_INTERVAL_MIN`] apart. Until then, calls
+    /// `on_answer` when the peer answers. Must be awaited to completion.
     pub(crate) async fn unreachable(&mut self, is_answered: impl Fn()) {
         let mut first = None;
-        // Fails only without a sender, which the table holds as long as this value lives.
+        // Fails only if the sender is dropped, and the table holds it for as long as this watch exists.
         while self.words.changed().await.is_ok() {
             if *self.words.borrow_and_update() == Word::Answer {
                 is_answered();

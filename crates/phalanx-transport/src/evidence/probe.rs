@@ -1,32 +1,36 @@
-//! One suspicion: whether a peer still answers, decided by a few pings. A state machine without I/O or clock.
+//! A probe that sends a few pings to decide whether a suspected peer is alive. A state machine without I/O or
+//! a clock.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// How many pings go unanswered before a link counts as lost. One or two packets may be lost on the way.
+/// The number of unanswered pings after which a link is considered lost. This tolerates the loss of one or
+/// two packets.
 pub(super) const PINGS: u8 = 3;
-/// The shortest time that a ping is given: a round trip on a LAN and four times what a peer may delay its
-/// acknowledgement (RFC 9000, section 18.2, `max_ack_delay`: 25 ms). Three of them make a verdict after 300 ms. Workers wait for it
-/// before they look for another control node, and control nodes before they doubt one.
+/// The minimum time to wait for an answer to a ping. It covers a LAN round trip and is four times the peer's
+/// acknowledgement delay (RFC 9000, section 18.2, `max_ack_delay`: 25 ms). Three pings thus take 300 ms.
+/// Workers wait that long before they look for another control node, and control nodes before they suspect
+/// one.
 pub(super) const PING_INTERVAL_MIN: Duration = Duration::from_millis(100);
-/// The longest, whatever round trip was measured: a path so slow is left to the idle time-out.
+/// The maximum time to wait for an answer to a ping, whatever the measured round trip. Slower paths are left
+/// to the idle timeout.
 const PING_INTERVAL_MAX: Duration = Duration::from_secs(3);
 
-/// What the owner of a [`Probe`] does next.
+/// The next action for the driver of a [`Probe`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Step {
-    /// Send something that the peer must acknowledge, and ask again.
+    /// Send a packet that the peer must acknowledge, then poll again.
     Ping,
-    /// Ask again at this time.
+    /// Poll again at this time.
     Wait(Instant),
-    /// The peer has answered: the hint was false, or is out of date.
+    /// The peer answered, so the ICMP hint was false or outdated.
     Answered,
-    /// The peer has not answered: the link is lost.
+    /// The peer answered no ping, so the link is lost.
     Gone,
 }
 
-/// One suspicion of one link.
+/// The state of one liveness check of a link.
 #[derive(Debug)]
 pub(super) struct Probe {
     interval: Duration,
@@ -36,14 +40,14 @@ pub(super) struct Probe {
 }
 
 impl Probe {
-    /// A suspicion that begins now. `acknowledged` counts the acknowledgements that have come from the peer, each in a
-    /// packet that only the peer can have made.
+    /// Starts a probe at `now`. `acknowledged` is the number of acknowledgements received so far, which only
+    /// the peer can have produced.
     pub(super) fn new(now: Instant, round_trip: Duration, acknowledged: u64) -> Self {
         let interval = (round_trip * 2).clamp(PING_INTERVAL_MIN, PING_INTERVAL_MAX);
         Self { interval, acknowledged_before: acknowledged, pings: 0, due_at: now }
     }
 
-    /// What to do now.
+    /// Returns the next action, given the current number of acknowledgements from the peer.
     pub(super) fn poll(&mut self, now: Instant, acknowledged: u64) -> Step {
         if acknowledged > self.acknowledged_before {
             return Step::Answered;
@@ -65,7 +69,8 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// Runs a probe of a peer that acknowledges its `answers`-th ping; the verdict, the pings, and the time it took.
+    /// Runs a probe against a peer that acknowledges ping number `answers`. Returns the result, the number of
+    /// pings and the elapsed time.
     async fn run(round_trip: Duration, answers: Option<u8>) -> (Step, u8, Duration) {
         let began = Instant::now();
         let (mut now, mut pings, mut acknowledged) = (began, 0, 7);
@@ -101,7 +106,7 @@ mod tests {
     }
 
     proptest! {
-        /// A peer that is far gets the time of two round trips for each ping, up to a limit.
+        /// A distant peer gets two round trips to answer each ping, up to a limit.
         #[test]
         fn a_slow_path_gets_more_time(round_trip_ms in 0_u64..100_000) {
             let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();

@@ -1,9 +1,10 @@
-//! Asks peers that have been silent, so that the network can say that they are dead: a host answers for a process that has died
-//! only when something is sent to it.
+//! Pings idle peers so that dead ones are detected. A host reports a closed port only when a packet is sent
+//! to it.
 //!
-//! A control node asks the more rarely the more links it has, since each question costs it as much as a report. A worker cannot
-//! know how many others there are, so it learns: it leaves its control node alone at first, asks the sooner the more seldom that one is
-//! silent for long, as one that has few workers is, and waits twice as long whenever it has asked for nothing.
+//! A control node pings less often the more links it has, because each ping costs as much as a worker's
+//! report. A worker does not know how many other workers there are, so it adapts its idle threshold. It
+//! starts at the maximum, lowers the threshold while the control node is rarely idle for long (as one with
+//! few workers is), and doubles it after each unnecessary ping.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -13,36 +14,38 @@ use tokio::time::{Instant, sleep};
 
 use super::Evidence;
 
-/// The shortest silence after which a peer is asked.
+/// The minimum idle time after which a peer is pinged.
 const PATIENCE_MIN: Duration = Duration::from_secs(1);
 
-/// By how much a silence must be longer than the usual one for an end that learns: five quarters.
+/// The adaptive idle threshold as a multiple of the last idle period: five quarters.
 const UNUSUAL: (u32, u32) = (5, 4);
 
-/// How much of its patience an end that learns keeps with each silence that was shorter: seven eighths, so that a few calls do not
-/// make it ask a peer that mostly has nothing to say.
+/// The fraction of the adaptive threshold that remains after a shorter idle period: seven eighths. The slow
+/// decay keeps a short burst of calls from causing pings to a peer that is usually idle.
 const KEPT: (u32, u32) = (7, 8);
 
-/// How often a link is looked at within its patience: silence counts from the look after the last packet.
+/// The number of times a link is checked per idle threshold. Idle time counts from the first check after the
+/// last packet.
 const LOOKS: u32 = 4;
 
-/// How many questions a control node asks in a second at most.
+/// The maximum number of idle pings that a control node sends per second.
 const QUESTIONS_PER_SECOND_MAX: usize = 250;
 
-/// How long a peer has been silent. A state machine without I/O or clock.
+/// Tracks how long a peer has been idle and decides when to ping it. A state machine without I/O or a clock.
 #[derive(Debug, Default)]
 pub(crate) struct Quiet {
     received: u64,
-    /// When something was seen to have come last; `None` before the first look.
+    /// The time of the last check that saw new packets, or `None` before the first check.
     since: Option<Instant>,
-    /// What was learned; `None` is the longest.
+    /// The adaptive idle threshold. `None` stands for the maximum.
     patience: Option<Duration>,
     is_asked: bool,
 }
 
 impl Quiet {
-    /// Looks whether something has come since the last look; `received` grows when that is so. Says whether to ask the peer
-    /// now. `patience` is given by who has many links, and learned else, up to `most`.
+    /// Returns whether to ping the peer now. `received` is a counter that grows when packets arrive. A
+    /// control node passes a fixed `threshold`. If it is `None`, the adaptive threshold is used, capped at
+    /// `max`.
     fn look(&mut self, now: Instant, received: u64, patience: Option<Duration>, most: Duration) -> bool {
         if received != self.received {
             if let (None, Some(since)) = (patience, self.since) {
@@ -60,7 +63,7 @@ impl Quiet {
         self.patience.unwrap_or(most)
     }
 
-    /// A silence is over.
+    /// Adapts the threshold after an idle period has ended.
     fn learn(&mut self, silence: Duration, most: Duration) {
         let before = self.patience(most);
         let patience = if self.is_asked {
@@ -72,12 +75,13 @@ impl Quiet {
     }
 }
 
-/// How long a peer may be silent towards a node that has so many links.
+/// Returns the idle threshold for a control node that has `links` links.
 fn patience(links: usize) -> Duration {
     PATIENCE_MIN.max(Duration::from_secs_f64(links as f64 / QUESTIONS_PER_SECOND_MAX as f64))
 }
 
-/// Looks after the links of an endpoint for as long as it lives. After a silence of `most` their own keep-alives ask.
+/// Pings the idle links of an endpoint for as long as the endpoint exists. After an idle time of `max`, the
+/// links' own keep-alives take over.
 pub(crate) async fn ask_the_quiet(evidence: Weak<Evidence>, role: Role, most: Duration) {
     let mut shortest = PATIENCE_MIN;
     loop {
@@ -86,7 +90,8 @@ pub(crate) async fn ask_the_quiet(evidence: Weak<Evidence>, role: Role, most: Du
         let given = (role == Role::Control).then(|| patience(carriers.len()));
         shortest = given.unwrap_or(most).clamp(PATIENCE_MIN, most.max(PATIENCE_MIN));
         if given.is_some_and(|given| given >= most) {
-            // They ask by themselves, and to look at thousands of links costs more than a few reports.
+            // The links' keep-alives are enough, and checking thousands of links costs more than a few
+            // reports.
             drop(carriers);
             sleep(most).await;
             continue;
@@ -106,7 +111,7 @@ pub(crate) async fn ask_the_quiet(evidence: Weak<Evidence>, role: Role, most: Du
 }
 
 impl Evidence {
-    /// Asks the peers of these links when they are silent, until this value has no holder any more.
+    /// Returns a task that pings idle peers until this `Evidence` is dropped.
     pub(crate) fn ask_the_quiet(self: &Arc<Self>, role: Role, most: Duration) -> phalanx_base::Work {
         Box::pin(ask_the_quiet(Arc::downgrade(self), role, most))
     }
@@ -129,7 +134,7 @@ mod tests {
                 now += Duration::from_millis(500);
             }
             asked_after.push((now - begin).as_secs());
-            assert!(!quiet.look(now, received, None, MOST), "one question is enough");
+            assert!(!quiet.look(now, received, None, MOST), "an idle period causes only one ping");
             received += 1;
             assert!(!quiet.look(now, received, None, MOST));
         }
@@ -147,7 +152,8 @@ mod tests {
         assert!(quiet.patience(MOST) < 2 * PATIENCE_MIN);
     }
 
-    /// Lets a peer be heard in this interval for a while, and says how often it was asked and what patience is left.
+    /// Simulates a peer that sends `times` packets, `interval` apart. Returns the number of pings and the
+    /// final threshold.
     fn hear_each(quiet: &mut Quiet, interval: Duration, times: u32) -> (u32, Duration) {
         let begin = Instant::now();
         let (mut now, mut asked, mut looked_at) = (begin, 0, begin);
@@ -166,7 +172,7 @@ mod tests {
     fn silence_is_soon_strange_at_a_peer_that_is_often_heard() {
         let mut quiet = Quiet::default();
         let (asked, patience) = hear_each(&mut quiet, Duration::from_millis(1_250), 40);
-        assert_eq!(asked, 0, "it asks itself");
+        assert_eq!(asked, 0, "the peer's own packets make pings unnecessary");
         assert!(patience < MOST / 2, "{patience:?}");
     }
 
@@ -182,6 +188,6 @@ mod tests {
         assert_eq!(patience(1), PATIENCE_MIN);
         assert_eq!(patience(QUESTIONS_PER_SECOND_MAX), PATIENCE_MIN);
         assert_eq!(patience(1_000), Duration::from_secs(4));
-        assert!(patience(2_500) > MOST, "their reports are enough then");
+        assert!(patience(2_500) > MOST, "with this many links the workers' reports are enough");
     }
 }

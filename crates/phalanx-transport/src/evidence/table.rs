@@ -1,5 +1,5 @@
-//! Whom a hint is about: the links and dials of an endpoint by the address of the peer, and which links may be pinged
-//! now. No I/O and no clock; `L` is whatever names a link and `D` whatever tells a dial.
+//! An index of an endpoint's links and dials by peer address, which also limits how often links are probed.
+//! No I/O and no clock. `L` is a handle to a link, and `D` is a handle for notifying a dial.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -7,27 +7,30 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// How many links may be under suspicion at one time. Further hints are dropped; such links find out by silence.
+/// The maximum number of links probed at once. Further ICMP hints are dropped, and those links rely on the
+/// idle timeout.
 const PROBES_MAX: usize = 256;
-/// For how long hints about a link are ignored once its peer has answered, so that a forger cannot make us ping without end.
+/// How long ICMP hints about a link are ignored after its peer has answered, so that forged hints cannot
+/// cause endless pings.
 pub(super) const QUIET_TIME: Duration = Duration::from_secs(1);
-/// How long a peer that was found dead is not dialled: as long as a node that has lost it looks for another one. One that is
-/// started again there takes longer than that, or dials itself.
+/// How long dials to a peer fail immediately after it was found dead. This covers the time a node needs to
+/// find another peer. A restarted peer takes longer than this to come up, or dials this node itself.
 pub(super) const GONE_KEPT: Duration = Duration::from_secs(2);
-/// How many dead peers are remembered. One more costs a dial that fails.
+/// The maximum number of dead peers remembered. Each peer beyond that only costs a failed dial.
 const GONE_MAX: usize = 1_024;
-/// From how many entries on the table is searched for links that are gone.
+/// The minimum number of entries at which the table is swept for dropped links.
 pub(super) const SWEEP_MIN: usize = 64;
 
-/// The peer's address, and a number of our own: several links may lead to one address.
+/// A peer's address plus a local serial number, since several links may lead to one address.
 pub(super) type Key = (SocketAddr, u64);
 
-/// Bounded by the links and dials that there are: an entry keeps nothing alive.
+/// An endpoint's links and dials by peer address. Its size is bounded by the existing links and dials, and an
+/// entry does not keep them alive.
 #[derive(Debug)]
 pub(super) struct Table<L, D> {
     links: BTreeMap<Key, Suspect<L>>,
     dials: BTreeMap<Key, D>,
-    /// Where peers were found dead, and until when that counts.
+    /// The addresses of peers that were found dead, with the expiry time of each entry.
     gone: BTreeMap<SocketAddr, Instant>,
     serial_last: u64,
     probes: usize,
@@ -70,7 +73,8 @@ impl<L: Clone, D> Table<L, D> {
         (address, self.serial_last)
     }
 
-    /// Takes a link in. Once there are many it drops those that are gone.
+    /// Adds a link. If the table has grown large, first removes the links for which `is_alive` returns
+    /// `false`.
     pub(super) fn add_link(&mut self, address: SocketAddr, link: L, is_there: impl Fn(&L) -> bool) {
         if self.links.len() >= self.sweep_at {
             self.links.retain(|_, suspect| is_there(&suspect.link));
@@ -85,7 +89,7 @@ impl<L: Clone, D> Table<L, D> {
         self.links.values().map(|suspect| &suspect.link)
     }
 
-    /// The links to an address.
+    /// Returns the links to `address`.
     pub(super) fn links_to(&self, address: SocketAddr) -> impl Iterator<Item = &L> {
         self.links.range((address, 0)..=(address, u64::MAX)).map(|(_, suspect)| &suspect.link)
     }
@@ -100,13 +104,13 @@ impl<L: Clone, D> Table<L, D> {
         self.dials.remove(&key);
     }
 
-    /// The dials to an address.
+    /// Returns the dials to `address`.
     pub(super) fn dials(&self, address: SocketAddr) -> impl Iterator<Item = &D> {
         self.dials.range((address, 0)..=(address, u64::MAX)).map(|(_, dial)| dial)
     }
 
-    /// A host says that no process listens at an address: the links to it that are to be probed now. For each,
-    /// [`handle_verdict`](Self::handle_verdict) must follow.
+    /// Handles a report that the port at `address` is closed, and returns the links to probe now. The caller
+    /// must later call [`handle_verdict`](Self::handle_verdict) for each.
     pub(super) fn handle_hint(&mut self, now: Instant, address: SocketAddr) -> Vec<(Key, L)> {
         let mut probed = Vec::new();
         for (key, suspect) in self.links.range_mut((address, 0)..=(address, u64::MAX)) {
@@ -119,7 +123,7 @@ impl<L: Clone, D> Table<L, D> {
         probed
     }
 
-    /// The peer at an address is dead.
+    /// Records that the peer at `address` is dead.
     pub(super) fn handle_gone(&mut self, now: Instant, address: SocketAddr) {
         self.gone.retain(|_, until| now < *until);
         if self.gone.len() < GONE_MAX {
@@ -127,12 +131,12 @@ impl<L: Clone, D> Table<L, D> {
         }
     }
 
-    /// Whether the peer at an address was found dead a moment ago, and no peer has come from there since.
+    /// Returns whether the peer at `address` was recently found dead and no link to it has been added since.
     pub(super) fn is_gone(&self, now: Instant, address: SocketAddr) -> bool {
         self.gone.get(&address).is_some_and(|until| now < *until)
     }
 
-    /// A probe is over.
+    /// Records that the probe of a link has ended, and starts the link's cooldown.
     pub(super) fn handle_verdict(&mut self, now: Instant, key: Key) {
         self.probes = self.probes.saturating_sub(1);
         if let Some(suspect) = self.links.get_mut(&key) {
@@ -177,8 +181,8 @@ mod tests {
     }
 
     proptest! {
-        /// Whatever is hinted: only links at that address are probed, none twice at one time, and none again before it
-        /// was quiet for a while.
+        /// A hint probes only links to its address, never one that is already being probed, and never one in
+        /// its cooldown.
         #[test]
         fn hints_are_for_the_right_link_and_rare(steps in proptest::collection::vec(step(), 0..200)) {
             let mut now = Instant::now();
@@ -224,7 +228,7 @@ mod tests {
         for (key, _) in probed {
             table.handle_verdict(now, key);
         }
-        assert_eq!(table.handle_hint(now, address(1)).len(), 50, "the others are quiet");
+        assert_eq!(table.handle_hint(now, address(1)).len(), 50, "the other links are in their cooldown");
     }
 
     #[test]

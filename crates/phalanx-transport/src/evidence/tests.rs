@@ -1,4 +1,5 @@
-//! Hints, true and forged, on real sockets behind a network that can be told to lie and to swallow.
+//! Tests of real and forged ICMP hints, using real sockets on a network that can inject hints and drop
+//! packets.
 
 use phalanx_base::{Boot, Generation, Lane, NodeId, Role};
 use tokio::time::timeout;
@@ -22,7 +23,7 @@ fn bind(name: &str, secret: &Secret, network: &dyn Network) -> Endpoint {
     Endpoint::bind(config, local, secret.into(), here, &seams, Arc::new(AdmitAll)).unwrap()
 }
 
-/// A node whose network lies, its link to another one, and that one.
+/// A node on a faulty network, its peer, and the link between them.
 struct Scene {
     liar: Liar,
     link: Link,
@@ -44,14 +45,14 @@ impl Scene {
     }
 }
 
-/// Waits for something that happens soon.
+/// Polls `condition` until it holds. Panics after [`TIMEOUT`].
 async fn until(what: impl Fn() -> bool) {
     let wait = async {
         while !what() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    timeout(SOON, wait).await.expect("it did not happen in time");
+    timeout(SOON, wait).await.expect("the condition did not hold in time");
 }
 
 #[tokio::test]
@@ -62,10 +63,10 @@ async fn a_forged_hint_costs_a_ping_and_nothing_else() {
         scene.liar.say_dead(scene.peer.local_addr());
     }
     until(|| scene.link.connection().stats().frame_rx.acks > acknowledged).await;
-    // Longer than a verdict takes: none comes.
+    // Wait longer than a probe takes. The link must stay open.
     assert!(timeout(Duration::from_millis(900), scene.link.closed()).await.is_err());
     assert!((1..=2).contains(&scene.pings()), "{} pings", scene.pings());
-    // The user of the peer has seen nothing of it.
+    // The pings are invisible to the peer's application.
     scene.link.send_datagram("gossip".into()).unwrap();
     assert_eq!(timeout(SOON, scene.accepted.recv_datagram()).await.unwrap().unwrap(), "gossip");
 }
@@ -81,7 +82,7 @@ async fn an_answered_hint_is_quiet_for_a_while_and_heard_again_later() {
     assert!(!scene.link.is_closed());
 }
 
-/// How long a probe of a live peer takes.
+/// The duration of a probe of a live peer.
 const PING_TIME: Duration = probe::PING_INTERVAL_MIN;
 
 #[tokio::test]
@@ -114,7 +115,7 @@ async fn a_peer_that_is_asked_for_has_a_moment_once_its_host_says_that_it_is_gon
             scene.liar.say_dead(address);
         };
         let (answers, ()) = tokio::join!(timeout(SOON, scene.link.answers(HOUR)), hint);
-        assert_eq!(answers.expect("it is soon clear"), is_there);
+        assert_eq!(answers.expect("the liveness check ends quickly"), is_there);
     };
     hinted(true).await;
     scene.liar.mute();
@@ -137,7 +138,7 @@ async fn a_dial_to_a_dead_port_fails_fast_and_a_forged_burst_fails_none() {
     let dead = std::net::UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let error = node.dial(dead).await.unwrap_err();
     assert!(matches!(error, DialError::Unreachable { address, .. } if address == dead), "{error}");
-    assert_eq!(node.evidence().table().lengths(), (0, 0), "nothing remains of it");
+    assert_eq!(node.evidence().table().lengths(), (0, 0), "the failed dial leaves no table entry");
 
     let (liar, peer) = (Liar::new(), bind("b", &secret, &TokioNetwork));
     let forged = bind("c", &secret, &liar);

@@ -1,8 +1,9 @@
-//! Why a handshake fails, and how a peer is told: a close code and a few bytes that let it make the same typed error.
+//! Handshake errors and their wire encoding: a close code and a few bytes from which the peer reconstructs
+//! the typed error.
 //!
-//! What is told before the proofs is told to a stranger by a stranger. So it holds nothing but what a hello holds, and
-//! nothing that a node may act upon beyond giving up this dial: a refusal that makes a node take another generation
-//! travels as a verdict, after both proofs.
+//! Errors sent before the proofs pass between unauthenticated peers. They therefore reveal no more than a
+//! hello does, and the receiver may only react by abandoning the dial. A refusal that makes a node change its
+//! generation is sent as a verdict, after both proofs.
 
 use std::fmt;
 
@@ -12,21 +13,21 @@ use serde::{Deserialize, Serialize};
 use super::message::Hello;
 use crate::trust::check_name;
 
-/// The wire versions that a node speaks, both ends included. The two ends of a link speak the highest that both know, see
-/// [`Link::wire`](crate::Link::wire).
+/// The inclusive range of wire versions that a node supports. A link uses the highest version that both ends
+/// support (see [`Link::wire`](crate::Link::wire)).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WireRange {
-    /// The lowest.
+    /// The lowest supported version.
     pub min: u16,
-    /// The highest.
+    /// The highest supported version.
     pub max: u16,
 }
 
 impl WireRange {
-    /// What this version of the crate speaks.
+    /// The wire versions that this release of the crate supports.
     pub const SUPPORTED: Self = Self { min: 1, max: 8 };
 
-    /// The highest version that both speak.
+    /// Returns the highest version in both ranges, or `None` if they do not overlap.
     #[must_use]
     pub fn common(self, other: Self) -> Option<u16> {
         let highest = self.max.min(other.max);
@@ -40,14 +41,14 @@ impl fmt::Display for WireRange {
     }
 }
 
-/// A message of the handshake.
+/// The type of a handshake message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Step {
-    /// Who I am.
+    /// The message that states the sender's identity.
     Hello,
-    /// That I am let in.
+    /// The signature that authenticates the sender.
     Proof,
-    /// Whether I take you.
+    /// The acceptor's decision to admit or refuse the dialler.
     Verdict,
 }
 
@@ -61,64 +62,65 @@ impl fmt::Display for Step {
     }
 }
 
-/// Why a node does not take a peer that has proved itself.
+/// The reason why a node refuses an authenticated peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum Refusal {
-    /// A later boot of the same node is known.
-    #[error("a later boot of this node is known (generation {known}): take a generation above it")]
+    /// The acceptor knows a later boot of the dialling node.
+    #[error("a later boot of this node is known (generation {known}); use a higher generation")]
     Stale {
-        /// The generation that is known.
+        /// The latest generation of the dialling node that the acceptor knows.
         known: Generation,
     },
-    /// It has too much to do.
-    #[error("the peer has too much to do: try another, or again later")]
+    /// The acceptor is overloaded.
+    #[error("the peer is overloaded; try another node or retry later")]
     Busy,
-    /// The peer is the node itself.
+    /// The node has dialled itself.
     #[error("the peer is this node itself")]
     Myself,
-    /// It is a worker, and a control node has its name.
-    #[error("a control node has this node's name: give the worker another one")]
+    /// The dialler is a worker with the same name as a control node.
+    #[error("a control node has this node's name; rename the worker")]
     NameTaken,
 }
 
-/// What both ends say, and operators too: neither knows which of the two is right.
-pub(crate) const WRONG_SECRET: &str = "the secret is wrong: the two ends have different ones; give both the secret of this cluster, \
-     and a worker a credential that is made from it";
+/// The error message for mismatched secrets. Both ends and operators show the same text, because neither end
+/// knows which secret is correct.
+pub(crate) const WRONG_SECRET: &str = "the secret is wrong: the two ends use different secrets; give both this cluster's secret, or give \
+     a worker a credential derived from it";
 
-/// Why a handshake failed; no link came of it, and nothing that the peer sent beside it was read.
+/// The reason why a handshake failed. No link was established, and no other data from the peer was read.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum HandshakeError {
-    /// A message could not be read.
-    #[error("the peer's {expected} cannot be read")]
+    /// A handshake message could not be decoded.
+    #[error("cannot decode the peer's {expected} message")]
     Malformed {
-        /// What should have come.
+        /// The message that was expected.
         expected: Step,
     },
-    /// A message came out of order, or twice.
-    #[error("the peer sent a {found} where a {expected} was due")]
+    /// A handshake message arrived out of order or twice.
+    #[error("the peer sent a {found} where a {expected} was expected")]
     OutOfOrder {
-        /// What should have come.
+        /// The message that was expected.
         expected: Step,
-        /// What came.
+        /// The message that was received.
         found: Step,
     },
-    /// The peer could not read our messages, or found them out of order.
-    #[error("the peer says that our handshake messages are invalid")]
+    /// The peer reported that this node's messages were malformed or out of order.
+    #[error("the peer rejected this node's handshake messages as invalid")]
     CalledInvalid,
-    /// No wire version is common.
+    /// The two ends have no wire version in common.
     #[error("no wire version in common: ours {ours}, the peer's {theirs}; upgrade the older node")]
     Version {
-        /// What we speak.
+        /// The wire versions that this node supports.
         ours: WireRange,
-        /// What the peer speaks.
+        /// The wire versions that the peer supports.
         theirs: WireRange,
     },
-    /// The peer belongs to a cluster with another name.
+    /// The peer belongs to a cluster with a different name.
     #[error("the peer belongs to the cluster {theirs:?}, not to {ours:?}")]
     WrongCluster {
-        /// The name of our cluster.
+        /// The name of this node's cluster.
         ours: String,
-        /// The name that the peer says.
+        /// The cluster name that the peer reported.
         theirs: String,
     },
     /// The two nodes do not have the same secret.
@@ -127,25 +129,25 @@ pub enum HandshakeError {
     /// The node belongs to the cluster, but its credential does not allow the role that it claims.
     #[error("the credential does not allow the role {claimed} that was claimed with it")]
     RoleNotProven {
-        /// The role that was claimed.
+        /// The role that was claimed in the handshake.
         claimed: Role,
     },
     /// Neither end is a control node.
     #[error("neither end is a control node: workers and operators dial control nodes only")]
     NoControl,
-    /// The peer is this very boot of this very node.
+    /// The peer has the same name and generation as this node.
     #[error("the peer is this node itself")]
     Myself,
     /// The handshake took too long.
-    #[error("the handshake was not done in time")]
+    #[error("the handshake timed out")]
     TimedOut,
-    /// Both have proved themselves, and the acceptor does not take the dialler.
+    /// Both ends authenticated, but the acceptor refused the dialler.
     #[error(transparent)]
     Refused(Refusal),
 }
 
 impl HandshakeError {
-    /// The close code that tells the peer, and the bytes beside it.
+    /// Returns the close code and detail bytes that report this error to the peer.
     pub(crate) fn encode(&self) -> (u32, Vec<u8>) {
         match self {
             Self::Malformed { .. } | Self::OutOfOrder { .. } | Self::CalledInvalid => (0x10, Vec::new()),
@@ -160,8 +162,8 @@ impl HandshakeError {
         }
     }
 
-    /// What a peer says by closing during the handshake, from our point of view. `None` for a code that is none of
-    /// the handshake's; also for a refusal by verdict, which is never told by a close.
+    /// Decodes a close received during the handshake into an error from this node's point of view. Returns
+    /// `None` for codes outside the handshake's range, and for refusals, which are only trusted in a verdict.
     pub(crate) fn decode(code: u64, detail: &[u8], local: &Hello) -> Option<Self> {
         Some(match (code, detail) {
             (0x10, _) => Self::CalledInvalid,
@@ -218,7 +220,11 @@ mod tests {
             assert_eq!(HandshakeError::decode(code.into(), &detail, &ours), Some(told));
         }
         let (code, detail) = HandshakeError::Refused(Refusal::Busy).encode();
-        assert_eq!(HandshakeError::decode(code.into(), &detail, &ours), None, "only a verdict refuses");
+        assert_eq!(
+            HandshakeError::decode(code.into(), &detail, &ours),
+            None,
+            "a refusal is only valid in a verdict"
+        );
     }
 
     proptest! {

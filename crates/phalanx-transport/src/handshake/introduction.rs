@@ -1,7 +1,8 @@
-//! What a node says of itself after the released part of its hello: entries of a tag, a length of two bytes, and as many bytes.
+//! The extension entries that follow the fixed fields of a hello. Each entry is a tag, a two-byte length, and
+//! that many bytes.
 //!
-//! Nothing here refuses a peer. A reader skips tags that it does not know, and what it cannot read counts as not said. So a later
-//! version may add a tag, and a node of an earlier one, which says nothing, is let in as before.
+//! Extensions never cause a peer to be refused. A reader skips unknown tags and treats unreadable entries as
+//! absent. A newer version can therefore add tags, and an older node that sends no entries is still admitted.
 
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
@@ -10,33 +11,37 @@ use phalanx_base::Generation;
 use crate::canonical::canonical;
 use crate::trust::SignedPassport;
 
-/// Says that the node knows passports; with some 200 bytes, that it has one.
+/// The tag that announces certificate support. The entry is empty, or holds the node's certificate (about 200
+/// bytes).
 const PASSPORT: u8 = 1;
 const PREVIOUS: u8 = 2;
 const SEEN_AT: u8 = 3;
 
-/// What a peer has said of itself beside its name, proved together with that. Each field is its own word.
+/// Additional information that a peer sends in its hello. The handshake authenticates who sent it, but each
+/// value is self-reported.
 ///
-/// Nodes of versions before 0.1.3 say nothing, and a link in memory has nothing to say.
+/// The introduction is empty for nodes older than version 0.1.3 and for in-memory links.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct Introduction {
-    /// The boot that this start of the peer follows, by its store; `None` where its store knows none.
+    /// The generation of the peer's previous boot according to its store, or `None` if the store has no
+    /// record of one.
     pub previous: Option<Generation>,
-    /// Where the peer sees this node: the address that it has dialled, or from which this node has dialled it.
+    /// This node's address as the peer sees it: the address that the peer dialled, or the source address of
+    /// this node's connection.
     pub seen_at: Option<SocketAddr>,
-    /// Whether the peer knows passports, as each node does since version 0.1.6.
+    /// Whether the peer supports certificates, as all nodes do since version 0.1.6.
     pub knows_passports: bool,
 }
 
 impl Introduction {
-    /// Whether the peer has said nothing at all, as nodes of earlier versions do.
+    /// Returns whether the peer sent no information, as is the case for older versions.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
     }
 
-    /// Appends what there is to say.
+    /// Appends the entries of this introduction to the encoded `hello`.
     pub(super) fn write(&self, passport: Option<&SignedPassport>, hello: &mut Vec<u8>) {
         if self.knows_passports {
             put(hello, PASSPORT, passport.map_or(&[], SignedPassport::as_bytes));
@@ -53,8 +58,8 @@ impl Introduction {
         }
     }
 
-    /// Reads what follows the released part of a hello, and takes a passport out of it as it is. Of two entries with one tag the
-    /// first counts.
+    /// Parses the entries that follow the fixed fields of a hello, and extracts the certificate without
+    /// verifying it. If a tag is repeated, the first entry wins.
     pub(super) fn read(mut entries: &[u8]) -> (Self, Option<SignedPassport>) {
         let (mut read, mut passport) = (Self::default(), None);
         while let Some((tag, content, rest)) = take(entries) {
@@ -114,7 +119,7 @@ mod tests {
         Introduction::read(bytes).0
     }
 
-    /// The bytes are released: another form of an entry gets another tag.
+    /// These bytes are part of released versions. A new encoding of an entry needs a new tag.
     #[test]
     fn the_wire_format_is_pinned() {
         let previous = Some(Generation::from_u64(0x0102_0304_0506_0708));
@@ -146,7 +151,7 @@ mod tests {
         assert_eq!(Introduction::read(&bytes), (introduction, Some(passport)));
         let mut twice = written(&introduction);
         twice.extend(&bytes);
-        assert_eq!(Introduction::read(&twice), (introduction, None), "the first counts");
+        assert_eq!(Introduction::read(&twice), (introduction, None), "the first entry wins");
         let mut endless = Vec::new();
         put(&mut endless, PASSPORT, &[9; 3_000]);
         assert_eq!(Introduction::read(&endless).1, None);
@@ -160,9 +165,13 @@ mod tests {
         put(&mut passport, PASSPORT, &[9; 300]);
         let read = |parts: &[&[u8]]| read(&parts.concat()).previous;
         assert_eq!(read(&[&passport, &known]), previous);
-        assert_eq!(read(&[&[PREVIOUS, 1, 0, 7], &known]), previous, "of a wrong length, then a right one");
-        assert_eq!(read(&[&known, &[PREVIOUS, 8, 0], &[1; 8]]), previous, "the first counts");
-        assert_eq!(read(&[&known, &[SEEN_AT, 200, 0, 1]]), previous, "cut off");
+        assert_eq!(
+            read(&[&[PREVIOUS, 1, 0, 7], &known]),
+            previous,
+            "an entry of the wrong length is skipped"
+        );
+        assert_eq!(read(&[&known, &[PREVIOUS, 8, 0], &[1; 8]]), previous, "the first entry wins");
+        assert_eq!(read(&[&known, &[SEEN_AT, 200, 0, 1]]), previous, "a truncated entry is ignored");
         assert_eq!(read(&[&[SEEN_AT, 200, 0, 1], &known]), None);
     }
 

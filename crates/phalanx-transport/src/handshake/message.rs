@@ -1,8 +1,8 @@
-//! The three messages of the handshake on the wire: a tag, then postcard.
+//! The wire format of the three handshake messages: a tag byte followed by the postcard-encoded body.
 //!
-//! The layout of the hello is fixed for ever, since it is read before a version is agreed. After it come the entries of an
-//! [`Introduction`], to which a later version may add: what a node does not know is signed all the same, because the proofs
-//! cover the raw bytes. The other two messages are exact.
+//! The layout of the hello can never change, because it is read before a version is negotiated. It is
+//! followed by the entries of an [`Introduction`], which newer versions may extend. Unknown entries are still
+//! signed, because the proofs cover the raw bytes. The other two messages allow no trailing bytes.
 
 use phalanx_base::{Boot, Generation, NodeId, Role};
 use serde::{Deserialize, Serialize};
@@ -11,16 +11,17 @@ use super::error::{HandshakeError, Refusal, Step, WireRange};
 use super::introduction::Introduction;
 use crate::trust::{LocalNode, SIGNATURE_BYTES, SignedPassport, check_name};
 
-/// The longest message: before its proof no peer may make this end keep more.
+/// The maximum length of a handshake message. This bounds the memory that an unauthenticated peer can make
+/// this node hold.
 pub const MESSAGE_BYTES_MAX: usize = 4096;
-/// Length of the random part of a hello.
+/// The length of the nonce in a hello.
 pub const NONCE_BYTES: usize = 32;
 
 const HELLO: u8 = 1;
 const PROOF: u8 = 2;
 const VERDICT: u8 = 3;
 
-/// What a node says of itself.
+/// The first handshake message, in which a node states its identity.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Hello {
     pub(crate) wire: WireRange,
@@ -29,10 +30,10 @@ pub(crate) struct Hello {
     pub(crate) generation: Generation,
     pub(crate) role: Role,
     pub(crate) nonce: [u8; NONCE_BYTES],
-    /// Beyond the fixed part.
+    /// The extension entries that follow the fixed fields.
     #[serde(skip)]
     pub(crate) introduction: Introduction,
-    /// Beside that, as it came: it is read once the proof is there.
+    /// The sender's certificate, unverified until its proof arrives.
     #[serde(skip)]
     pub(crate) passport: Option<SignedPassport>,
 }
@@ -57,7 +58,7 @@ impl Hello {
 
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut bytes = postcard::to_extend(self, vec![HELLO])
-            .expect("a hello is made of numbers and short texts, which postcard always writes");
+            .expect("postcard can always serialize the numbers and short strings of a hello");
         self.introduction.write(self.passport.as_ref(), &mut bytes);
         bytes
     }
@@ -69,28 +70,28 @@ impl Hello {
     }
 }
 
-/// Whether the acceptor takes the dialler.
+/// The acceptor's decision to admit or refuse the dialler.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Verdict {
-    /// The link is live.
+    /// The dialler is admitted and the link is usable.
     Admitted,
-    /// It is not, and why.
+    /// The dialler is refused for the given reason.
     Refused(Refusal),
 }
 
 impl Verdict {
     pub(crate) fn encode(self) -> Vec<u8> {
         postcard::to_extend(&self, vec![VERDICT])
-            .expect("a verdict is made of numbers, which postcard always writes")
+            .expect("postcard can always serialize the numbers of a verdict")
     }
 }
 
-/// The proof as it travels.
+/// Encodes a proof message that carries `signature`.
 pub(crate) fn encode_proof(signature: &[u8; SIGNATURE_BYTES]) -> Vec<u8> {
     [&[PROOF], signature.as_slice()].concat()
 }
 
-/// A message as it was read.
+/// A decoded handshake message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Message {
     Hello(Hello),
@@ -99,7 +100,8 @@ pub(crate) enum Message {
 }
 
 impl Message {
-    /// Reads a message where `expected` is due. The tag is looked at first, so that nothing else is ever decoded.
+    /// Decodes a message of the type `expected`. The tag is checked first, so the body of any other type is
+    /// never decoded.
     pub(crate) fn decode(bytes: &[u8], expected: Step) -> Result<Self, HandshakeError> {
         let malformed = HandshakeError::Malformed { expected };
         let (tag, body) = match bytes.split_first() {
@@ -139,10 +141,11 @@ pub(crate) mod tests {
         Hello::new(&LocalNode { cluster: cluster.into(), boot, role }, [7; NONCE_BYTES])
     }
 
-    /// The bytes of version 1, as each release before 0.1.3 sends them. They never change; another layout would be another message.
+    /// Pins the version 1 hello that every release before 0.1.3 sends. The layout never changes, since a
+    /// different layout would be a different message.
     #[test]
     fn the_wire_format_is_pinned() {
-        // The range of versions, 1 to 8, is the one thing in it that a release changes.
+        // The version range, here 1 to 8, is the only field that changes between releases.
         let mut expected = vec![1, 1, 8, 5];
         expected.extend(b"media\x08camera-7");
         expected.extend([0xbc, 0xb5, 0xe2, 0xb3, 0xc5, 0xc6, 0x04, 1]);

@@ -1,4 +1,4 @@
-//! The proof of both ends, as a strict state machine without I/O, clock or randomness.
+//! The mutual authentication handshake, as a strict state machine without I/O, a clock or randomness.
 //!
 //! ```text
 //! dialler   HELLO →          ← HELLO   acceptor
@@ -7,17 +7,20 @@
 //!        verifies            ← VERDICT
 //! ```
 //!
-//! A proof is an Ed25519 signature by the key of the role that the hello claims, or of the passport in it, over
-//! `label ‖ direction ‖ TLS exporter ‖ dialler's hello ‖ acceptor's hello`. The exporter (RFC 8446, section 7.5) is
-//! different in every TLS session, so that a proof is worth nothing in another: who sits in the middle has two sessions.
-//! The direction keeps a node from being shown its own proof; the hellos keep it from being proved to another node, and
-//! the version from being lowered.
+//! A *proof* is an Ed25519 signature over
+//! `label ‖ direction ‖ TLS exporter ‖ dialler's hello ‖ acceptor's hello`. It is made with the key of the
+//! role that the hello claims, or of the certificate in the hello. The exporter (RFC 8446, section 7.5)
+//! differs in every TLS session, so a proof cannot be reused in another session. This defeats a man in the
+//! middle, who has two sessions. The direction prevents a node's proof from being reflected back to it. The
+//! hellos prevent forwarding the proof to another node, and version downgrades.
 //!
-//! The dialler proves first and the acceptor verifies before it answers, so that a node which listens signs nothing
-//! for a stranger. The dialler does sign for whom it dials, but only over the exporter of that very session.
+//! The dialler authenticates first and the acceptor verifies it before answering, so a listening node never
+//! signs anything for an unauthenticated peer. The dialler does sign for an unauthenticated peer, but only
+//! over the exporter of that session.
 //!
-//! Everything before the proofs is the word of a stranger, on both sides: it may end this handshake and do nothing
-//! else. That is why the verdict, on which a node may act, comes last, and is looked at only after the acceptor's proof.
+//! Everything received before the proofs is unauthenticated, on both sides. It may end this handshake but
+//! must have no other effect. The verdict, on which a node may act, therefore comes last and is read only
+//! after the acceptor's proof.
 
 mod error;
 mod introduction;
@@ -38,88 +41,91 @@ use message::{Message, Verdict, encode_proof};
 
 use crate::trust::{Credential, LocalNode, Passport, SignedPassport};
 
-/// Length of what is taken from the TLS exporter.
+/// The number of bytes taken from the TLS exporter.
 pub const EXPORTER_BYTES: usize = 32;
-/// The label under which it is taken.
+/// The label passed to the TLS exporter.
 pub(crate) const EXPORTER_LABEL: &[u8] = b"EXPORTER-phalanx/1-proof";
 
-/// Sets these signatures apart from whatever else these keys might ever sign.
+/// A domain separator that distinguishes handshake signatures from anything else these keys sign.
 const PROOF_LABEL: &[u8] = b"phalanx/1 proof\0";
 
-/// Which end of the connection this is.
+/// The side of a connection that a node is on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum End {
-    /// It dialled.
+    /// The end that opened the connection.
     Dialler,
-    /// It listens.
+    /// The end that accepted the connection.
     Acceptor,
 }
 
-/// Who a peer is, once it is proved.
+/// The identity of an authenticated peer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Proven {
-    /// Which node, and which start of it. That it has this id is its own word; that it may be in the cluster is not.
+    /// The peer's name and generation. Authentication establishes that the peer belongs to the cluster, but
+    /// the ID itself is self-reported.
     pub boot: Boot,
-    /// The role that it has proved.
+    /// The role with which the peer authenticated.
     pub role: Role,
-    /// The wire version that both speak.
+    /// The negotiated wire version.
     pub wire: u16,
 }
 
-/// What the owner of a [`Handshake`] has to know.
+/// An event that the driver of a [`Handshake`] must handle.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum HandshakeEvent {
-    /// The dialler has proved itself: answer by [`Handshake::handle_admission`]. Only at the acceptor.
+    /// The dialler has authenticated. Respond with [`Handshake::handle_admission`]. Emitted only at the
+    /// acceptor.
     AskAdmission(Proven),
-    /// Both have proved themselves and the acceptor takes the dialler: send what is left to send, then the link is live.
+    /// Both ends have authenticated and the acceptor has admitted the dialler. The link is usable once the
+    /// remaining messages are sent.
     Done(Proven),
-    /// It is over. After [`HandshakeError::Refused`] at the acceptor, send what is left to send and let the dialler
-    /// close; otherwise close at once.
+    /// The handshake failed. After [`HandshakeError::Refused`] at the acceptor, send the remaining messages
+    /// and let the dialler close the connection. Otherwise close it immediately.
     Failed(HandshakeError),
 }
 
 #[derive(Debug)]
 enum State {
-    /// Nothing came yet.
+    /// No message has been received yet.
     AwaitHello,
-    /// The hellos are exchanged.
+    /// The hellos have been exchanged, and the peer's proof is next.
     AwaitProof { peer: Proven, transcript: Transcript },
-    /// The acceptor's owner has to say whether it takes the dialler.
+    /// The acceptor is waiting for its driver to admit or refuse the dialler.
     AwaitAdmission { peer: Proven, transcript: Transcript },
-    /// The acceptor is proved; the dialler waits for its verdict.
+    /// The acceptor has authenticated, and the dialler is waiting for its verdict.
     AwaitVerdict { peer: Proven },
-    /// Done or failed: nothing is read any more.
+    /// The handshake has succeeded or failed. Further messages are ignored.
     Over,
 }
 
-/// What both ends sign, but for the direction.
+/// The two encoded hellos, which both ends sign.
 #[derive(Debug)]
 struct Transcript {
     dialler: Vec<u8>,
     acceptor: Vec<u8>,
 }
 
-/// The handshake of one end of one connection.
+/// The handshake state machine for one end of a connection.
 ///
-/// - *in*: [`handle_message`](Self::handle_message), [`handle_admission`](Self::handle_admission);
-/// - *out*: [`poll_transmit`](Self::poll_transmit), [`poll_event`](Self::poll_event), both until `None` after each
-///   input and once at the start.
+/// - Inputs: [`handle_message`](Self::handle_message) and [`handle_admission`](Self::handle_admission).
+/// - Outputs: [`poll_transmit`](Self::poll_transmit) and [`poll_event`](Self::poll_event). Call both until
+///   they return `None`, once at the start and after each input.
 ///
-/// The owner reads messages of at most [`MESSAGE_BYTES_MAX`] bytes from the wire, limits the time, and closes the
-/// connection when it fails.
+/// The driver must limit incoming messages to [`MESSAGE_BYTES_MAX`] bytes, enforce a timeout, and close the
+/// connection if the handshake fails.
 #[derive(Debug)]
 pub struct Handshake {
     end: End,
     local: Hello,
     credential: Credential,
     exporter: [u8; EXPORTER_BYTES],
-    /// Who the peer says it is.
+    /// The identity that the peer claims in its hello.
     claimed: Option<Boot>,
-    /// What it says beside that.
+    /// The introduction from the peer's hello.
     introduction: Introduction,
-    /// What it shows, which is read with its proof.
+    /// The unverified certificate from the peer's hello. It is checked when the peer's proof arrives.
     shown: Option<SignedPassport>,
-    /// The passport that it has proved to be its own.
+    /// The verified certificate with which the peer authenticated.
     passport: Option<Arc<Passport>>,
     state: State,
     transmits: VecDeque<Vec<u8>>,
@@ -127,8 +133,9 @@ pub struct Handshake {
 }
 
 impl Handshake {
-    /// A handshake that has not begun. `exporter` is from this very TLS session, `nonce` is random.
-    #[expect(clippy::needless_pass_by_value, reason = "it was released so")]
+    /// Creates a handshake. `exporter` must come from this connection's TLS session, and `nonce` must be
+    /// random.
+    #[expect(clippy::needless_pass_by_value, reason = "the signature is part of the released API")]
     #[must_use]
     pub fn new(
         end: End,
@@ -140,7 +147,8 @@ impl Handshake {
         Self::with_hello(end, Hello::new(local, nonce), &credential, exporter)
     }
 
-    /// As [`new`](Self::new), with a hello that was made before. Who has a passport shows it.
+    /// Like [`new`](Self::new), but takes a prepared hello. Adds the credential's certificate to the hello,
+    /// if it has one.
     pub(crate) fn with_hello(
         end: End,
         mut local: Hello,
@@ -170,7 +178,7 @@ impl Handshake {
         }
     }
 
-    /// A whole message from the peer. Does nothing once the handshake is over.
+    /// Handles one complete message from the peer. Does nothing once the handshake has finished.
     pub fn handle_message(&mut self, bytes: &[u8]) {
         let Some(expected) = self.expected() else { return };
         let outcome = Message::decode(bytes, expected).and_then(|message| self.advance(message, bytes));
@@ -179,7 +187,8 @@ impl Handshake {
         }
     }
 
-    /// Whether this node takes the dialler, after [`HandshakeEvent::AskAdmission`]. Does nothing at any other time.
+    /// Admits or refuses the dialler in response to [`HandshakeEvent::AskAdmission`]. Does nothing at any
+    /// other time.
     pub fn handle_admission(&mut self, admission: Result<(), Refusal>) {
         let (peer, transcript) = match std::mem::replace(&mut self.state, State::Over) {
             State::AwaitAdmission { peer, transcript } => (peer, transcript),
@@ -203,42 +212,44 @@ impl Handshake {
         }
     }
 
-    /// The next message to send.
+    /// Returns the next message to send to the peer.
     pub fn poll_transmit(&mut self) -> Option<Vec<u8>> {
         self.transmits.pop_front()
     }
 
-    /// The next event.
+    /// Returns the next event for the driver.
     pub fn poll_event(&mut self) -> Option<HandshakeEvent> {
         self.events.pop_front()
     }
 
-    /// What we said of ourselves.
+    /// Returns this node's hello.
     pub(crate) fn local(&self) -> &Hello {
         &self.local
     }
 
-    /// Who the peer says it is, proved or not; `None` before its hello.
+    /// Returns the identity that the peer claims, which may not be authenticated yet. Returns `None` before
+    /// the peer's hello.
     #[must_use]
     pub fn claimed(&self) -> Option<&Boot> {
         self.claimed.as_ref()
     }
 
-    /// What the peer says of itself beside that, proved or not; empty before its hello.
+    /// Returns the peer's introduction, which may not be authenticated yet. It is empty before the peer's
+    /// hello.
     #[must_use]
     pub fn introduction(&self) -> &Introduction {
         &self.introduction
     }
 
-    /// The passport by which the peer has proved itself; `None` where it has proved the secret, or nothing yet. Whether its time is
-    /// over, or it was taken back, is for others to say.
+    /// Returns the certificate with which the peer authenticated, or `None` if the peer used the secret or
+    /// has not authenticated yet. The caller must check for expiry and revocation.
     #[must_use]
     pub fn passport(&self) -> Option<&Arc<Passport>> {
         self.passport.as_ref()
     }
 
-    /// Which message is next; `None` when it is over. While the acceptor's owner decides that is the verdict, and it is
-    /// not the peer's to send: whatever comes then fails.
+    /// Returns the next expected message, or `None` once the handshake has finished. While admission is
+    /// pending this is the verdict, which the dialler must not send, so any message then fails the handshake.
     pub(crate) fn expected(&self) -> Option<Step> {
         match self.state {
             State::AwaitHello => Some(Step::Hello),
@@ -255,7 +266,8 @@ impl Handshake {
                 self.on_proof(peer, transcript, &proof)
             }
             (State::AwaitVerdict { peer }, Message::Verdict(verdict)) => self.on_verdict(peer, verdict),
-            // `Message::decode` returns what `expected` names and nothing else, so this is a dialler's own verdict.
+            // `Message::decode` returns only the message that `expected` names, so this is a verdict sent by
+            // a dialler.
             (_, _) => Err(HandshakeError::Malformed { expected: Step::Verdict }),
         }
     }
@@ -282,7 +294,8 @@ impl Handshake {
         Ok(())
     }
 
-    /// Whether two hellos fit; both ends come to the same conclusion. Returns the wire version.
+    /// Checks that the two hellos are compatible, and returns the negotiated wire version. Both ends reach
+    /// the same result.
     fn judge(&self, theirs: &Hello) -> Result<u16, HandshakeError> {
         let ours = &self.local;
         let Some(wire) = ours.wire.common(theirs.wire) else {
@@ -302,7 +315,8 @@ impl Handshake {
             }
         }
         if ours.passport.is_some() && !theirs.introduction.knows_passports {
-            // It would take the proof for one of the secret, and call that wrong.
+            // A peer without certificate support would check the proof against the secret and report a wrong
+            // secret.
             return Err(HandshakeError::Version { ours: ours.wire, theirs: theirs.wire });
         }
         Ok(wire)
@@ -315,12 +329,13 @@ impl Handshake {
         };
         let signed = signed_bytes(theirs, &self.exporter, &transcript);
         let shown = self.shown.take();
-        // From here on the secret counts that the peer has used, and no other one.
+        // From here on, use only the secret that the peer used.
         self.credential = self.credential.used_by(&self.local.cluster, shown.as_ref(), &signed, proof);
         if let Some(shown) = shown {
             self.passport = Some(Arc::new(self.read_passport(&peer, &shown, &signed, proof)?));
         } else if !self.credential.verify(peer.role, &signed, proof) {
-            // Who signs with the other role's key has a credential of this cluster, but not the right one.
+            // A peer that signs with the other role's key has a credential of this cluster, but for the wrong
+            // role.
             let other = if peer.role == Role::Worker { Role::Control } else { Role::Worker };
             return Err(match self.credential.verify(other, &signed, proof) {
                 true => HandshakeError::RoleNotProven { claimed: peer.role },
@@ -337,7 +352,8 @@ impl Handshake {
         Ok(())
     }
 
-    /// The passport that a peer shows, if it is one of this cluster, says what the hello says, and its holder has signed this handshake.
+    /// Verifies the certificate that a peer presents. It must belong to this cluster and match the hello, and
+    /// its holder must have signed this handshake.
     fn read_passport(
         &self,
         peer: &Proven,
@@ -356,7 +372,7 @@ impl Handshake {
     fn on_verdict(&mut self, peer: Proven, verdict: Verdict) -> Result<(), HandshakeError> {
         match verdict {
             Verdict::Admitted => self.events.push_back(HandshakeEvent::Done(peer)),
-            // A node ends itself on this word, so that it counts from a control node only.
+            // This refusal makes a node shut down, so only a control node may send it.
             Verdict::Refused(Refusal::Stale { .. }) if peer.role != Role::Control => {
                 return Err(HandshakeError::Malformed { expected: Step::Verdict });
             }
@@ -379,7 +395,8 @@ impl Handshake {
     }
 }
 
-/// What the given end signs. Lengths before the hellos keep one pair of hellos from reading as another.
+/// Returns the bytes that `end` signs. The hellos are length-prefixed so that different pairs never produce
+/// the same bytes.
 fn signed_bytes(end: End, exporter: &[u8; EXPORTER_BYTES], transcript: &Transcript) -> Vec<u8> {
     let mut bytes = PROOF_LABEL.to_vec();
     bytes.push(match end {

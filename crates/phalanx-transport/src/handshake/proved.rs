@@ -1,10 +1,11 @@
-//! What a handshake says of the secret by which it was done.
+//! Identifies the secret that a handshake used.
 
 use super::Handshake;
 use crate::trust::ProvedBy;
 
 impl Handshake {
-    /// By which secret both have proved themselves, once they have.
+    /// Returns the ID of the secret with which both ends authenticated. Only meaningful after the handshake
+    /// has succeeded.
     pub(crate) fn proved_by(&self) -> ProvedBy {
         self.credential.present_public()
     }

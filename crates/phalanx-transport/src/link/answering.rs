@@ -1,4 +1,4 @@
-//! Whether the peer of a link is alive at this moment.
+//! An on-demand check of whether a link's peer is alive.
 
 use std::time::Duration;
 
@@ -6,18 +6,19 @@ use tokio::time::{Instant, sleep};
 
 use super::{Carrier, Link};
 
-/// How often an answer is looked for: soon at first, since most peers are near.
+/// The initial interval for polling for the peer's answer. It is short because most peers are nearby.
 const ANSWER_LOOK_MIN: Duration = Duration::from_millis(2);
-/// The longest pause between two looks, and between two questions: one may be lost on the way.
+/// The maximum polling interval. At this interval the ping is also repeated, in case one was lost.
 const ANSWER_LOOK_MAX: Duration = Duration::from_millis(100);
 
-/// How long a peer may still take to answer once the network says that its process is gone, beside two round trips. An acknowledgement may
-/// wait for 25 ms at the peer.
+/// How long the peer has to answer after an ICMP hint that its port is closed, in addition to two round
+/// trips. The peer may delay an acknowledgement by 25 ms.
 const AFTER_HINT: Duration = Duration::from_millis(50);
 
 impl Link {
-    /// Asks the peer for a sign of life. `true` as soon as one has come that only the peer can have given; `false` once `limit` is
-    /// over, or the link is lost, or a moment after its host has said that no process is there. In memory the peer lives as long as the link.
+    /// Pings the peer and returns `true` as soon as it sends an authenticated response. Returns `false` if
+    /// `limit` expires, if the link is lost, or shortly after the peer's host reports that its port is
+    /// closed. The peer of an in-memory link is alive as long as the link is open.
     ///
     /// Cancellation safe.
     pub async fn answers(&self, limit: Duration) -> bool {
@@ -30,7 +31,7 @@ impl Link {
                 return true;
             }
             if !is_hinted && self.hints() > hints {
-                // Any host can say so: the peer is asked once more.
+                // Any host can forge the hint, so ping the peer once more.
                 (is_hinted, pause) = (true, ANSWER_LOOK_MIN);
                 until = until.min(Instant::now() + AFTER_HINT + 2 * self.round_trip());
                 self.ask();
@@ -64,7 +65,8 @@ impl Link {
         }
     }
 
-    /// How often the network has said that the peer's process is gone. Over TCP a link ends then.
+    /// Returns the number of ICMP hints that the peer's port is closed. Always 0 for TCP links, which end
+    /// when the peer's process dies.
     fn hints(&self) -> u64 {
         match &self.0.carrier {
             Carrier::Quic(quic) => quic.hints(),

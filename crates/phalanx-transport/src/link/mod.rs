@@ -1,4 +1,4 @@
-//! A link: one authenticated connection between two nodes, whatever carries it.
+//! A link: an authenticated connection between two nodes, independent of its transport.
 
 mod answering;
 mod memory;
@@ -28,23 +28,24 @@ use stream::{RecvHalf, SendHalf};
 pub(crate) use told::Told;
 pub(crate) use weak::WeakLink;
 
-/// Who is at the other end of a link.
+/// The node at the other end of a link.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Peer {
-    /// Which node, and which start of it.
+    /// The peer's name and generation.
     pub boot: Boot,
-    /// The role that it has proved.
+    /// The role with which the peer authenticated.
     pub role: Role,
-    /// Where it was when the link began; `None` in memory. A QUIC peer may move, see [`Link::remote`].
+    /// The peer's address when the link was established, or `None` for an in-memory link. A QUIC peer's
+    /// address can change (see [`Link::remote`]).
     pub remote: Option<SocketAddr>,
-    /// Whether this node dialled. Of two links that came of dialling each other at once, this tells them apart the
-    /// same way on both ends.
+    /// Whether this node dialled the link. If two nodes dial each other at once, both can use this to tell
+    /// the two links apart consistently.
     pub dialled: bool,
-    /// The wire version that both speak.
+    /// The negotiated wire version.
     pub wire: u16,
 }
 
-/// Names a link within this process; a later link has a greater id. Never leaves the node.
+/// A process-local link identifier. Later links have greater IDs. The ID is never sent to other nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LinkId(u64);
 
@@ -54,7 +55,7 @@ impl LinkId {
         Self(LAST.fetch_add(1, Ordering::Relaxed) + 1)
     }
 
-    /// As a number, for tables of the layers above.
+    /// Returns the ID as a number, for use as a key.
     #[must_use]
     pub fn as_u64(self) -> u64 {
         self.0
@@ -67,10 +68,10 @@ impl fmt::Display for LinkId {
     }
 }
 
-/// One authenticated connection between two nodes. Cheap to clone; all clones are the same link.
+/// An authenticated connection between two nodes. Clones are cheap and refer to the same link.
 ///
-/// It carries framed streams, each on a [`Lane`] with a priority of its own, and datagrams. When the last clone and the
-/// last stream of it are dropped it closes with [`CloseReason::Dropped`].
+/// A link carries datagrams and framed streams. Each stream belongs to a [`Lane`], which sets its priority.
+/// The link closes with [`CloseReason::Dropped`] when its last clone and its last stream are dropped.
 #[derive(Clone)]
 pub struct Link(Arc<Inner>);
 
@@ -100,8 +101,9 @@ impl Link {
         Self::new(Carrier::Mux(carrier), peer, told)
     }
 
-    /// Two ends of a link in memory, as between a control node and the worker in the same process. The first belongs to
-    /// `a` and sees `b` as its peer, the second the other way round. No proof is made: who can call this has both.
+    /// Creates both ends of an in-memory link, such as between a control node and a worker in the same
+    /// process. The first end belongs to `a` and has `b` as its peer, and the second belongs to `b`. No
+    /// authentication takes place, since the caller holds both ends.
     #[must_use]
     pub fn pair(a: Peer, b: Peer) -> (Link, Link) {
         let (of_a, of_b) = MemoryCarrier::pair(StreamsMax::between(a.role, b.role));
@@ -109,32 +111,33 @@ impl Link {
         (link(of_a, b), link(of_b, a))
     }
 
-    /// Who is at the other end.
+    /// Returns the node at the other end of the link.
     #[must_use]
     pub fn peer(&self) -> &Peer {
         &self.0.peer
     }
 
-    /// What the peer has said of itself beside that; empty for peers of earlier versions, and in memory.
+    /// Returns the introduction that the peer sent in its handshake. It is empty for older peers and for
+    /// in-memory links.
     #[must_use]
     pub fn introduction(&self) -> &Introduction {
         &self.0.told.introduction
     }
 
-    /// The wire version that both ends speak: a peer knows what came with it and before, and nothing later. It holds for the
-    /// whole link, whatever carries its streams.
+    /// Returns the negotiated wire version. The peer understands features of this version and earlier ones
+    /// only. The version applies to all streams of the link, whichever connection carries them.
     #[must_use]
     pub fn wire(&self) -> u16 {
         self.0.peer.wire
     }
 
-    /// Which link this is.
+    /// Returns the link's process-local ID.
     #[must_use]
     pub fn id(&self) -> LinkId {
         self.0.id
     }
 
-    /// What carries it; `None` in memory.
+    /// Returns the transport that carries the link, or `None` for an in-memory link.
     #[must_use]
     pub fn transport(&self) -> Option<TransportKind> {
         match &self.0.carrier {
@@ -144,7 +147,7 @@ impl Link {
         }
     }
 
-    /// Where the peer is now; `None` in memory.
+    /// Returns the peer's current address, or `None` for an in-memory link.
     #[must_use]
     pub fn remote(&self) -> Option<SocketAddr> {
         match &self.0.carrier {
@@ -154,7 +157,7 @@ impl Link {
         }
     }
 
-    /// The best estimate of a round trip; zero in memory.
+    /// Returns the estimated round-trip time, which is zero for an in-memory link.
     #[must_use]
     pub fn round_trip(&self) -> Duration {
         match &self.0.carrier {
@@ -164,8 +167,8 @@ impl Link {
         }
     }
 
-    /// How many acknowledgements have come, each in a packet that only the peer's process can have made; `None` where the link
-    /// has none of its own, over TCP and in memory.
+    /// Returns the number of QUIC acknowledgements received, which only the peer's process can have produced.
+    /// Returns `None` for TCP and in-memory links, which have no acknowledgements of their own.
     #[must_use]
     pub fn acknowledged(&self) -> Option<u64> {
         match &self.0.carrier {
@@ -174,16 +177,18 @@ impl Link {
         }
     }
 
-    /// Opens a stream on a lane, and tells the peer which at once. Waits while as many streams of ours are open as the
-    /// peer takes: 1,024 between control nodes, 256 where one end is a worker.
+    /// Opens a stream on `lane` and announces it to the peer immediately. Waits while the peer's limit of
+    /// open streams is reached. The limit is 1,024 between control nodes, 256 towards a worker, 24 from a
+    /// worker to a control node, and 16 if one end is an operator.
     ///
-    /// Bulk streams of a link over QUIC go over TCP, on a connection of their own, where that gets through. It is made for
-    /// the first of them, which may wait for it for a moment (300 ms and six round trips), and has as many places again.
+    /// On a QUIC link, bulk streams use a separate TCP connection if possible. That connection has its own
+    /// limit of 256 streams. It is established for the first bulk stream, which may wait for it for up to 300
+    /// ms plus six round trips.
     ///
-    /// Cancellation safe: nothing remains of a call that was dropped.
+    /// Cancellation safe: a dropped call leaves nothing behind.
     ///
     /// # Errors
-    /// [`LinkLost`]; no stream was opened.
+    /// Returns [`LinkLost`] if the link has ended. No stream was opened.
     pub async fn open(&self, lane: Lane) -> Result<(FrameSender, FrameReceiver), LinkLost> {
         Ok(match &self.0.carrier {
             Carrier::Quic(quic) => {
@@ -199,14 +204,14 @@ impl Link {
         })
     }
 
-    /// The next stream that the peer opened, in no order that could be relied on. Streams that name no lane that this
-    /// version knows are refused and not seen here.
+    /// Returns the next stream that the peer has opened, in unspecified order. Streams on lanes that this
+    /// version does not know are refused and not returned.
     ///
-    /// Cancellation safe: no stream is lost by a call that was dropped. Of several callers at once each gets streams of
-    /// its own.
+    /// Cancellation safe: a dropped call loses no stream. If several callers wait at once, each stream goes
+    /// to exactly one of them.
     ///
     /// # Errors
-    /// [`LinkLost`]
+    /// Returns [`LinkLost`] if the link has ended.
     pub async fn accept(&self) -> Result<(Lane, FrameSender, FrameReceiver), LinkLost> {
         let (lane, (sender, receiver)) = match &self.0.carrier {
             Carrier::Quic(quic) => match quic.accept().await? {
@@ -225,11 +230,11 @@ impl Link {
         Ok((lane, sender, receiver))
     }
 
-    /// Sends a datagram at once, or not at all; it may be lost. When many wait, the oldest is dropped. An empty one only
-    /// shows the peer's link that this end lives: the peer's user does not see it.
+    /// Sends an unreliable datagram without waiting. If too many are queued, the oldest is dropped. An empty
+    /// datagram only serves as a keep-alive and is not delivered to the peer's application.
     ///
     /// # Errors
-    /// [`DatagramError`]; it was not sent.
+    /// Returns a [`DatagramError`] if the datagram was not sent.
     pub fn send_datagram(&self, datagram: Bytes) -> Result<(), DatagramError> {
         match &self.0.carrier {
             Carrier::Quic(quic) => quic.send_datagram(datagram),
@@ -238,12 +243,12 @@ impl Link {
         }
     }
 
-    /// The next datagram from the peer.
+    /// Returns the next datagram from the peer.
     ///
     /// Cancellation safe.
     ///
     /// # Errors
-    /// [`LinkLost`]
+    /// Returns [`LinkLost`] if the link has ended.
     pub async fn recv_datagram(&self) -> Result<Bytes, LinkLost> {
         match &self.0.carrier {
             Carrier::Quic(quic) => quic.recv_datagram().await,
@@ -252,8 +257,8 @@ impl Link {
         }
     }
 
-    /// The longest datagram that fits now: at least 1,100 bytes on any network that carries QUIC, more once the path's
-    /// packet size is known. 0 when the peer takes none.
+    /// Returns the current maximum datagram size. This is at least 1,100 bytes on any network that carries
+    /// QUIC, and grows once the path MTU is known. Returns 0 if the peer does not accept datagrams.
     #[must_use]
     pub fn datagram_bytes_max(&self) -> usize {
         match &self.0.carrier {
@@ -263,7 +268,8 @@ impl Link {
         }
     }
 
-    /// Closes the link at once; what was sent and not yet received may be lost. Does nothing when it is closed.
+    /// Closes the link immediately. Data that the peer has not received yet may be lost. Does nothing if the
+    /// link is already closed.
     pub fn close(&self, reason: CloseReason) {
         match &self.0.carrier {
             Carrier::Quic(quic) => quic.close(reason),
@@ -272,20 +278,21 @@ impl Link {
         }
     }
 
-    /// Closes the link once the peer has every frame whose [`send`](FrameSender::send) has returned, at the latest after
-    /// `limit`; whether the peer has them all. What the peer has it can still read after the close.
+    /// Waits up to `limit` until the peer has received every frame whose [`send`](FrameSender::send) has
+    /// returned, then closes the link. Returns whether the peer received them all. The peer can still read
+    /// received frames after the close.
     ///
-    /// From the call on no stream is opened, and each stream of this end is finished: a send that still waits for room
-    /// ends, with a part of its frame sent or not, and a further one fails with
-    /// [`StreamError::Finished`](crate::StreamError::Finished). Datagrams are not waited for.
+    /// From the start of the call, no stream can be opened and all sending halves at this end are finished. A
+    /// send that is blocked by flow control ends, possibly after sending part of its frame, and later sends
+    /// fail with [`StreamError::Finished`](crate::StreamError::Finished). Datagrams are not flushed.
     ///
-    /// Cancellation: a call that was dropped has closed the link at once.
+    /// If the call is cancelled, the link is closed immediately.
     pub async fn close_flushed(&self, reason: CloseReason, limit: Duration) -> bool {
         match &self.0.carrier {
             Carrier::Quic(quic) => quic.close_flushed(reason, limit).await,
             Carrier::Mux(mux) => mux.close_flushed(reason, limit).await,
             Carrier::Memory(memory) => {
-                // What is in memory has arrived.
+                // Data sent on an in-memory link has already arrived.
                 let is_open = memory.close_reason().is_none();
                 memory.close(reason);
                 is_open
@@ -293,7 +300,7 @@ impl Link {
         }
     }
 
-    /// Waits until the link is gone, and says why.
+    /// Waits until the link has ended, and returns the reason.
     ///
     /// Cancellation safe.
     pub async fn closed(&self) -> LinkLost {
@@ -304,7 +311,7 @@ impl Link {
         }
     }
 
-    /// Why the link is gone; `None` while it is not.
+    /// Returns why the link ended, or `None` while it is open.
     #[must_use]
     pub fn close_reason(&self) -> Option<LinkLost> {
         match &self.0.carrier {
@@ -314,16 +321,16 @@ impl Link {
         }
     }
 
-    /// The connection below, for tests that misbehave.
+    /// Returns the underlying QUIC connection, for tests that bypass the link's protocol.
     #[cfg(test)]
     pub(crate) fn connection(&self) -> &quinn::Connection {
         match &self.0.carrier {
             Carrier::Quic(quic) => quic.connection(),
-            Carrier::Mux(_) | Carrier::Memory(_) => panic!("no QUIC carries this link"),
+            Carrier::Mux(_) | Carrier::Memory(_) => panic!("this link does not use QUIC"),
         }
     }
 
-    /// Whether the link is gone.
+    /// Returns whether the link has ended.
     #[must_use]
     pub fn is_closed(&self) -> bool {
         self.close_reason().is_some()

@@ -1,4 +1,4 @@
-//! Framed streams of a link: the sending and the receiving half, the same whatever carries them.
+//! The sending and receiving halves of a link's framed streams, which behave the same on every transport.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -16,19 +16,20 @@ use crate::quic::carrier::QuicCarrier;
 use crate::quic::outgoing::Outgoing;
 use crate::traffic::{FRAME_REFUSED, GIVEN_UP};
 
-/// How many pieces of a stream are fetched at a time. Each is at most one packet's worth on QUIC.
+/// The maximum number of chunks read from a stream at once. On QUIC, each chunk holds at most one packet of
+/// data.
 const READ_CHUNKS: usize = 16;
 
 pub(super) enum SendHalf {
     Quic(Arc<Outgoing>, Arc<QuicCarrier>),
-    /// On the annex of this link.
+    /// A stream on the QUIC link's bulk connection.
     Annex(MuxSend, Arc<QuicCarrier>),
     Mux(MuxSend),
     Memory(MemorySend),
 }
 
 impl SendHalf {
-    /// Writes some of what is at the front of `chunks` and takes it out. Cancellation safe.
+    /// Writes some data from the front of `chunks` and removes it. Cancellation safe.
     async fn write(&mut self, chunks: &mut VecDeque<Bytes>) -> Result<(), StreamError> {
         match self {
             Self::Quic(send, carrier) => {
@@ -69,11 +70,12 @@ impl SendHalf {
 
 /// The sending half of a stream.
 ///
-/// Dropping it finishes the stream, unless a send was cancelled halfway; then it resets it.
+/// Dropping the sender finishes the stream. If a cancelled send left data unsent, the stream is reset
+/// instead.
 pub struct FrameSender {
     half: SendHalf,
     scratch: BytesMut,
-    /// What a send that was cancelled left to be sent: at most what one call was given.
+    /// The data that a cancelled send left unsent, at most the frames of one call.
     unsent: VecDeque<Bytes>,
     failed: Option<StreamError>,
 }
@@ -83,31 +85,32 @@ impl FrameSender {
         Self { half, scratch: BytesMut::new(), unsent: VecDeque::new(), failed: None }
     }
 
-    /// Sends a frame; returns when the carrier has taken it, which says nothing about the peer. Waits while the peer
-    /// does not read.
+    /// Sends a frame. Returns once the transport has accepted it, which does not mean that the peer has
+    /// received it. Waits while the peer is not reading.
     ///
-    /// Cancellation: a call that was dropped may have sent its frame, or not; no frame is torn or sent twice. What it
-    /// left half sent goes before the next frame.
+    /// A cancelled call may or may not have sent its frame, but never corrupts or duplicates one. The rest of
+    /// a partly sent frame is sent before the next frame.
     ///
     /// # Errors
-    /// [`StreamError::Frame`] for a body above [`FRAME_BYTES_MAX`](crate::FRAME_BYTES_MAX), and nothing was sent; after
-    /// any other error the stream is over, and each further call says the same.
+    /// Returns [`StreamError::Frame`] without sending anything if the body exceeds
+    /// [`FRAME_BYTES_MAX`](crate::FRAME_BYTES_MAX). Any other error ends the stream, and every later call
+    /// returns the same error.
     pub async fn send(&mut self, kind: u8, body: impl Into<Bytes>) -> Result<(), StreamError> {
         self.send_each(std::iter::once((kind, &body.into()))).await
     }
 
-    /// Sends several frames with as few writes as possible; else as [`send`](Self::send).
+    /// Like [`send`](Self::send), but sends several frames with as few writes as possible.
     ///
     /// # Errors
-    /// As [`send`](Self::send): where one frame is too long, none is sent.
+    /// See [`send`](Self::send). If any frame is too long, none is sent.
     pub async fn send_all(&mut self, frames: &[Frame]) -> Result<(), StreamError> {
         self.send_each(frames.iter().map(|frame| (frame.kind, &frame.body))).await
     }
 
-    /// As [`send_all`](Self::send_all), for callers that have kinds and bodies in another form.
+    /// Like [`send_all`](Self::send_all), but takes an iterator of kinds and bodies.
     ///
     /// # Errors
-    /// As [`send_all`](Self::send_all).
+    /// See [`send_all`](Self::send_all).
     pub async fn send_each<'a>(
         &mut self,
         frames: impl Iterator<Item = (u8, &'a Bytes)> + Clone,
@@ -117,11 +120,11 @@ impl FrameSender {
         self.flush().await
     }
 
-    /// Says that nothing more will come; what was sent still arrives.
+    /// Ends the stream gracefully. Frames that were already sent are still delivered.
     ///
     /// # Errors
-    /// [`StreamError::Finished`] where that has been said, or where a cancelled send has left a part of a frame; then
-    /// the stream is reset.
+    /// Returns [`StreamError::Finished`] if the stream has already ended, or if a cancelled send left part of
+    /// a frame unsent. In the latter case the stream is reset.
     pub fn finish(&mut self) -> Result<(), StreamError> {
         if self.unsent.is_empty() {
             return self.half.finish();
@@ -130,7 +133,7 @@ impl FrameSender {
         Err(StreamError::Finished)
     }
 
-    /// Gives the stream up: what has not arrived may never arrive.
+    /// Aborts the stream. Frames that have not arrived yet may be lost.
     pub fn reset(&mut self) {
         self.unsent.clear();
         self.half.reset();
@@ -153,7 +156,7 @@ impl FrameSender {
 
 impl Drop for FrameSender {
     fn drop(&mut self) {
-        // Fails only when the stream is over already.
+        // Fails only if the stream has already ended.
         let _ = self.finish();
     }
 }
@@ -166,14 +169,15 @@ impl fmt::Debug for FrameSender {
 
 pub(super) enum RecvHalf {
     Quic(RecvStream, Arc<QuicCarrier>),
-    /// On the annex of this link.
+    /// A stream on the QUIC link's bulk connection.
     Annex(MuxRecv, Arc<QuicCarrier>),
     Mux(MuxRecv),
     Memory(MemoryRecv),
 }
 
 impl RecvHalf {
-    /// Reads what is there, or waits until something is; `false` at the clean end. Cancellation safe.
+    /// Waits for data and pushes it into `decoder`. Returns `false` at the clean end of the stream.
+    /// Cancellation safe.
     async fn read(&mut self, decoder: &mut FrameDecoder) -> Result<bool, StreamError> {
         match self {
             Self::Quic(recv, carrier) => {
@@ -205,7 +209,7 @@ impl RecvHalf {
 
     fn stop(&mut self, code: u32) {
         match self {
-            // Fails only when the stream is over already.
+            // Fails only if the stream has already ended.
             Self::Quic(recv, _) => drop(recv.stop(code.into())),
             Self::Annex(recv, _) | Self::Mux(recv) => recv.stop(code),
             Self::Memory(recv) => recv.stop(),
@@ -215,7 +219,7 @@ impl RecvHalf {
 
 /// The receiving half of a stream.
 ///
-/// Dropping it tells the peer that this end reads no more, unless the stream has ended.
+/// Dropping the receiver before the stream has ended asks the peer to stop sending.
 pub struct FrameReceiver {
     half: RecvHalf,
     decoder: FrameDecoder,
@@ -227,13 +231,13 @@ impl FrameReceiver {
         Self { half, decoder: FrameDecoder::new(), ended: None }
     }
 
-    /// The next frame; `None` at the clean end of the stream, and from then on.
+    /// Returns the next frame, or `None` once the stream has ended cleanly.
     ///
-    /// Cancellation safe: what was read of a frame stays here for the next call.
+    /// Cancellation safe: a partly read frame is kept for the next call.
     ///
     /// # Errors
-    /// [`StreamError`]; the stream is over, and each further call says the same. [`StreamError::Frame`] means that the
-    /// peer broke the protocol; whether its link is closed for that is the caller's to say.
+    /// A [`StreamError`] ends the stream, and every later call returns the same error. [`StreamError::Frame`]
+    /// means that the peer violated the protocol. The caller decides whether to close the link.
     pub async fn next(&mut self, caps: &FrameCaps) -> Result<Option<Frame>, StreamError> {
         loop {
             if let Some(ended) = &self.ended {
@@ -257,16 +261,17 @@ impl FrameReceiver {
         }
     }
 
-    /// The next frame if all of it has been read already. `None` says nothing about the stream: [`next`](Self::next) does.
+    /// Returns the next frame if it is already fully buffered. `None` does not mean that the stream has ended
+    /// or failed. Call [`next`](Self::next) to find out.
     pub fn ready(&mut self, caps: &FrameCaps) -> Option<Frame> {
         match &self.ended {
-            // A frame that is refused is so for ever, and `next` says why.
+            // A rejected frame stays rejected, so `next` will report the error.
             None => self.decoder.next_frame(caps).ok().flatten(),
             Some(_) => None,
         }
     }
 
-    /// Says that nothing more of this stream will be read.
+    /// Stops reading the stream and asks the peer to stop sending.
     pub fn stop(&mut self) {
         if self.ended.is_none() {
             self.half.stop(GIVEN_UP);

@@ -1,4 +1,4 @@
-//! What a link keeps of its handshake.
+//! The handshake results that a link retains.
 
 use std::sync::Arc;
 
@@ -6,12 +6,12 @@ use super::Link;
 use crate::handshake::{Handshake, Introduction};
 use crate::trust::{Passport, ProvedBy};
 
-/// What the peer has told of itself in its handshake, beside who it is.
+/// The results of a link's handshake other than the peer's identity.
 #[derive(Default)]
 pub(crate) struct Told {
     pub(super) introduction: Introduction,
     pub(super) passport: Option<Arc<Passport>>,
-    /// By which secret both ends have proved themselves; `None` in memory.
+    /// The secret with which both ends authenticated, or `None` for an in-memory link.
     pub(super) proved_by: Option<ProvedBy>,
 }
 
@@ -23,13 +23,15 @@ impl Told {
 }
 
 impl Link {
-    /// The passport by which the peer has proved itself; `None` where it has proved the secret, or a worker's part of it.
+    /// Returns the certificate with which the peer authenticated, or `None` if it used the secret or a worker
+    /// credential.
     #[must_use]
     pub fn passport(&self) -> Option<&Arc<Passport>> {
         self.0.told.passport.as_ref()
     }
 
-    /// The [public key](crate::Credential::present_public) of the secret by which both ends have proved themselves; `None` in memory.
+    /// Returns the [public key](crate::Credential::present_public) of the secret with which both ends
+    /// authenticated, or `None` for an in-memory link.
     #[must_use]
     pub fn proved_by(&self) -> Option<&[u8; 32]> {
         self.0.told.proved_by.as_ref()

@@ -1,10 +1,10 @@
-//! A link that may be gone.
+//! A weak reference to a link.
 
 use std::sync::{Arc, Weak};
 
 use super::{Inner, Link};
 
-/// Leads to a link, and does not keep it alive.
+/// A reference to a link that does not keep the link alive.
 pub(crate) struct WeakLink(Weak<Inner>);
 
 impl WeakLink {

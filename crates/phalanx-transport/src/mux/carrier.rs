@@ -1,4 +1,4 @@
-//! A link carried by a multiplexed connection, as its users see it.
+//! The user-facing side of a link over a multiplexed connection.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -18,14 +18,15 @@ use crate::close::{CloseReason, LinkLost};
 use crate::link_error::{DatagramError, StreamError};
 use crate::traffic::GIVEN_UP;
 
-/// Where the other end of a connection is, and over what.
+/// The remote address and the transport of a connection.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Route {
     pub(crate) remote: SocketAddr,
     pub(crate) transport: TransportKind,
 }
 
-/// A proven connection. Streams hold it too: when the last of them and the link are dropped, the link closes.
+/// An authenticated multiplexed connection. Streams also hold a reference, and the link closes when the link
+/// and all its streams are dropped.
 #[derive(Debug)]
 pub(crate) struct MuxCarrier {
     shared: Arc<Shared>,
@@ -38,7 +39,7 @@ impl Drop for MuxCarrier {
     }
 }
 
-/// Both halves of a stream.
+/// The sending and receiving halves of a multiplexed stream.
 pub(crate) type Halves = (MuxSend, MuxRecv);
 
 impl MuxCarrier {
@@ -54,7 +55,7 @@ impl MuxCarrier {
             return Err(lost);
         }
         let place = self.shared.unless_lost(self.shared.places.acquire()).await?;
-        // The semaphore is never closed. The driver gives the place back when the stream is over.
+        // The semaphore is never closed. The driver returns the permit when the stream ends.
         place.map_err(|_| LinkLost::ClosedHere(CloseReason::Dropped))?.forget();
         let pipe = Arc::new(Pipe::new(lane));
         self.shared.begin_stream();
@@ -68,10 +69,11 @@ impl MuxCarrier {
         Ok((lane, halves))
     }
 
-    /// The next stream of the peer's, which keeps its place until a caller says [`MuxSend::take`].
+    /// Returns the next stream that the peer has opened. The stream counts against the peer's limit at least
+    /// until [`MuxSend::mark_accepted`] is called.
     pub(crate) async fn arrival(self: &Arc<Self>) -> Result<(Lane, Halves), LinkLost> {
         loop {
-            // What came before the link was lost is still taken.
+            // Streams that arrived before the link was lost are still accepted.
             if let Some(pipe) = self.shared.pop_arrival() {
                 return Ok((pipe.lane, self.halves(&pipe)));
             }
@@ -109,7 +111,7 @@ impl MuxCarrier {
         DATAGRAM_BYTES_MAX
     }
 
-    /// Since when there is no stream; `None` while there is one.
+    /// Returns since when the connection has had no streams, or `None` if it has any.
     pub(crate) fn quiet_since(&self) -> Option<Instant> {
         self.shared.quiet_since()
     }
@@ -122,7 +124,7 @@ impl MuxCarrier {
         self.route.transport
     }
 
-    /// Asks the peer for a sign of life: [`answered`](Self::answered) grows when it comes.
+    /// Pings the peer. The value of [`answered`](Self::answered) grows when the reply arrives.
     pub(crate) fn ping(&self) {
         if self.shared.lost().is_none() {
             self.shared.post(|mail| mail.ask = true);
@@ -145,12 +147,13 @@ impl MuxCarrier {
         }
     }
 
-    /// Takes no more to send, waits until the peer has what was sent, then closes; also when it is dropped.
+    /// Finishes all streams, waits up to `limit` until the peer has received their data, and closes the link.
+    /// Returns whether the flush completed. The link is also closed if the future is dropped.
     pub(crate) async fn close_flushed(&self, reason: CloseReason, limit: Duration) -> bool {
         struct CloseAtLast<'a>(&'a MuxCarrier);
         impl Drop for CloseAtLast<'_> {
             fn drop(&mut self) {
-                // The reason was given before.
+                // This reason is ignored, because the real one has already been recorded.
                 self.0.close(CloseReason::Dropped);
             }
         }
@@ -184,19 +187,20 @@ pub(crate) struct MuxSend {
 }
 
 impl MuxSend {
-    /// A caller has accepted the stream.
+    /// Records that the application has accepted the stream.
     pub(crate) fn take(&self) {
         if self.pipe.take() {
             self.carrier.shared.note(&self.pipe);
         }
     }
 
-    /// Moves what there is room for; waits while there is none. Cancellation safe.
+    /// Moves as much of `chunks` into the pipe as fits. Waits while the pipe is full. Cancellation safe.
     pub(crate) async fn write(&mut self, chunks: &mut VecDeque<Bytes>) -> Result<(), StreamError> {
         let shared = &self.carrier.shared;
         let must_note = poll_fn(|cx| {
             let outcome = self.pipe.poll_write(cx, chunks);
-            // Looked at last: the task that loses the link wakes the waiting ones after it has said so.
+            // Checked after the waker is registered, because the loss is recorded before waiting tasks are
+            // woken.
             match shared.lost() {
                 Some(lost) => Poll::Ready(Err(StreamError::Link(lost))),
                 None => outcome.map_err(|refused| match refused {
@@ -217,7 +221,7 @@ impl MuxSend {
     }
 
     pub(crate) fn reset(&mut self) {
-        // Nothing is told only when the stream is over already.
+        // Returns `None` only if the stream has already ended.
         let _ = self.note(self.pipe.reset(GIVEN_UP));
     }
 
@@ -237,8 +241,8 @@ pub(crate) struct MuxRecv {
 }
 
 impl MuxRecv {
-    /// Takes what is there, or waits until something is; `false` at the end. What came before the link was lost is still
-    /// read. Cancellation safe.
+    /// Waits for data and passes it to `sink`. Returns `false` at the end of the stream. Data that arrived
+    /// before the link was lost can still be read. Cancellation safe.
     pub(crate) async fn read(&mut self, mut take: impl FnMut(Bytes)) -> Result<bool, StreamError> {
         let shared = &self.carrier.shared;
         let (outcome, must_note) = poll_fn(|cx| match self.pipe.poll_read(cx, &mut take) {

@@ -1,4 +1,4 @@
-//! Datagrams that wait: bounded by their bytes, and the oldest are dropped.
+//! A datagram queue that is bounded in bytes and drops the oldest datagrams on overflow.
 
 use std::collections::VecDeque;
 
@@ -13,7 +13,7 @@ pub(super) struct Datagrams {
 }
 
 impl Datagrams {
-    /// What each takes beside its content, so that empty ones are bounded too.
+    /// The size charged per datagram in addition to its content, so that empty datagrams are bounded too.
     const OVERHEAD_BYTES: usize = 32;
 
     pub(super) fn push(&mut self, datagram: Bytes) {

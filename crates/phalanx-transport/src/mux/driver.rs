@@ -1,4 +1,5 @@
-//! Moves bytes between a connection, the core, and the pipes of its streams: one task a link.
+//! The I/O driver of a multiplexed link: one task that moves bytes between the connection, the core and the
+//! streams' pipes.
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -20,18 +21,21 @@ use super::shared::Shared;
 use crate::close::LinkLost;
 use crate::handshake::End;
 
-/// How much is made ready for one write: four TLS records, which is what urgent frames wait for at most.
+/// The number of bytes prepared for one write: four TLS records. An urgent frame waits behind at most this
+/// much data.
 const BATCH_BYTES: usize = 64 * 1024;
-/// How many slices one write takes.
+/// The maximum number of slices in one vectored write.
 const SLICES_MAX: usize = 32;
-/// How much is read at a time: little on a quiet link, of which there may be thousands, and more where that was filled.
+/// The initial read buffer size. It is small because there may be thousands of idle links, and doubles
+/// whenever a read fills the buffer.
 const READ_BYTES_MIN: usize = 4 * 1024;
 const READ_BYTES_MAX: usize = 64 * 1024;
-/// How long a link that is closed here tries to tell the peer, which then closes the connection.
+/// How long a locally closed link tries to deliver its close frame, and then waits for the peer to close the
+/// connection.
 const FAREWELL_TIME: Duration = Duration::from_secs(2);
 
-/// Makes a link of a connection whose ends have proved themselves. The future moves its bytes and must be run; it ends some
-/// time after the link.
+/// Starts a link on an authenticated connection. The caller must run the returned future, which performs the
+/// I/O and completes shortly after the link ends.
 pub(crate) fn begin<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
     io: S,
     end: End,
@@ -61,21 +65,21 @@ struct Driver<S> {
     shared: Arc<Shared>,
     pipes: BTreeMap<u64, Arc<Pipe>>,
     outgoing: Outgoing,
-    /// Something was written that may still be inside the connection.
+    /// Whether written data may still be buffered in the connection.
     must_flush: bool,
     incoming: BytesMut,
-    /// How large the next buffer is.
+    /// The size of the next read buffer.
     read_bytes: usize,
     sleep: Pin<Box<Sleep>>,
-    /// Until when the peer is told that the link is closed.
+    /// The deadline for delivering the close frame to the peer.
     farewell_at: Option<Instant>,
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
     async fn run(mut self) {
         poll_fn(|cx| self.poll(cx)).await;
-        // The peer closes the connection when it has read our farewell. To close it before would make the system tell the
-        // peer of an error, perhaps in the place of the farewell.
+        // The peer closes the connection after it has read the close frame. Closing it first could make the
+        // operating system send a reset, which the peer might see instead of the close frame.
         let until_closed = async {
             if self.io.shutdown().await.is_ok() {
                 self.incoming.clear();
@@ -84,12 +88,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
                 }
             }
         };
-        // In vain where the peer is gone.
+        // Times out if the peer is gone.
         let _ = timeout(FAREWELL_TIME, until_closed).await;
     }
 
-    /// Ready once the link is over and the peer was told, as far as that can be. Reads and writes once before others have their turn:
-    /// 128 KiB, which a slow core moves in a quarter of a millisecond, and no small message should wait longer.
+    /// Drives the link, and completes once it is closed and the close frame has been sent or cannot be.
+    /// Performs one read and one write before yielding. That is at most 128 KiB, or a quarter of a
+    /// millisecond on a slow core, which bounds the delay for small messages.
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         self.shared.waker.register(cx.waker());
         self.handle_mail();
@@ -104,7 +109,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
                 return Poll::Ready(());
             }
             if is_idle {
-                // Nothing is left to tell, or the peer does not take it now.
+                // Either everything has been sent, or the peer is not accepting data right now.
                 let is_told = self.outgoing.is_empty() && !self.must_flush;
                 return if is_told { Poll::Ready(()) } else { self.wait_for_farewell(cx, farewell_at) };
             }
@@ -120,10 +125,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
         self.sleep.as_mut().poll(cx)
     }
 
-    /// Whether it was time to look at the time.
+    /// Polls the timer and runs the core's timeouts. Returns whether the timer fired.
     fn poll_time(&mut self, cx: &mut Context<'_>) -> bool {
         let mut is_late = false;
-        // Most often it only moves on, which is seen when the time has come.
+        // The deadline usually only moves later, which is picked up when the timer fires.
         if let Some(at) = self.core.poll_timeout().filter(|at| *at < self.sleep.deadline()) {
             self.sleep.as_mut().reset(at);
         }
@@ -139,9 +144,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
     fn handle_mail(&mut self) {
         let mail = self.shared.take_mail();
         for pipe in mail.opened {
-            // There is a place, unless the link is over: a caller that opens a stream takes one first, and has heard of that.
+            // The caller acquired a stream permit first, so this fails only if the link is closed, which the
+            // caller learns separately.
             if let Some(id) = self.core.handle_open(pipe.lane) {
-                // Only the driver gives numbers.
+                // Only the driver assigns IDs, so this cannot already be set.
                 let _ = pipe.id.set(id);
                 self.pipes.insert(id, pipe);
             }
@@ -159,7 +165,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
         if mail.flush {
             let pipes: Vec<_> = self.pipes.values().cloned().collect();
             for pipe in pipes {
-                // What was ended before stays so.
+                // Fails harmlessly if the stream has already ended.
                 let _ = pipe.finish();
                 self.look_into(&pipe);
             }
@@ -173,7 +179,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
         }
     }
 
-    /// Tells the core what users did to a stream.
+    /// Passes the application's changes to a stream on to the core.
     fn look_into(&mut self, pipe: &Pipe) {
         let Some(id) = pipe.id.get().copied() else { return };
         let news = pipe.take_news();
@@ -231,7 +237,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
                 }
                 Event::Lost(lost) => {
                     if let Some(violation) = self.core.violation() {
-                        tracing::warn!(%violation, "a peer broke the protocol of its link");
+                        tracing::warn!(%violation, "the peer violated the multiplexer protocol");
                     }
                     self.lose(lost);
                     self.pipes.clear();
@@ -250,7 +256,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
         }
     }
 
-    /// Makes the next batch ready.
+    /// Prepares the next batch of frames to write.
     fn fill(&mut self) {
         let now = Instant::now();
         while self.outgoing.bytes < BATCH_BYTES {
@@ -260,7 +266,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
         self.outgoing.seal();
     }
 
-    /// Writes what there is to write; whether there was progress.
+    /// Writes pending frames, and returns whether any bytes were written.
     fn poll_write(&mut self, cx: &mut Context<'_>) -> bool {
         if self.outgoing.is_empty() {
             self.fill();
@@ -291,16 +297,16 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
         false
     }
 
-    /// Reads what there is to read; whether there was progress.
+    /// Reads from the connection, and returns whether any bytes were read.
     fn poll_read(&mut self, cx: &mut Context<'_>) -> bool {
-        // A buffer is used up before the next is made: pieces of it are with the users of streams.
+        // Use up the buffer before allocating another, because stream readers hold slices of it.
         if self.incoming.capacity() < self.read_bytes / 4 {
             self.incoming.reserve(self.read_bytes);
         }
         let room = self.incoming.capacity();
-        // A read that is given up has read nothing.
+        // `read_buf` is cancellation safe: dropping the pending future loses no data.
         match pin!(self.io.read_buf(&mut self.incoming)).poll(cx) {
-            Poll::Ready(Ok(0)) => self.core.handle_end("the connection ended without a word"),
+            Poll::Ready(Ok(0)) => self.core.handle_end("the connection ended without a close frame"),
             Poll::Ready(Ok(read)) => {
                 if read == room {
                     self.read_bytes = (2 * self.read_bytes).min(READ_BYTES_MAX);
@@ -318,7 +324,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
         false
     }
 
-    /// The connection has failed: nothing more can be told.
+    /// Handles a failed connection by discarding pending output and ending the link.
     fn broken(&mut self, error: &io::Error) {
         self.outgoing = Outgoing::default();
         self.must_flush = false;
@@ -327,8 +333,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
 }
 
 impl<S> Driver<S> {
-    /// The link is lost: every task that waits hears of it. Streams that were opened a moment ago are in the letter box only; who
-    /// waits for one of those from now on sees by itself that the link is lost.
+    /// Marks the link as lost and wakes all waiting tasks, including those of newly opened streams that are
+    /// still in the mailbox. A task that starts waiting later sees the loss itself.
     fn lose(&self, lost: LinkLost) {
         self.shared.set_lost(lost);
         self.pipes.values().chain(&self.shared.take_mail().opened).for_each(|pipe| pipe.wake_all());
@@ -337,7 +343,7 @@ impl<S> Driver<S> {
 
 impl<S> Drop for Driver<S> {
     fn drop(&mut self) {
-        // Also where the runtime ends first: no task is to wait for ever.
-        self.lose(LinkLost::Carrier("its task was stopped".to_owned()));
+        // This also runs if the runtime shuts down first, so that no task waits forever.
+        self.lose(LinkLost::Carrier("the link's I/O task was stopped".to_owned()));
     }
 }

@@ -1,4 +1,4 @@
-//! One end of a multiplexed connection that is given any bytes, for the fuzz target.
+//! The fuzz target's entry point, which feeds arbitrary bytes to one end of a multiplexed connection.
 
 use bytes::Bytes;
 use phalanx_base::Lane;
@@ -9,14 +9,15 @@ use crate::config::EndpointConfig;
 use crate::handshake::End;
 use crate::traffic::StreamsMax;
 
-/// Which events follow from what a peer sends, in two pieces. Data that comes in pieces is one event.
+/// Feeds `first` and then `second` to a multiplexer as input from the peer, and returns the resulting events
+/// as text. Consecutive data events of one stream are merged.
 #[must_use]
 pub fn multiplexed(first: &[u8], second: &[u8]) -> Vec<String> {
     let EndpointConfig { idle_timeout, keep_alive_interval, .. } = EndpointConfig::default();
     let streams_max = StreamsMax { ours: 4, theirs: 4 };
     let (now, config) = (Instant::now(), CoreConfig { streams_max, idle_timeout, keep_alive_interval });
     let mut core = Core::new(now, End::Acceptor, config);
-    // So that the peer has one to answer on.
+    // Open a stream that the peer can respond on.
     if let Some(stream) = core.handle_open(Lane::Request) {
         core.handle_written(stream, 100);
         while core.poll_transmit(now).is_some() {}
@@ -42,7 +43,8 @@ pub fn multiplexed(first: &[u8], second: &[u8]) -> Vec<String> {
                 }
             };
         }
-        // Nothing is sent between the pieces: a stream is over once the peer is told, too.
+        // Transmit nothing between the two inputs. Sending frames can close streams, so the events would
+        // depend on the split.
     }
     told.extend(last.map(|(stream, bytes)| format!("{stream}: {bytes:?}")));
     told

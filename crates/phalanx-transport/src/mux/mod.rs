@@ -1,15 +1,16 @@
-//! A link over any ordered stream of bytes, such as TLS over TCP: streams with flow control, priorities among lanes, and
-//! datagrams, all over one connection.
+//! A multiplexer that runs a link over any ordered byte stream, such as TLS over TCP. It provides
+//! flow-controlled streams, lane priorities and datagrams on one connection.
 //!
 //! ```text
 //! users of a link ── pipes ── driver (one task) ── core (no I/O) ── frames ── bytes
 //! ```
 //!
-//! The [`core`] decides what is sent next and what a peer may do; the [`driver`] moves bytes between it, the connection and
-//! the [`pipe`]s that users write to and read from. Data waits in the pipes only: the core counts it.
+//! The [`core`] decides what to send next and validates the peer's frames. The [`driver`] moves bytes between
+//! the core, the connection and the [`pipe`]s that users write to and read from. Stream data is buffered only
+//! in the pipes, and the core merely counts it.
 //!
-//! An existing multiplexer (yamux, HTTP/2) would have no priorities across streams, or none that the sender decides by
-//! itself: a heartbeat would wait behind a transfer.
+//! Existing multiplexers (yamux, HTTP/2) have no stream priorities, or none that the sender controls, so a
+//! heartbeat would wait behind a transfer.
 
 pub(crate) mod carrier;
 pub(crate) mod core;

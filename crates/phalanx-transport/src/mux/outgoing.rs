@@ -1,4 +1,5 @@
-//! What is ready to be written to a connection: heads and short contents in one piece, long ones as they are.
+//! The write buffer of a multiplexed connection. Frame heads and short payloads are coalesced, and long
+//! payloads are not copied.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io::IoSlice;
@@ -9,14 +10,15 @@ use bytes::{Buf as _, Bytes, BytesMut};
 use super::pipe::Pipe;
 use super::wire::{Content, Transmit};
 
-/// Contents below this are copied behind their heads: that costs less than a slice of their own.
+/// The maximum size of a payload that is copied in after its frame head, which is cheaper than giving it a
+/// separate slice.
 const COPY_BYTES_MAX: usize = 1024;
 
-/// What is ready to be written.
+/// The encoded frames that are ready to be written to the connection.
 #[derive(Default)]
 pub(super) struct Outgoing {
     chunks: VecDeque<Bytes>,
-    /// Heads and short contents, copied together.
+    /// The buffer in which frame heads and short payloads are coalesced.
     scratch: BytesMut,
     pub(super) bytes: usize,
 }
@@ -33,7 +35,7 @@ impl Outgoing {
             Content::None => {}
             Content::Bytes(bytes) => self.push_bytes(bytes.clone()),
             Content::Stream { stream, bytes } => {
-                // A stream that has data to send is in the table.
+                // A stream with data to send always has an entry in `pipes`.
                 if let Some(pipe) = pipes.get(stream) {
                     pipe.take_written(*bytes, |piece| self.push_bytes(piece));
                 }

@@ -1,4 +1,5 @@
-//! One stream between its users and the driver: what was written and is not on its way, and what has come and was not read.
+//! The buffers of one stream, shared by the application and the driver: data written but not yet sent, and
+//! data received but not yet read.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
@@ -9,23 +10,24 @@ use phalanx_base::Lane;
 
 use super::windows::{GRANT_PART, pipe_bytes_max, stream_window};
 
-/// Pieces below this are copied together: a short one must not keep a large receive buffer alive.
+/// The size below which received chunks are copied, so that a short chunk does not keep a large receive
+/// buffer alive.
 const SHARE_BYTES_MIN: usize = 4096;
-/// How many pieces a reader takes at a time.
+/// The maximum number of chunks returned by one read.
 const READ_PIECES_MAX: usize = 16;
 
-/// A stream, both halves of it.
+/// The buffers and state of both directions of a multiplexed stream.
 #[derive(Debug)]
 pub(crate) struct Pipe {
     pub(super) lane: Lane,
-    /// Its number; the driver gives it.
+    /// The stream ID, assigned by the driver.
     pub(super) id: OnceLock<u64>,
     state: Mutex<State>,
 }
 
 #[derive(Debug, Default)]
 struct State {
-    /// The driver was told to look.
+    /// Whether the driver has already been notified of changes to this stream.
     is_noted: bool,
     outward: Outward,
     inward: Inward,
@@ -35,14 +37,15 @@ struct State {
 struct Outward {
     chunks: VecDeque<Bytes>,
     bytes: usize,
-    /// What of it the driver does not know of.
+    /// The number of buffered bytes that the driver does not know about yet.
     bytes_new: usize,
     end: Option<OutwardEnd>,
     is_end_new: bool,
     is_stopped: bool,
-    /// No caller here has accepted it, so that none could answer that the peer does not read it.
+    /// Whether the peer opened the stream and the application has not accepted it yet. The reset that answers
+    /// a stop frame is deferred until then.
     is_untaken: bool,
-    /// The code of such an answer, until the driver gives it.
+    /// The code of the deferred reset, until the driver sends it.
     unanswered: Option<u32>,
     writer: Option<Waker>,
 }
@@ -56,13 +59,14 @@ enum OutwardEnd {
 #[derive(Debug, Default)]
 struct Inward {
     chunks: VecDeque<Bytes>,
-    /// Short pieces that came after the chunks.
+    /// The coalesced short chunks that arrived after those in `chunks`.
     tail: BytesMut,
     end: Option<InwardEnd>,
-    /// The caller reads no more; the code with which the peer is told, until the driver has taken it.
+    /// Whether the application has stopped reading. `stop` holds the code for the peer until the driver takes
+    /// it.
     is_unwanted: bool,
     stop: Option<u32>,
-    /// What was read and the driver does not know of.
+    /// The number of bytes read that the driver does not know about yet.
     read_new: u32,
     reader: Option<Waker>,
 }
@@ -73,7 +77,7 @@ pub(super) enum InwardEnd {
     Reset,
 }
 
-/// What users did to a stream since the driver looked.
+/// The application's changes to a stream since the driver last checked.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct News {
     pub(super) written: usize,
@@ -83,43 +87,44 @@ pub(super) struct News {
     pub(super) read: u32,
 }
 
-/// Why nothing can be written.
+/// The reason why a stream accepts no more writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum WriteRefused {
-    /// The peer does not read.
+    /// The peer has stopped reading the stream.
     Stopped,
-    /// It was ended here.
+    /// The stream was finished or reset locally.
     Finished,
 }
 
-/// Whether the driver must be told that there is something new.
+/// Whether the caller must notify the driver that the stream has changed.
 pub(super) type MustNote = bool;
 
 impl Pipe {
-    /// A stream that is opened here.
+    /// Creates the pipe for a stream that this end opens.
     pub(super) fn new(lane: Lane) -> Self {
         Self { lane, id: OnceLock::new(), state: Mutex::default() }
     }
 
-    /// A stream that the peer has opened, which keeps its place until a caller takes it.
+    /// Creates the pipe for a stream that the peer has opened. The stream counts against the peer's limit at
+    /// least until the application accepts it.
     pub(super) fn arrived(id: u64, lane: Lane) -> Self {
         let outward = Outward { is_untaken: true, ..Outward::default() };
         Self { lane, id: id.into(), state: Mutex::new(State { outward, ..State::default() }) }
     }
 
-    /// A caller has accepted it.
+    /// Records that the application has accepted the stream.
     pub(super) fn take(&self) -> MustNote {
         let mut state = self.state();
         state.outward.is_untaken = false;
         state.outward.unanswered.is_some() && state.note()
     }
 
-    /// No code that holds this lock can panic halfway through a change.
+    /// Locks the state. Poisoning is ignored because no code that holds the lock can panic during an update.
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Takes what there is room for out of `chunks`; pending while there is none.
+    /// Moves as much of `chunks` into the send buffer as fits. Returns `Pending` while the buffer is full.
     pub(super) fn poll_write(
         &self,
         cx: &mut Context<'_>,
@@ -155,12 +160,12 @@ impl Pipe {
         Poll::Ready(Ok(state.note()))
     }
 
-    /// Nothing more will be written; `None` where that was known.
+    /// Finishes the sending half. Returns `None` if it has already ended.
     pub(super) fn finish(&self) -> Option<MustNote> {
         self.end(OutwardEnd::Finished)
     }
 
-    /// What was written does not count any more; `None` where its end was known.
+    /// Resets the sending half, which discards unsent data. Returns `None` if it has already ended.
     pub(super) fn reset(&self, code: u32) -> Option<MustNote> {
         self.end(OutwardEnd::Reset(code))
     }
@@ -175,8 +180,8 @@ impl Pipe {
         Some(state.note())
     }
 
-    /// Takes what has come, in order; pending while there is nothing. The second number is what was taken: credit of the
-    /// lane.
+    /// Passes received chunks to `sink` in order, or returns `Pending` if there are none. On success, returns
+    /// the number of bytes read, which must be credited to the lane.
     pub(super) fn poll_read(
         &self,
         cx: &mut Context<'_>,
@@ -191,7 +196,7 @@ impl Pipe {
             take(chunk);
         }
         if bytes > 0 {
-            // At most a window of the stream.
+            // Cannot overflow, because it is bounded by the stream's window.
             inward.read_new += bytes as u32;
             let is_due = inward.read_new >= stream_window(self.lane) / GRANT_PART && inward.end.is_none();
             return Poll::Ready((Ok(bytes), is_due && state.note()));
@@ -203,7 +208,7 @@ impl Pipe {
         Poll::Pending
     }
 
-    /// The caller reads no more. Returns what was never read, which is credit of the lane.
+    /// Stops reading. Returns the number of discarded unread bytes, which must be credited to the lane.
     pub(super) fn stop(&self, code: u32) -> (usize, MustNote) {
         let mut state = self.state();
         let inward = &mut state.inward;
@@ -219,7 +224,7 @@ impl Pipe {
         (unread, state.note())
     }
 
-    /// What is new, for the driver.
+    /// Returns and clears the changes that the driver has not seen yet.
     pub(super) fn take_news(&self) -> News {
         let mut state = self.state();
         state.is_noted = false;
@@ -241,7 +246,8 @@ impl Pipe {
         }
     }
 
-    /// Takes the next so many bytes that were written. The driver knows that they are there.
+    /// Passes the next `bytes` written bytes to `sink`. The driver requests only bytes that it knows are
+    /// buffered.
     pub(super) fn take_written(&self, mut bytes: usize, mut take: impl FnMut(Bytes)) {
         let mut state = self.state();
         let outward = &mut state.outward;
@@ -254,13 +260,14 @@ impl Pipe {
             outward.bytes -= piece.len();
             take(piece);
         }
-        // Not for each piece: who writes has room for a few then.
+        // Wake the writer only when half of the buffer is free, so that it can write several chunks at once.
         if outward.bytes <= pipe_bytes_max(self.lane) / 2 {
             wake(&mut outward.writer);
         }
     }
 
-    /// More has come. Returns what no caller will read, which is credit of the lane.
+    /// Buffers received data. Returns the number of bytes discarded because the application has stopped
+    /// reading, which must be credited to the lane.
     pub(super) fn push(&self, bytes: Bytes) -> usize {
         let mut state = self.state();
         let inward = &mut state.inward;
@@ -272,7 +279,7 @@ impl Pipe {
         0
     }
 
-    /// Nothing more will come.
+    /// Records that the peer has finished or reset the stream.
     pub(super) fn end_inward(&self, end: InwardEnd) {
         let mut state = self.state();
         let inward = &mut state.inward;
@@ -280,7 +287,8 @@ impl Pipe {
         wake(&mut inward.reader);
     }
 
-    /// The peer does not read: what was written is thrown away. Whether to answer now.
+    /// Records that the peer has stopped reading, and discards unsent data. Returns whether to answer with a
+    /// reset now rather than when the stream is accepted.
     pub(super) fn stopped(&self, code: u32) -> bool {
         let mut state = self.state();
         let outward = &mut state.outward;
@@ -293,7 +301,7 @@ impl Pipe {
         !outward.is_untaken
     }
 
-    /// Wakes every task that waits: the link is lost.
+    /// Wakes the waiting reader and writer after the link is lost.
     pub(super) fn wake_all(&self) {
         let mut state = self.state();
         wake(&mut state.outward.writer);
@@ -331,7 +339,7 @@ impl Inward {
         self.chunks.pop_front().or_else(|| (!tail.is_empty()).then(|| tail.split().freeze()))
     }
 
-    /// Drops everything, and says how much it was.
+    /// Discards all buffered data and returns its length in bytes.
     fn clear(&mut self) -> usize {
         let bytes = self.chunks.iter().map(Bytes::len).sum::<usize>() + self.tail.len();
         self.chunks.clear();
@@ -353,9 +361,9 @@ mod tests {
     #[test]
     fn that_nobody_reads_is_answered_once_somebody_has_the_stream() {
         let pipe = Pipe::arrived(1, Lane::Request);
-        assert!(!pipe.stopped(7), "nobody knows of it");
+        assert!(!pipe.stopped(7), "the stream has not been accepted yet");
         assert_eq!(pipe.take_news(), News::default());
-        assert!(pipe.take(), "the driver must look");
+        assert!(pipe.take(), "the driver must be notified");
         assert_eq!(pipe.take_news(), News { reset: Some(7), ..News::default() });
         assert_eq!(pipe.take_news(), News::default());
         assert!(Pipe::new(Lane::Request).stopped(7));

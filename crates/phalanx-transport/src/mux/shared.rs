@@ -1,4 +1,5 @@
-//! What the users of a link and its driver share: a letter box in one direction, what has come in the other.
+//! The state shared by a multiplexed link's users and its driver: a mailbox of requests for the driver, and
+//! queues of incoming streams and datagrams.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
@@ -16,27 +17,28 @@ use super::pipe::Pipe;
 use super::windows::{GRANT_PART, lane_window, rank};
 use crate::close::{CloseReason, LinkLost};
 
-/// Locks what no code can leave half changed.
+/// Locks `mutex`. Poisoning is ignored because no code can leave the protected data partly updated.
 pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[derive(Debug)]
 pub(crate) struct Shared {
-    /// Why the link is gone.
+    /// The reason why the link ended, or `None` while it is open.
     pub(super) lost: watch::Sender<Option<LinkLost>>,
-    /// Why it is about to be closed, once everything has arrived.
+    /// The close reason, set as soon as a close or a flushing close begins.
     pub(super) ending: OnceLock<CloseReason>,
-    /// Whether everything has arrived since.
+    /// Whether the peer has received all data since the flush began.
     pub(super) flushed: watch::Sender<bool>,
     mail: Mutex<Mail>,
-    /// The driver's.
+    /// The waker of the driver task.
     pub(super) waker: AtomicWaker,
-    /// What was read of each lane, and the driver does not know of.
+    /// The number of bytes read on each lane that the driver does not know about yet.
     lane_read: [AtomicU32; Lane::ALL.len()],
-    /// Streams of ours that the peer still takes.
+    /// One permit for each additional stream that this end may open.
     pub(super) places: Semaphore,
-    /// Streams that the peer has opened. As many as it may have open.
+    /// The streams that the peer has opened and that are not yet accepted. Bounded by the peer's stream
+    /// limit.
     arrivals: Mutex<VecDeque<Arc<Pipe>>>,
     pub(super) arrived: Notify,
     datagrams: Mutex<Datagrams>,
@@ -46,14 +48,15 @@ pub(crate) struct Shared {
     usage: Mutex<Usage>,
 }
 
-/// How many streams there are, and since when there is none.
+/// The number of open streams, and the time at which the last one ended.
 #[derive(Debug)]
 struct Usage {
     streams: usize,
     quiet_since: Instant,
 }
 
-/// What the driver is asked to do. Bounded: a stream is in each list once, and datagrams are dropped.
+/// The pending requests for the driver. The size is bounded, because a stream appears in each list at most
+/// once and excess datagrams are dropped.
 #[derive(Debug, Default)]
 pub(super) struct Mail {
     pub(super) opened: VecDeque<Arc<Pipe>>,
@@ -61,11 +64,11 @@ pub(super) struct Mail {
     pub(super) datagrams: Datagrams,
     pub(super) close: Option<CloseReason>,
     pub(super) flush: bool,
-    /// The peer is to give a sign of life.
+    /// Whether a ping was requested.
     pub(super) ask: bool,
 }
 
-/// The round trip that is assumed before the first was seen: as over QUIC.
+/// The round-trip time assumed before the first measurement, the same as for QUIC.
 const INITIAL_ROUND_TRIP_US: u64 = 100_000;
 
 impl Shared {
@@ -88,19 +91,19 @@ impl Shared {
         }
     }
 
-    /// One more stream is there.
+    /// Counts a newly opened stream.
     pub(super) fn begin_stream(&self) {
         lock(&self.usage).streams += 1;
     }
 
-    /// A stream is over for both ends.
+    /// Counts a stream as ended in both directions.
     pub(super) fn end_stream(&self, now: Instant) {
         let mut usage = lock(&self.usage);
         usage.streams = usage.streams.saturating_sub(1);
         usage.quiet_since = now;
     }
 
-    /// Since when there is no stream; `None` while there is one.
+    /// Returns since when the connection has had no streams, or `None` if it has any.
     pub(super) fn quiet_since(&self) -> Option<Instant> {
         let usage = lock(&self.usage);
         (usage.streams == 0).then_some(usage.quiet_since)
@@ -110,7 +113,7 @@ impl Shared {
         self.lost.borrow().clone()
     }
 
-    /// The link is gone; the first reason stays.
+    /// Marks the link as lost. Only the first reason is kept.
     pub(super) fn set_lost(&self, why: LinkLost) {
         self.lost.send_if_modified(|lost| {
             let is_first = lost.is_none();
@@ -121,13 +124,13 @@ impl Shared {
 
     pub(super) async fn closed(&self) -> LinkLost {
         let mut lost = self.lost.subscribe();
-        // Ends with an error only when the sender is gone, which `self` holds.
+        // Fails only if the sender is dropped, and `self` holds it.
         let _ = lost.wait_for(Option::is_some).await;
         self.lost().unwrap_or(LinkLost::ClosedHere(CloseReason::Dropped))
     }
 
-    /// Waits for something on this link, or until the link is gone. What came before that counts, however late the waiting task
-    /// has its turn.
+    /// Runs `work` until it completes or the link is lost. A ready result takes precedence over the loss,
+    /// however late the task is polled.
     pub(super) async fn unless_lost<T>(&self, work: impl Future<Output = T>) -> Result<T, LinkLost> {
         tokio::select! {
             biased;
@@ -136,7 +139,7 @@ impl Shared {
         }
     }
 
-    /// Puts something into the driver's letter box. A lost link has no driver that empties it.
+    /// Updates the mailbox and wakes the driver. Once the link is lost, no driver empties the mailbox.
     pub(super) fn post(&self, write: impl FnOnce(&mut Mail)) {
         write(&mut lock(&self.mail));
         self.waker.wake();
@@ -146,14 +149,14 @@ impl Shared {
         self.post(|mail| mail.noted.push_back(pipe.clone()));
     }
 
-    /// What was posted, for the driver.
+    /// Returns and clears the pending requests for the driver.
     pub(super) fn take_mail(&self) -> Mail {
         std::mem::take(&mut *lock(&self.mail))
     }
 
-    /// So much of a lane was read.
+    /// Records that `bytes` bytes of `lane` were read, and wakes the driver when credit is due.
     pub(super) fn lane_read(&self, lane: Lane, bytes: usize) {
-        // At most the lane's window.
+        // Fits in `u32`, because it is bounded by the lane's window.
         let (bytes, due) = (bytes as u32, lane_window(lane) / GRANT_PART);
         let before = self.lane_read[rank(lane)].fetch_add(bytes, Ordering::Relaxed);
         if before < due && before + bytes >= due {
@@ -161,7 +164,7 @@ impl Shared {
         }
     }
 
-    /// What was read of each lane since the last look, for the driver.
+    /// Returns and resets the number of bytes read on each lane since the previous call.
     pub(super) fn take_lane_read(&self) -> impl Iterator<Item = (Lane, u32)> {
         let take = |lane| (lane, self.lane_read[rank(lane)].swap(0, Ordering::Relaxed));
         Lane::ALL.into_iter().map(take).filter(|(_, bytes)| *bytes > 0)
@@ -176,7 +179,7 @@ impl Shared {
         let mut arrivals = lock(&self.arrivals);
         let pipe = arrivals.pop_front()?;
         if !arrivals.is_empty() {
-            // Several may wait, and only one was woken for several streams.
+            // Several streams may have woken only one caller, so wake the next.
             self.arrived.notify_one();
         }
         Some(pipe)
@@ -196,7 +199,7 @@ impl Shared {
         Some(datagram)
     }
 
-    /// Grows with each sign of life that the peer was asked for.
+    /// Returns the number of the latest ping that the peer has answered.
     pub(super) fn answered(&self) -> u64 {
         self.answered.load(Ordering::Relaxed)
     }

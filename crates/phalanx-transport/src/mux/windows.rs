@@ -1,24 +1,25 @@
-//! How much a peer may make us keep, by lane. Both ends know these numbers, so that neither announces them: they are part
-//! of the wire format.
+//! The flow-control windows of each lane, which limit how much data a peer can make this node buffer. They
+//! are part of the wire format and are not negotiated.
 //!
-//! A window of all streams of a lane, rather than one of the whole link, keeps transfers that no caller reads from taking
-//! the room of heartbeats. All lanes together: 13 MiB a link at most.
+//! Each lane has its own window, rather than one for the whole link, so that unread transfers cannot block
+//! heartbeats. All lanes together buffer at most 13 MiB per link.
 
 use phalanx_base::Lane;
 
-/// How much of one stream may be on its way or unread.
+/// Returns the maximum number of bytes of one stream that may be in flight or unread.
 pub(crate) const fn stream_window(lane: Lane) -> u32 {
     match lane {
-        // Heartbeats and what goes with them: more than a snapshot of a worker.
+        // Carries heartbeats and related messages. Large enough for a worker's snapshot.
         Lane::Control => 256 * 1024,
-        // As over QUIC, an eighth of a megabyte for each gigabit and millisecond; requests are small.
+        // As with QUIC, each Gbit/s needs 125 kB per millisecond of round trip. Requests are small.
         Lane::Request | Lane::Event => 512 * 1024,
-        // 1 Gbit/s over 16 ms.
+        // Enough for 1 Gbit/s with a 16 ms round trip.
         Lane::Bulk => 2 * 1024 * 1024,
     }
 }
 
-/// How much of all streams of a lane may be on its way or unread: several that no caller reads do not stop the others.
+/// Returns the maximum number of bytes of all streams of a lane that may be in flight or unread. This is
+/// several stream windows, so a few unread streams do not block the others.
 pub(crate) const fn lane_window(lane: Lane) -> u32 {
     match lane {
         Lane::Control => 1024 * 1024,
@@ -27,23 +28,25 @@ pub(crate) const fn lane_window(lane: Lane) -> u32 {
     }
 }
 
-/// What has been read is told once it is this part of a window: rarely, and long before the sender must wait.
+/// Credit is granted once `1 / GRANT_DIVISOR` of a window has been read. This keeps grants rare, yet sends
+/// them long before the sender would block.
 pub(crate) const GRANT_PART: u32 = 4;
 
-/// What one stream may hold that was written and is not on its way.
+/// Returns the maximum number of written but unsent bytes that one stream buffers.
 pub(crate) const fn pipe_bytes_max(lane: Lane) -> usize {
     match lane {
         Lane::Control | Lane::Request | Lane::Event => 256 * 1024,
-        // The writer is on another thread: each has work while the other one has a few chunks of a transfer in hand.
+        // The writer runs on another thread. Buffering a few transfer chunks keeps both it and the driver
+        // busy.
         Lane::Bulk => 1024 * 1024,
     }
 }
 
-/// The longest datagram, as over QUIC on a path whose packet size is not known yet: who relies on more here would find
-/// out over QUIC.
+/// The maximum datagram size. It matches QUIC before the path MTU is known, so that code that works over TCP
+/// also works over QUIC.
 pub(crate) const DATAGRAM_BYTES_MAX: usize = 1162;
 
-/// A lane's place among the others, the most urgent first.
+/// Returns the priority rank of `lane`, where 0 is the highest priority.
 pub(crate) fn rank(lane: Lane) -> usize {
     match lane {
         Lane::Control => 0,

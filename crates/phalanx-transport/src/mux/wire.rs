@@ -1,17 +1,18 @@
-//! What travels: frames of `kind u8 ‖ stream u64 ‖ length u16 ‖ body`, numbers little-endian. A body is checked against what
-//! its kind allows before any of it is kept, and data is passed on as it comes.
+//! The multiplexer's wire format: frames of `kind u8 ‖ stream u64 ‖ length u16 ‖ body`, with little-endian
+//! numbers. A body's length is validated for its kind before any of it is buffered, and stream data is passed
+//! on as it arrives.
 
 use bytes::{Buf, Bytes};
 
 use super::windows::DATAGRAM_BYTES_MAX;
 use crate::close::CloseReason;
 
-/// Length of what stands before each body.
+/// The length of a frame header.
 pub(crate) const HEADER_BYTES: usize = 11;
-/// The longest piece of a stream: with its header it fills one TLS record, so that what is more urgent waits for one
-/// record at most.
+/// The maximum body of a data frame. With its header it fills one TLS record, so higher-priority data waits
+/// for at most one record.
 pub(crate) const CHUNK_BYTES_MAX: usize = 16 * 1024 - HEADER_BYTES;
-/// A close: its code, and a detail.
+/// The maximum body of a close frame: a four-byte code and the detail text.
 pub(crate) const CLOSE_BYTES_MAX: usize = 4 + CloseReason::DETAIL_BYTES_MAX;
 
 pub(crate) const OPEN: u8 = 1;
@@ -25,31 +26,31 @@ pub(crate) const DATAGRAM: u8 = 8;
 pub(crate) const PING: u8 = 9;
 pub(crate) const PONG: u8 = 10;
 pub(crate) const CLOSE: u8 = 11;
-/// A message of the handshake, which comes before all the others.
+/// The frame kind of handshake messages, which precede all other frames.
 pub(crate) const PROOF: u8 = 12;
 
-/// What a peer said that it must not say; the link is closed for it.
+/// A violation of the multiplexer protocol by the peer, which closes the link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Violation {
-    #[error("a frame of the unknown kind {kind}")]
+    #[error("unknown frame kind {kind}")]
     UnknownKind { kind: u8 },
-    #[error("a frame of kind {kind} with {bytes} bytes")]
+    #[error("invalid length {bytes} for a frame of kind {kind}")]
     BadLength { kind: u8, bytes: usize },
-    #[error("a stream was opened out of turn")]
+    #[error("a stream was opened with an out-of-sequence ID")]
     BadOpen,
-    #[error("more streams were opened than agreed")]
+    #[error("more streams were opened than the limit allows")]
     TooManyStreams,
-    #[error("a frame for a stream that was never opened, or has ended")]
+    #[error("a frame refers to a stream that was never opened or has ended")]
     NoSuchStream,
-    #[error("more was sent than there was credit for")]
+    #[error("more data was sent than flow control allows")]
     NoCredit,
-    #[error("more credit was given than can be counted")]
+    #[error("more credit was granted than the window allows")]
     TooMuchCredit,
-    #[error("a ping was answered that was never sent")]
+    #[error("a pong answers a ping that was never sent")]
     NoSuchPing,
 }
 
-/// One frame as it was read; data in pieces.
+/// A decoded frame. A data frame may be delivered as several `Data` values.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Input {
     Open { stream: u64, lane: u8 },
@@ -77,7 +78,7 @@ impl Header {
         let mut out = [0; HEADER_BYTES];
         out[0] = self.kind;
         out[1..9].copy_from_slice(&self.stream.to_le_bytes());
-        // The caller keeps to the lengths below.
+        // Callers keep the length within the limits of `check`, so it fits in `u16`.
         out[9..].copy_from_slice(&(self.bytes as u16).to_le_bytes());
         out
     }
@@ -104,18 +105,19 @@ impl Header {
     }
 }
 
-/// Makes frames of bytes, however they are split.
+/// Decodes multiplexer frames from bytes, regardless of how the bytes are split.
 #[derive(Debug, Default)]
 pub(crate) struct Decoder {
     header: [u8; HEADER_BYTES],
     header_filled: usize,
     current: Option<Header>,
-    /// What has come of a body that is read as a whole; data is not kept here.
+    /// The received portion of the current frame's body. The bodies of data frames are not buffered.
     body: Vec<u8>,
 }
 
 impl Decoder {
-    /// The next frame, or piece of data, of what `bytes` holds; `None` once more is needed, and all of it was taken.
+    /// Decodes the next frame, or piece of a data frame, from `bytes`. Returns `None` once `bytes` is used up
+    /// and more are needed.
     pub(crate) fn next(&mut self, bytes: &mut Bytes) -> Result<Option<Input>, Violation> {
         let Some(mut header) = self.current else {
             let piece = bytes.len().min(HEADER_BYTES - self.header_filled);
@@ -150,7 +152,7 @@ impl Decoder {
     }
 }
 
-/// Reads a whole body whose length was checked.
+/// Parses a complete frame body whose length has been validated.
 fn parse(Header { kind, stream, bytes }: Header, mut body: &[u8]) -> Result<Input, Violation> {
     let short = Violation::BadLength { kind, bytes };
     let mut byte = || body.try_get_u8().map_err(|_| short);
@@ -175,28 +177,28 @@ fn parse(Header { kind, stream, bytes }: Header, mut body: &[u8]) -> Result<Inpu
     })
 }
 
-/// A frame to send, without what follows it.
+/// A frame to send, as an encoded head and a description of the payload that follows.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Transmit {
     head: [u8; HEADER_BYTES + 8],
     head_bytes: usize,
-    /// What follows.
+    /// The payload that follows the head.
     pub(crate) content: Content,
 }
 
-/// What follows the head of a frame.
+/// The payload that follows the head of an outgoing frame.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Content {
-    /// Nothing.
+    /// The frame has no payload.
     None,
-    /// The next so many bytes of a stream.
+    /// The next `bytes` bytes from the stream's pipe.
     Stream { stream: u64, bytes: usize },
-    /// These bytes.
+    /// A payload held in memory, such as a datagram.
     Bytes(Bytes),
 }
 
 impl Transmit {
-    /// The first bytes of the frame.
+    /// Returns the encoded header and the fixed-size start of the body.
     pub(crate) fn head(&self) -> &[u8] {
         &self.head[..self.head_bytes]
     }
@@ -226,7 +228,7 @@ impl Transmit {
         Self::with_body(FINISH, stream, &[], Content::None)
     }
 
-    /// `kind` is one of [`RESET`], [`STOP`] and [`STREAM_CREDIT`].
+    /// Creates a frame whose body is one number. `kind` must be [`RESET`], [`STOP`] or [`STREAM_CREDIT`].
     pub(super) fn number(kind: u8, stream: u64, number: u32) -> Self {
         Self::with_body(kind, stream, &number.to_le_bytes(), Content::None)
     }
@@ -240,12 +242,12 @@ impl Transmit {
         Self::with_body(DATAGRAM, 0, &[], Content::Bytes(datagram))
     }
 
-    /// `kind` is [`PING`] or [`PONG`].
+    /// Creates a ping or its reply. `kind` must be [`PING`] or [`PONG`].
     pub(super) fn ping(kind: u8, number: u64) -> Self {
         Self::with_body(kind, 0, &number.to_le_bytes(), Content::None)
     }
 
-    /// A close as a number and a few bytes say it. What is too long is cut.
+    /// Creates a close frame with `code` and `detail`. An overlong detail is truncated.
     pub(crate) fn close(code: u32, detail: &[u8]) -> Self {
         let detail = &detail[..detail.len().min(CloseReason::DETAIL_BYTES_MAX)];
         let detail = Content::Bytes(Bytes::copy_from_slice(detail));
@@ -326,7 +328,11 @@ mod tests {
         }
         let header = Header { kind: PROOF, stream: 0, bytes: 1 }.encode();
         let refused = Violation::UnknownKind { kind: PROOF };
-        assert_eq!(read(&header, &mut Decoder::default()), Err(refused), "the handshake is over");
+        assert_eq!(
+            read(&header, &mut Decoder::default()),
+            Err(refused),
+            "handshake frames are invalid after the handshake"
+        );
     }
 
     proptest! {

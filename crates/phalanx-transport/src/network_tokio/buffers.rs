@@ -1,24 +1,26 @@
-//! Room for datagrams in the kernel. It grants no more than the machine's settings say, and tells so only to those who ask.
+//! Sizing of a UDP socket's kernel buffers. The kernel silently caps the size at the system limit, so the
+//! result has to be read back.
 
 use std::net::UdpSocket;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use quinn::udp::UdpSocketState;
 
-/// What is asked of the kernel for each direction: at 1 Gbit/s, 16 ms of traffic.
+/// The buffer size requested for each direction: 16 ms of traffic at 1 Gbit/s.
 const WANTED_BYTES: usize = 2 * 1024 * 1024;
 
-/// Whether the log has it already: what one socket does not get none does.
+/// Whether the warning about small buffers has been logged. The limit applies to all sockets, so once is
+/// enough.
 static IS_TOLD: AtomicBool = AtomicBool::new(false);
 
-/// Asks for room, and warns once where there is less.
+/// Requests large socket buffers, and warns once if the kernel grants less.
 pub(super) fn ask(state: &UdpSocketState, socket: &UdpSocket) {
     for outcome in [
         state.set_recv_buffer_size(socket.into(), WANTED_BYTES),
         state.set_send_buffer_size(socket.into(), WANTED_BYTES),
     ] {
         if let Err(error) = outcome {
-            tracing::debug!(%error, "the system keeps its own size of socket buffer");
+            tracing::debug!(%error, "cannot set the socket buffer size");
         }
     }
     let [receives, sends] = granted(state, socket);
@@ -29,21 +31,23 @@ pub(super) fn ask(state: &UdpSocketState, socket: &UdpSocket) {
             receives,
             sends,
             wanted = WANTED_BYTES,
-            "the system keeps fewer bytes of datagrams than this node asks for, and loses packets while it is busy: run `sysctl -w \
-             {settings}` on the machine, and write the same into /etc/sysctl.d for its next start"
+            "the UDP socket buffers are smaller than requested, so packets may be lost under load; run \
+             `sysctl -w {settings}` on this machine, and add the same settings to /etc/sysctl.d to keep \
+             them after a reboot"
         );
     }
 }
 
-/// How many bytes there is room for in each direction. Linux counts each byte twice, for what it keeps beside them (socket(7)).
+/// Returns the usable receive and send buffer sizes in bytes. Linux reports twice the usable size to account
+/// for its bookkeeping (see `socket(7)`).
 fn granted(state: &UdpSocketState, socket: &UdpSocket) -> [usize; 2] {
     let told = [state.recv_buffer_size(socket.into()), state.send_buffer_size(socket.into())];
     let counts = if cfg!(target_os = "linux") { 2 } else { 1 };
-    // A system that does not say is believed.
+    // If the size cannot be read, assume that the request was granted.
     told.map(|bytes| bytes.map_or(WANTED_BYTES, |bytes| bytes / counts))
 }
 
-/// What an administrator has to set, where that is known to help.
+/// Returns the sysctl settings that an administrator must raise, or `None` if none is known to help.
 fn settings(receives: usize, sends: usize) -> Option<String> {
     let lacking = [("net.core.rmem_max", receives), ("net.core.wmem_max", sends)];
     let lacking = lacking.into_iter().filter(|(_, bytes)| cfg!(target_os = "linux") && *bytes < WANTED_BYTES);
@@ -63,7 +67,7 @@ mod tests {
         ask(&state, &socket);
         let [receives, sends] = granted(&state, &socket);
         for (name, granted) in [("rmem_max", receives), ("wmem_max", sends)] {
-            // A network of its own does not show the machine's settings.
+            // These settings are not visible inside a separate network namespace.
             let Ok(most) = std::fs::read_to_string(format!("/proc/sys/net/core/{name}")) else { continue };
             assert_eq!(granted, most.trim().parse::<usize>().unwrap().min(WANTED_BYTES), "{name}");
         }

@@ -1,5 +1,5 @@
-//! The error queue of a UDP socket on Linux (`IP_RECVERR`, see `ip(7)`): the only way to learn, on a socket that talks
-//! to all peers, for *which* destination a host has answered that no process listens there.
+//! The error queue of a UDP socket on Linux (`IP_RECVERR`, see `ip(7)`). On an unconnected socket, this is
+//! the only way to learn *which* destination reported a closed port.
 
 use std::io::{self, IoSliceMut};
 use std::net::{SocketAddr, SocketAddrV4, SocketAddrV6, UdpSocket};
@@ -9,32 +9,33 @@ use nix::errno::Errno;
 use nix::libc::{SO_EE_ORIGIN_ICMP, SO_EE_ORIGIN_ICMP6, sock_extended_err};
 use nix::sys::socket::{ControlMessageOwned, MsgFlags, SockaddrStorage, recvmsg, setsockopt, sockopt};
 
-/// Room for what comes beside an error: the error itself, from whom it came, and what quinn asks for with each datagram
-/// (addresses, marks). Together about 160 bytes on a socket for both families.
+/// The buffer size for an error's control messages: the error, its sender, and the data that quinn requests
+/// with each datagram (addresses, ECN marks). These total about 160 bytes on a dual-stack socket.
 const CONTROL_BYTES: usize = 512;
 
-/// Asks the system to keep what it is told about datagrams of this socket.
+/// Enables the error queue of `socket`, so that ICMP errors for its datagrams are kept.
 pub(super) fn enable(socket: &UdpSocket) -> io::Result<()> {
     if socket.local_addr()?.is_ipv6() {
         setsockopt(socket, sockopt::Ipv6RecvErr, &true)?;
     }
-    // Also on a socket for both families: this one is about its IPv4 datagrams.
+    // A dual-stack socket also needs this option, for its IPv4 datagrams.
     Ok(setsockopt(socket, sockopt::Ipv4RecvErr, &true)?)
 }
 
-/// Takes one error off the queue: the destination where no process listens, `None` where the error says something else.
+/// Takes one error from the queue. Returns the destination if the error is a port-unreachable message, and
+/// `None` for any other error.
 ///
 /// # Errors
-/// `WouldBlock` when the queue is empty.
+/// Returns `WouldBlock` if the queue is empty.
 pub(super) fn read(socket: &impl AsFd) -> io::Result<Option<SocketAddr>> {
-    // The datagram itself comes back too; it is of no interest.
+    // The kernel also returns the original datagram, which is not needed.
     let mut nothing = [0; 0];
     let mut buffers = [IoSliceMut::new(&mut nothing)];
     let mut control = nix::cmsg_space!([u8; CONTROL_BYTES]);
     let flags = MsgFlags::MSG_ERRQUEUE | MsgFlags::MSG_DONTWAIT;
     let fd = socket.as_fd().as_raw_fd();
     let message = recvmsg::<SockaddrStorage>(fd, &mut buffers, Some(&mut control), flags)?;
-    // Cut short, it cannot be understood: an error of no known kind.
+    // Truncated control messages cannot be parsed, so treat this as an unrelated error.
     let Ok(mut controls) = message.cmsgs() else { return Ok(None) };
     let is_refusal = controls.any(|control| match control {
         ControlMessageOwned::Ipv4RecvErr(error, _) | ControlMessageOwned::Ipv6RecvErr(error, _) => {
@@ -45,8 +46,8 @@ pub(super) fn read(socket: &impl AsFd) -> io::Result<Option<SocketAddr>> {
     Ok(message.address.filter(|_| is_refusal).and_then(|address| destination(&address)))
 }
 
-/// Whether an error is one of those that ICMP messages turn into, which any host can forge: with the error queue enabled
-/// the system also fails the next call with each. A socket must outlive every one of them.
+/// Returns whether `error` can result from an ICMP message, which any host can forge. With the error queue
+/// enabled, each such error also fails the next socket call, and the socket must survive all of them.
 pub(super) fn is_from_network(error: &io::Error) -> bool {
     matches!(
         error.raw_os_error().map(Errno::from_raw),
@@ -65,7 +66,8 @@ pub(super) fn is_from_network(error: &io::Error) -> bool {
     )
 }
 
-/// Only a peer's host says this, and only of a port. What a router says of a host or a network may pass.
+/// Returns whether `error` is an ICMP port-unreachable message, which only the peer's host sends. A router's
+/// host or network errors may be transient.
 fn is_port_unreachable(error: &sock_extended_err) -> bool {
     let from_network = matches!(error.ee_origin, SO_EE_ORIGIN_ICMP | SO_EE_ORIGIN_ICMP6);
     from_network && error.ee_errno == Errno::ECONNREFUSED as u32

@@ -1,10 +1,10 @@
-//! The real network: tokio's sockets, driven through quinn-udp so that segmentation offload (GSO, GRO) and congestion
-//! marks work where the system has them.
+//! The real network: tokio's sockets, driven through quinn-udp so that segmentation offload (GSO, GRO) and
+//! ECN work where the operating system supports them.
 //!
-//! On Linux the socket also has an error queue (`error_queue`), which tells whose process is dead. That has two costs:
-//! an error about one datagram fails the next call, whichever peer that one concerns, so that such calls are repeated;
-//! and tokio takes the first error for the end of writing, so that its word that the socket may be written is worth
-//! nothing from then on.
+//! On Linux, the socket's error queue (`error_queue`) reports peers whose port is closed. Enabling it has two
+//! costs. An error about one datagram fails the next call, whichever peer that call concerns, so such calls
+//! are retried. Also, tokio treats the first error as the write side closing, so its write readiness is
+//! unreliable from then on.
 
 mod buffers;
 #[cfg(target_os = "linux")]
@@ -30,21 +30,22 @@ use tcp::TokioTcp;
 #[cfg(test)]
 pub(crate) use tcp::find as find_proxy;
 
-/// How often a call is made that fails because of an earlier datagram. Each failure takes one error away; more errors than
-/// this within one call come from a flood, and then a datagram is lost.
+/// The maximum number of tries for a send that fails because of an earlier datagram. Each failure clears one
+/// error. More errors than this indicate a flood, and the datagram is dropped.
 const TRIES_MAX: usize = 4;
 
-/// How long to wait for a full send buffer once tokio cannot say when there is room: a sixteenth of what it takes to
-/// empty it at 1 Gbit/s.
+/// How long to wait on a full send buffer once tokio's write readiness is unreliable. This is one sixteenth
+/// of the time needed to drain the buffer at 1 Gbit/s.
 const FULL_BUFFER_PAUSE: Duration = Duration::from_millis(1);
 
-/// Whether one call takes all datagrams that there is room for (recvmmsg). After one that took fewer there is none left, and the
-/// next call, which would only say so, is left out: it costs a small request a twentieth of its time.
+/// Whether one receive call fills as many buffers as it can (`recvmmsg`). If so, a short batch means that the
+/// socket is drained, and the next call can be skipped. That call would add 5% to the time of a small
+/// request.
 const TAKES_ALL: bool = cfg!(target_os = "linux");
 
 /// The real network. Sockets must be bound inside a tokio runtime with I/O enabled.
 ///
-/// A socket bound to `[::]` serves IPv4 too where that is the system's default (as on Linux).
+/// A socket bound to `[::]` also serves IPv4 if that is the operating system's default, as on Linux.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct TokioNetwork;
 
@@ -55,7 +56,8 @@ impl Network for TokioNetwork {
         buffers::ask(&state, &socket);
         #[cfg(target_os = "linux")]
         if let Err(error) = error_queue::enable(&socket) {
-            tracing::debug!(%error, "the system does not tell whose process is dead: links find out by silence");
+            tracing::debug!(%error, "cannot enable ICMP error reports on the socket; dead peers are detected only by the \
+                 idle timeout");
         }
         let io = tokio::net::UdpSocket::from_std(socket)?;
         Ok(Arc::new(TokioSocket { io, state, is_full: AtomicBool::new(false) }))
@@ -70,7 +72,7 @@ impl Network for TokioNetwork {
 struct TokioSocket {
     io: tokio::net::UdpSocket,
     state: UdpSocketState,
-    /// The last datagram found no room in the send buffer.
+    /// Whether the last send failed because the send buffer was full.
     is_full: AtomicBool,
 }
 
@@ -88,8 +90,8 @@ impl TokioSocket {
     }
 }
 
-/// Whether an error may tell of a datagram that was sent before, perhaps to another peer. Elsewhere than on Linux a socket
-/// that talks to many peers hears of no such thing.
+/// Returns whether `error` may concern an earlier datagram, possibly one sent to another peer. Only Linux
+/// reports such errors on unconnected sockets.
 fn is_of_earlier_datagram(error: &io::Error) -> bool {
     #[cfg(target_os = "linux")]
     return error_queue::is_from_network(error);
@@ -133,15 +135,15 @@ impl UdpSocket for TokioSocket {
     #[cfg(target_os = "linux")]
     fn unreachable(self: Arc<Self>) -> Unreachable {
         Box::pin(async move {
-            // Fails only when the runtime ends.
+            // Fails only when the runtime shuts down.
             while self.io.ready(Interest::ERROR).await.is_ok() {
                 match self.io.try_io(Interest::ERROR, || error_queue::read(&self.io)) {
                     Ok(Some(address)) => return address,
-                    // An error of another kind, or none any more.
+                    // The queued error was not a port-unreachable message, or the queue is empty.
                     Ok(None) => tokio::task::yield_now().await,
                     Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                     Err(error) => {
-                        tracing::debug!(%error, "the error queue of the socket cannot be read");
+                        tracing::debug!(%error, "cannot read the socket's error queue");
                         break;
                     }
                 }
@@ -162,7 +164,8 @@ impl UdpSocket for TokioSocket {
             let (mut meta, mut count) = ([RecvMeta::default(); BATCH_SIZE], 0);
             let outcome = self.io.try_io(Interest::READABLE, || {
                 count = self.state.recv((&self.io).into(), &mut buffers[..room], &mut meta[..room])?;
-                // Said here, tokio takes it for what was known before the call: a datagram that has come since counts.
+                // Returning `WouldBlock` here clears only the readiness that tokio saw before the call, so a
+                // datagram that has arrived since is not missed.
                 if TAKES_ALL && count < room { Err(io::ErrorKind::WouldBlock.into()) } else { Ok(()) }
             });
             match outcome {

@@ -1,4 +1,5 @@
-//! How long a datagram may be on its way, by what Linux knows of the route (`IP_MTU`, see `ip(7)`).
+//! Looks up the maximum datagram size for a destination in Linux's routing information (`IP_MTU`, see
+//! `ip(7)`).
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 
@@ -6,11 +7,12 @@ use nix::sys::socket::{getsockopt, sockopt};
 
 use crate::canonical::canonical;
 
-/// What IPv4 and UDP put before each datagram.
+/// The combined size of the IPv4 and UDP headers.
 const HEADERS_BYTES: usize = 28;
 
-/// The longest datagram that leaves this machine in one piece. Only for addresses of this machine and of private networks: beyond those a
-/// path takes 1,500 bytes, whatever its first hop does. IPv6 does not say it to programs without code of their own in C.
+/// Returns the largest datagram that can be sent to `towards` without fragmentation. Returns `None` for
+/// public addresses, because internet paths carry 1,500 bytes whatever the first hop supports. Also returns
+/// `None` for IPv6, whose MTU cannot be queried without custom C code.
 pub(super) fn datagram_bytes_max(towards: SocketAddr) -> Option<usize> {
     let towards = canonical(towards);
     let IpAddr::V4(ip) = towards.ip() else { return None };
@@ -18,7 +20,7 @@ pub(super) fn datagram_bytes_max(towards: SocketAddr) -> Option<usize> {
         return None;
     }
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
-    // Sends nothing: the system looks the route up.
+    // Connecting a UDP socket sends nothing, but makes the kernel look up the route.
     socket.connect(towards).ok()?;
     usize::try_from(getsockopt(&socket, sockopt::IpMtu).ok()?).ok()?.checked_sub(HEADERS_BYTES)
 }

@@ -1,4 +1,4 @@
-//! TCP by tokio.
+//! The TCP implementation on tokio's sockets.
 
 use std::io::{self, IoSlice};
 use std::net::{IpAddr, SocketAddr};
@@ -15,15 +15,15 @@ use tokio::runtime::{self, Handle};
 use crate::network::{ByteStream, Connecting, Tcp, TcpListener};
 use crate::proxy::{FindingProxy, Given, HttpProxy, Settings};
 
-/// How many connections wait for being accepted.
+/// The maximum number of connections waiting to be accepted.
 const BACKLOG: u32 = 1024;
-/// How much may wait inside the system that was not sent yet: what is more urgent comes after it. A few times what one write
-/// holds, so that a busy connection never runs dry.
+/// The limit on unsent data in the kernel (`TCP_NOTSENT_LOWAT`), since urgent frames queue behind that data.
+/// It is a few times the size of one write, so that a busy connection never stalls.
 #[cfg(target_os = "linux")]
 const UNSENT_BYTES_MAX: u32 = 256 * 1024;
 
-/// How long a connection rests before the system asks whether its peer is still there, how long it waits for an answer, and how often it
-/// asks. Seldom, since an answer costs a device on a battery more than it costs here.
+/// The TCP keep-alive settings: idle time before the first probe, interval between probes, and number of
+/// probes. Probes are rare because answering them is costly for battery-powered devices.
 const KEEP_ALIVE: (Duration, Duration, u32) = (Duration::from_secs(300), Duration::from_secs(30), 4);
 
 #[derive(Debug)]
@@ -32,7 +32,7 @@ pub(super) struct TokioTcp;
 impl Tcp for TokioTcp {
     fn listen(&self, listen: SocketAddr) -> io::Result<Box<dyn TcpListener>> {
         let socket = socket(listen)?;
-        // Else a node that starts again would wait for the connections of its former life.
+        // Otherwise a restarted node would have to wait until its previous connections have timed out.
         #[cfg(unix)]
         socket.set_reuseaddr(true)?;
         socket.bind(listen)?;
@@ -55,7 +55,7 @@ impl Tcp for TokioTcp {
     }
 }
 
-/// Looks the proxy up that the settings name for an address.
+/// Resolves the proxy that `settings` select for `address`, if any.
 pub(crate) fn find(
     settings: Result<Settings, String>,
     name: Option<&str>,
@@ -68,7 +68,7 @@ pub(crate) fn find(
         let sockets = match host {
             Host::Ip(ip) => vec![(ip, port).into()],
             Host::Name(name) => {
-                let wrong = |error| io::Error::other(format!("the name of the proxy {shown}: {error}"));
+                let wrong = |error| io::Error::other(format!("cannot resolve the proxy {shown}: {error}"));
                 lookup_host((name.as_str(), port)).await.map_err(wrong)?.collect()
             }
         };
@@ -97,17 +97,17 @@ impl TcpListener for TokioListener {
     }
 }
 
-/// A connection on which nothing waits for more to send, and which ends when its peer is gone without a word.
+/// Configures a connection so that it sends small writes without delay and detects a peer that has vanished.
 fn prepare(stream: TcpStream) -> Box<dyn ByteStream> {
     if let Err(error) = keep_alive(&stream) {
-        tracing::debug!(%error, "a peer that is gone may be missed late");
+        tracing::debug!(%error, "cannot enable TCP keep-alive; a dead peer may be detected late");
     }
     if let Err(error) = stream.set_nodelay(true) {
-        tracing::debug!(%error, "the system may hold short writes back");
+        tracing::debug!(%error, "cannot set TCP_NODELAY; small writes may be delayed");
     }
     #[cfg(target_os = "linux")]
     if let Err(error) = SockRef::from(&stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX) {
-        tracing::debug!(%error, "the system may keep much that was not sent");
+        tracing::debug!(%error, "cannot set TCP_NOTSENT_LOWAT; the kernel may buffer a lot of unsent data");
     }
     Box::new(Connection { home: Handle::current().id(), stream: Some(stream) })
 }
@@ -122,11 +122,11 @@ fn keep_alive(stream: &TcpStream) -> io::Result<()> {
     SockRef::from(stream).set_tcp_keepalive(&settings)
 }
 
-/// A connection that follows its user to another runtime: else each of its wake-ups would pass through the thread of the
-/// first, which is there for other things.
+/// A TCP connection that re-registers itself with the runtime that polls it. Otherwise every wake-up would
+/// pass through the original runtime's thread, which has other work.
 struct Connection {
     home: runtime::Id,
-    /// `None` after a move that failed.
+    /// The socket, or `None` if moving it to another runtime failed.
     stream: Option<TcpStream>,
 }
 

@@ -1,4 +1,4 @@
-//! What the real socket tells of dead peers, and that it costs the others nothing.
+//! Tests that the real socket reports closed ports without affecting traffic to other peers.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -11,7 +11,7 @@ use super::*;
 
 const SOON: Duration = Duration::from_secs(8);
 
-/// A port of this host that no process has any more.
+/// Returns a local address whose port is closed.
 fn dead(ip: &str) -> SocketAddr {
     let socket = std::net::UdpSocket::bind(format!("{ip}:0")).unwrap();
     socket.local_addr().unwrap()
@@ -23,7 +23,7 @@ fn bind(listen: &str) -> Arc<dyn UdpSocket> {
 
 async fn send(socket: &Arc<impl UdpSocket + ?Sized>, destination: SocketAddr, contents: &[u8]) {
     let transmit = Transmit { destination, mark: None, contents, segment_bytes: None, source: None };
-    // A socket that is new to the runtime is not known to be writable.
+    // tokio does not yet know that a newly registered socket is writable.
     while let Err(error) = socket.try_send(&transmit) {
         assert_eq!(error.kind(), io::ErrorKind::WouldBlock);
         timeout(SOON, socket.clone().writable()).await.unwrap().unwrap();
@@ -47,20 +47,20 @@ async fn a_dead_port_is_named_on_every_family() {
         send(&socket, gone, b"anybody there?").await;
         assert_eq!(timeout(SOON, socket.unreachable()).await, Ok(gone), "{listen}");
     }
-    // An IPv4 peer of a socket for both families is named as that socket names it.
+    // A dual-stack socket reports an IPv4 peer by its IPv4-mapped address.
     let (socket, gone) = (bind("[::]:0"), dead("127.0.0.1"));
     let mapped = SocketAddr::new("::ffff:127.0.0.1".parse().unwrap(), gone.port());
     send(&socket, mapped, b"anybody there?").await;
     assert_eq!(timeout(SOON, socket.unreachable()).await, Ok(mapped));
 }
 
-/// The error of one datagram fails the next call of the system, which may be for another peer.
+/// The error for one datagram fails the next system call, which may be for another peer.
 #[tokio::test]
 async fn errors_cost_the_other_peers_nothing() {
     let (socket, peer, gone) = (bind("127.0.0.1:0"), bind("127.0.0.1:0"), dead("127.0.0.1"));
     let (here, there) = (socket.local_addr().unwrap(), peer.local_addr().unwrap());
     for n in 0..200_u8 {
-        // On loopback the answer is there when the call returns.
+        // On loopback, the ICMP error has arrived by the time the call returns.
         send(&socket, gone, b"anybody there?").await;
         send(&socket, there, &[n]).await;
         assert_eq!(receive(&*peer).await, (here, vec![n]));
@@ -79,7 +79,7 @@ impl Wake for Count {
     }
 }
 
-/// The queue is emptied when nothing else happens, and then everything is quiet.
+/// Once the error queue is drained, the socket causes no more wake-ups.
 #[tokio::test]
 async fn no_error_keeps_the_socket_busy() {
     let (socket, gone) = (bind("127.0.0.1:0"), dead("127.0.0.1"));
@@ -107,10 +107,10 @@ async fn no_error_keeps_the_socket_busy() {
             poll();
         }
     }
-    assert!(woken <= 2, "woken {woken} times for nothing");
+    assert!(woken <= 2, "{woken} spurious wake-ups");
 }
 
-/// After an error tokio takes the socket for writable for ever. Waiting for room must wait all the same.
+/// After an error, tokio considers the socket permanently writable. Waiting for buffer space must still wait.
 #[tokio::test]
 async fn a_full_buffer_is_waited_for_after_an_error() {
     let (socket, gone) = (bind("127.0.0.1:0"), dead("127.0.0.1"));
@@ -124,7 +124,7 @@ async fn a_full_buffer_is_waited_for_after_an_error() {
     let socket = Arc::new(TokioSocket { io, state, is_full: AtomicBool::new(false) });
     send(&socket, gone, b"anybody there?").await;
     assert_eq!(timeout(SOON, socket.clone().unreachable()).await, Ok(gone));
-    // As when the system finds no room: tokio forgets that it was writable, but for the error.
+    // Simulate a full buffer: tokio clears the write readiness, but keeps the readiness caused by the error.
     let blocked = || Err::<(), _>(io::ErrorKind::WouldBlock.into());
     assert!(socket.io.try_io(Interest::WRITABLE, blocked).is_err());
     socket.is_full.store(true, Ordering::Relaxed);
@@ -134,8 +134,8 @@ async fn a_full_buffer_is_waited_for_after_an_error() {
     assert!(!socket.is_full.load(Ordering::Relaxed));
 }
 
-/// A call that takes fewer datagrams than it might is believed to have taken all. What comes just then, or behind an error, is not to
-/// wait for the next one.
+/// A short batch is taken to mean that the socket is drained. A datagram that arrives just then, or behind an
+/// error, must not be delayed until the next one.
 #[tokio::test]
 async fn no_datagram_waits_for_the_next() {
     const ROUNDS: u32 = 2_000;
@@ -145,7 +145,7 @@ async fn no_datagram_waits_for_the_next() {
     let sender = std::thread::spawn(move || {
         let peer = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
         for round in 0..ROUNDS {
-            // One to seven at a time, and the next once all of them were taken.
+            // Send one to seven datagrams per round, and start the next round once all were received.
             let count = round % 7 + 1;
             for _ in 0..count {
                 peer.send_to(&round.to_be_bytes(), to).unwrap();
@@ -163,7 +163,7 @@ async fn no_datagram_waits_for_the_next() {
             let mut received = [Received::default(); 4];
             let mut buffers = bytes.each_mut().map(|bytes| IoSliceMut::new(bytes));
             let receive = poll_fn(|cx| socket.poll_recv(cx, &mut buffers, &mut received));
-            left -= timeout(SOON, receive).await.expect("it is there").unwrap();
+            left -= timeout(SOON, receive).await.expect("the datagram arrives in time").unwrap();
         }
         taken.send(()).unwrap();
     }

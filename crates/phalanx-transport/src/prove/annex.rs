@@ -1,5 +1,6 @@
-//! The proof that a connection belongs to a link: each end shows a tag that only the two ends of that link can make, and only
-//! for this very TLS session. Who the peer is, and in which role, the link has proved.
+//! Authenticates a bulk connection as belonging to a link. Each end sends a tag that only the two ends of
+//! that link can compute, and that is valid only for this TLS session. The link has already established the
+//! peer's identity and role.
 
 use ring::hmac;
 
@@ -7,24 +8,24 @@ use super::channel::{BytesChannel, Channel as _, ChannelError};
 use crate::handshake::{EXPORTER_BYTES, End};
 use crate::network::ByteStream;
 
-/// Length of a name: no attacker guesses one.
+/// The length of a bulk connection's name, long enough to be unguessable.
 const NAME_BYTES: usize = 16;
-/// Length of a key.
+/// The length of the HMAC key that authenticates a bulk connection.
 pub(crate) const KEY_BYTES: usize = 32;
-/// The label under which QUIC's exporter gives a key for a name.
+/// The label with which the QUIC exporter derives the key for a name.
 pub(crate) const KEY_LABEL: &[u8] = b"EXPORTER-phalanx/1-annex";
 
-/// What the link and its annex call each other by, once.
+/// The random, single-use name that matches a bulk connection to its link.
 pub(crate) type Name = [u8; NAME_BYTES];
 
-/// Why a connection is no annex.
+/// The reason why a bulk connection failed to authenticate.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum AnnexError {
-    #[error("no link here waits for it")]
+    #[error("no link is waiting for this connection")]
     Unknown,
-    #[error("its other end is not that of the link")]
+    #[error("the other end is not the link's peer")]
     WrongTag,
-    #[error("the messages do not have the right form")]
+    #[error("malformed authentication message")]
     Malformed,
     #[error("the connection was lost: {0}")]
     Lost(String),
@@ -39,7 +40,7 @@ impl From<ChannelError> for AnnexError {
     }
 }
 
-/// What an end signs: which end it is, and the TLS session.
+/// Returns the bytes that `end` authenticates with its tag: the direction and the TLS exporter.
 fn signed(end: End, exporter: &[u8; EXPORTER_BYTES]) -> Vec<u8> {
     let end = match end {
         End::Dialler => b'd',
@@ -52,7 +53,8 @@ fn key(key: &[u8; KEY_BYTES]) -> hmac::Key {
     hmac::Key::new(hmac::HMAC_SHA256, key)
 }
 
-/// The end that has dialled: shows its tag, and checks the other one's.
+/// Authenticates the dialling end of a bulk connection: sends the name and its tag, then verifies the
+/// acceptor's tag.
 pub(crate) async fn show(
     io: &mut dyn ByteStream,
     name: &Name,
@@ -63,11 +65,12 @@ pub(crate) async fn show(
     let tag = hmac::sign(&key, &signed(End::Dialler, exporter));
     channel.send(&[name, tag.as_ref()].concat()).await?;
     let answer = channel.receive().await?;
-    // In constant time.
+    // The comparison takes constant time.
     hmac::verify(&key, &signed(End::Acceptor, exporter), &answer).map_err(|_| AnnexError::WrongTag)
 }
 
-/// The end that listens: `find` gives the key of a name, and the link that is called so.
+/// Authenticates the accepting end of a bulk connection and returns its link. `find` looks up the key and the
+/// link for a name.
 pub(crate) async fn expect<Link>(
     io: &mut dyn ByteStream,
     find: impl FnOnce(&Name) -> Option<([u8; KEY_BYTES], Link)>,
@@ -91,7 +94,7 @@ mod tests {
 
     const NAME: Name = [7; NAME_BYTES];
 
-    /// What both ends say, with a key and an exporter each.
+    /// Runs both ends, each with its own key and exporter, and returns their results.
     async fn meet(
         (dialler, acceptor): ([u8; KEY_BYTES], [u8; KEY_BYTES]),
         (there, here): ([u8; EXPORTER_BYTES], [u8; EXPORTER_BYTES]),
@@ -109,10 +112,10 @@ mod tests {
         let (key, other, session, another) = ([1; 32], [2; 32], [3; 32], [4; 32]);
         assert_eq!(meet((key, key), (session, session), NAME).await, (Ok(()), Ok("the link")));
         let (told, refused) = meet((other, key), (session, session), NAME).await;
-        assert_eq!(refused, Err(AnnexError::WrongTag), "another node of the cluster, say");
-        assert!(matches!(told, Err(AnnexError::Lost(_))), "it hears nothing: {told:?}");
+        assert_eq!(refused, Err(AnnexError::WrongTag), "a third party has a different key");
+        assert!(matches!(told, Err(AnnexError::Lost(_))), "the dialler gets no answer: {told:?}");
         let (_, refused) = meet((key, key), (session, another), NAME).await;
-        assert_eq!(refused, Err(AnnexError::WrongTag), "somebody sits in the middle");
+        assert_eq!(refused, Err(AnnexError::WrongTag), "a man in the middle has a different session");
         let (_, refused) = meet((key, key), (session, session), [8; NAME_BYTES]).await;
         assert_eq!(refused, Err(AnnexError::Unknown));
     }
@@ -123,7 +126,7 @@ mod tests {
         let answer = async move {
             let mut channel = BytesChannel(&mut b);
             let message = channel.receive().await.ok().unwrap();
-            // Its own tag, sent back.
+            // Send the dialler's own tag back.
             channel.send(&message[NAME_BYTES..]).await.ok().unwrap();
         };
         let (told, ()) = tokio::join!(show(&mut a, &NAME, &[1; 32], &[3; 32]), answer);

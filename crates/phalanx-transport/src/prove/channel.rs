@@ -1,4 +1,5 @@
-//! What carries the messages of a handshake: a stream of QUIC, or the bytes of TLS before the link's own frames.
+//! The channels that carry handshake messages: a QUIC stream, or the start of a TLS stream before the link's
+//! frames.
 
 use std::io;
 use std::time::Duration;
@@ -13,27 +14,27 @@ use crate::handshake::{End, MESSAGE_BYTES_MAX};
 use crate::mux::wire::{CLOSE, CLOSE_BYTES_MAX, Content, HEADER_BYTES, Header, PROOF, Transmit};
 use crate::network::ByteStream;
 
-/// How long the close may take that says why a stream has ended: its packet may come after that of the stream's end, or be lost
-/// once.
+/// How long to wait for the close that explains why the handshake stream ended. Its packet may arrive after
+/// the end of the stream, or be lost once.
 const CLOSE_TIME: Duration = Duration::from_secs(1);
 
-/// Why no message can be sent or received.
+/// The reason why a handshake message could not be sent or received.
 pub(super) enum ChannelError {
-    /// The peer does not keep to the form.
+    /// The peer violated the message framing.
     Broken,
-    /// The connection is lost; where the peer has closed it with a code, that.
+    /// The connection was lost. If the peer closed it, `peer_close` holds the code and detail bytes.
     Lost { error: DialError, told: Option<(u64, Vec<u8>)> },
 }
 
-/// Messages in both directions, each whole.
+/// A bidirectional channel of complete handshake messages.
 pub(super) trait Channel: Send {
     fn send(&mut self, message: &[u8]) -> impl Future<Output = Result<(), ChannelError>> + Send;
 
-    /// The length of the next message is checked before there is room made for it.
+    /// Receives the next message. Its length is checked before memory is allocated.
     fn receive(&mut self) -> impl Future<Output = Result<Vec<u8>, ChannelError>> + Send;
 }
 
-/// The first stream of a connection, which the dialler opens.
+/// A handshake channel on the first stream of a QUIC connection, which the dialler opens.
 pub(super) struct QuicChannel<'a> {
     end: End,
     connection: &'a Connection,
@@ -57,8 +58,8 @@ impl<'a> QuicChannel<'a> {
     }
 }
 
-/// The peer has ended the stream before its time. That says nothing: a node that refuses a peer says why by the code with which it closes
-/// the connection.
+/// Waits for the connection's close code after the peer has ended the handshake stream early. A node that
+/// refuses a peer reports the reason in that code.
 async fn ended(connection: &Connection) -> ChannelError {
     match timeout(CLOSE_TIME, connection.closed()).await {
         Ok(error) => error.into(),
@@ -117,11 +118,12 @@ impl From<ConnectionError> for ChannelError {
     }
 }
 
-/// The first bytes of a connection: frames of the link's own form, of a kind that comes here only, or a close.
+/// A handshake channel at the start of a byte stream. It uses the multiplexer's framing, and accepts only
+/// handshake and close frames.
 pub(super) struct BytesChannel<'a>(pub(super) &'a mut dyn ByteStream);
 
 impl BytesChannel<'_> {
-    /// Tells the peer why there will be no link.
+    /// Sends a close frame with the reason for the failure, and shuts down the write side.
     pub(super) async fn close(&mut self, code: u32, detail: &[u8]) -> io::Result<()> {
         let close = Transmit::close(code, detail);
         self.0.write_all(close.head()).await?;
@@ -131,7 +133,7 @@ impl BytesChannel<'_> {
         self.0.shutdown().await
     }
 
-    /// Waits until the peer has closed the connection; what it still sends is not looked at.
+    /// Waits until the peer has closed the connection, discarding any data that it sends.
     pub(super) async fn closed(&mut self) {
         let mut ignored = [0; 512];
         while self.0.read(&mut ignored).await.is_ok_and(|bytes| bytes > 0) {}

@@ -1,4 +1,5 @@
-//! Runs the handshake's state machine over a connection: moves bytes, keeps the time, closes what failed.
+//! The I/O driver of the handshake state machine. It sends and receives messages, enforces the timeout, and
+//! closes connections that fail.
 
 pub(crate) mod annex;
 mod channel;
@@ -34,12 +35,12 @@ use crate::trust::{Credential, LocalNode};
 use channel::{Channel, ChannelError, QuicChannel};
 pub(crate) use proved::Proved;
 
-/// What every handshake of an endpoint needs.
+/// Runs the handshakes of an endpoint and holds the state that they share.
 pub(crate) struct Prover {
     pub(crate) local: LocalNode,
-    /// The boot that this start follows, once that is known.
+    /// The generation of this node's previous boot, once it is known.
     pub(crate) previous: OnceLock<Generation>,
-    /// Which versions this node says that it speaks.
+    /// The wire versions that this node advertises.
     pub(crate) wire: WireRange,
     pub(crate) credential: Credential,
     pub(crate) proved: Proved,
@@ -48,18 +49,18 @@ pub(crate) struct Prover {
     pub(crate) handshake_timeout: Duration,
     pub(crate) endpoint_closed: Arc<OnceLock<CloseReason>>,
     pub(crate) evidence: Arc<Evidence>,
-    /// `None` where the network has no TCP.
+    /// The connector for bulk connections, or `None` if the network has no TCP.
     pub(crate) annexes: Option<Arc<Annexes>>,
-    /// `None` until there is a socket.
+    /// The QUIC settings for paths with a large MTU, or `None` until the socket is bound.
     pub(crate) long_datagrams: Option<LongDatagrams>,
 }
 
-/// How a handshake ended without a link.
+/// The reason why a handshake produced no link.
 #[derive(Debug)]
 pub(crate) enum ProofError {
-    /// This end found that it cannot be.
+    /// This end detected the failure.
     Here(HandshakeError),
-    /// The peer found that it cannot be, and said so.
+    /// The peer detected the failure and reported it.
     There(HandshakeError),
     /// The connection was lost.
     Lost(DialError),
@@ -75,14 +76,14 @@ impl From<ProofError> for DialError {
 }
 
 impl Prover {
-    /// Proves a connection that this node dialled, by one secret.
+    /// Authenticates an outgoing QUIC connection with the single secret in `credential`.
     pub(crate) async fn dialled(&self, connection: Connection, by: &Credential) -> Result<Link, ProofError> {
         let deadline = Instant::now() + self.handshake_timeout;
         let (handshake, outcome) = self.run(End::Dialler, by, &connection, deadline).await;
         self.conclude(End::Dialler, connection, Told::of(&handshake), outcome)
     }
 
-    /// Takes a connection that came in as far as a link; `None`, and a line in the log, when that cannot be.
+    /// Accepts and authenticates an incoming QUIC connection. Logs the reason and returns `None` on failure.
     pub(crate) async fn incoming(self: Arc<Self>, incoming: Incoming) -> Option<Link> {
         let deadline = Instant::now() + self.handshake_timeout;
         let remote = canonical(incoming.remote_address());
@@ -94,21 +95,22 @@ impl Prover {
         .ok()?;
         let connection = match timeout_at(deadline, connecting).await {
             Ok(Ok(connection)) => connection,
-            // Not even TLS: a scanner, or packets with a forged source. Too cheap to make for more than this.
+            // TLS did not complete, so this is probably a scanner or a forged source address. Such failures
+            // are too easy to cause to be logged above debug level.
             Ok(Err(error)) => {
                 let error = link_lost(&error);
-                tracing::debug!(%remote, %error, "an incoming connection came to nothing");
+                tracing::debug!(%remote, %error, "an incoming QUIC connection failed during TLS setup");
                 return None;
             }
             Err(_elapsed) => {
-                tracing::debug!(%remote, "an incoming connection did not get to TLS in time");
+                tracing::debug!(%remote, "an incoming QUIC connection timed out during TLS setup");
                 return None;
             }
         };
         let (handshake, outcome) = self.run(End::Acceptor, &self.credential, &connection, deadline).await;
         let told = matches!(outcome, Err(ProofError::Here(HandshakeError::Refused(_))));
         if told {
-            // The dialler has a verdict to read; closing now might take it away.
+            // Closing now could discard the verdict before the dialler has read it.
             let _ = timeout_at(deadline, connection.closed()).await;
         }
         match self.conclude(End::Acceptor, connection, Told::of(&handshake), outcome) {
@@ -120,17 +122,17 @@ impl Prover {
         }
     }
 
-    /// What this node says of itself to a peer at that address.
+    /// Returns the introduction to send to a peer at `remote`.
     fn introduction(&self, remote: SocketAddr) -> Introduction {
         if self.wire != WireRange::SUPPORTED {
-            // It acts as an earlier version, which says nothing.
+            // This node imitates an older version, which sends no introduction.
             return Introduction::default();
         }
         let (previous, seen_at) = (self.previous.get().copied(), Some(canonical(remote)));
         Introduction { previous, seen_at, knows_passports: true }
     }
 
-    /// Makes a link of a handshake that is done, and closes the connection of one that failed.
+    /// Creates the link for a successful handshake, or closes the connection after a failed one.
     fn conclude(
         &self,
         end: End,
@@ -158,11 +160,12 @@ impl Prover {
         }
     }
 
-    /// The one line that is logged for each refusal. It holds what was said in the clear, and nothing secret.
+    /// Logs one line for a failed incoming handshake, and reports a refusal to the admission hook. The line
+    /// contains only what the peer openly claimed, and no secrets.
     fn refused(&self, remote: SocketAddr, claimed: Option<&Boot>, error: &ProofError) {
         let claimed = claimed.map_or_else(|| "unknown".to_owned(), ToString::to_string);
         match error {
-            // A list of all nodes names this one too: a node that finds itself in it is no event.
+            // A node that is given the list of all nodes will dial itself, so this is not worth a warning.
             ProofError::Here(error @ (HandshakeError::Myself | HandshakeError::Refused(Refusal::Myself))) => {
                 tracing::info!(%remote, "this node has dialled itself");
                 self.admit.refused(remote, error);
@@ -198,7 +201,8 @@ impl Prover {
         if let Err(error) = &outcome
             && !matches!(error, ProofError::Here(HandshakeError::Refused(_)))
         {
-            // Before the stream ends, which is when the channel is dropped: a peer that reads its end first does not know why.
+            // Close before dropping the channel ends the stream. A peer that saw the end of the stream first
+            // would not know the reason.
             refuse(connection, error);
         }
         (handshake, outcome)
@@ -222,7 +226,7 @@ impl Prover {
         };
         let mut handshake = Handshake::with_hello(end, hello, by, exported);
         if exporter.is_none() {
-            // Only without a finished TLS session, which a connection that comes here has.
+            // The exporter is only missing if TLS has not finished, which cannot be the case here.
             return (handshake, Err(ProofError::Here(HandshakeError::WrongSecret)));
         }
         let outcome = match timeout_at(deadline, self.exchange(channel, &mut handshake)).await {
@@ -264,7 +268,7 @@ impl Prover {
     }
 }
 
-/// Closes the connection with the code that tells the peer why, where this end has found that there is no link.
+/// If this end detected the failure, closes the connection with the code that reports it to the peer.
 fn refuse(connection: &Connection, error: &ProofError) {
     if let ProofError::Here(error) = error {
         let (code, detail) = error.encode();
@@ -272,7 +276,7 @@ fn refuse(connection: &Connection, error: &ProofError) {
     }
 }
 
-/// Sends what the handshake has to send.
+/// Sends all pending messages of `handshake`.
 async fn send_all(channel: &mut impl Channel, handshake: &mut Handshake) -> Result<(), ProofError> {
     while let Some(message) = handshake.poll_transmit() {
         channel.send(&message).await.map_err(|error| failed(error, handshake))?;
@@ -280,7 +284,7 @@ async fn send_all(channel: &mut impl Channel, handshake: &mut Handshake) -> Resu
     Ok(())
 }
 
-/// Why the handshake is over; perhaps by a close that says it.
+/// Converts a channel error into an authentication error, decoding the peer's close code if there is one.
 fn failed(error: ChannelError, handshake: &Handshake) -> ProofError {
     match error {
         ChannelError::Broken => {

@@ -1,4 +1,4 @@
-//! The links of an endpoint that two secrets may have proved, so that those of a former one can be closed.
+//! Tracks an endpoint's links, so that those authenticated with a retired secret can be found and closed.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -6,17 +6,17 @@ use crate::close::CloseReason;
 use crate::link::{Link, WeakLink};
 use crate::trust::Credential;
 
-/// How many links are kept before those that are gone are looked for.
+/// The minimum number of entries at which the list is swept for dropped links.
 const LOOK_MIN: usize = 64;
 
-/// The links of an endpoint. It keeps none of them alive.
+/// Weak references to all authenticated links of an endpoint.
 #[derive(Default)]
 pub(crate) struct Proved(Mutex<Links>);
 
 #[derive(Default)]
 struct Links {
     all: Vec<WeakLink>,
-    /// How many there may be before those that are gone are left out.
+    /// The number of entries at which dropped links are next removed.
     look_at: usize,
 }
 
@@ -25,7 +25,7 @@ impl Proved {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Remembers a new link. One whose secret has ceased to count during the handshake ends at once.
+    /// Registers a new link. Closes it immediately if its secret was retired during the handshake.
     pub(crate) fn add(&self, credential: &Credential, link: &Link) {
         {
             let mut links = self.links();
@@ -35,13 +35,13 @@ impl Proved {
             }
             links.all.push(link.downgrade());
         }
-        // After it is there: a change from now on finds it.
+        // Check after registering, so that a concurrent rotation is either seen here or finds the link.
         if is_former(credential, link) {
             link.close(CloseReason::NotProven);
         }
     }
 
-    /// Those that stand and were proved by a secret that does not count any more, the oldest first.
+    /// Returns the open links that were authenticated with a retired secret, oldest first.
     pub(crate) fn former(&self, credential: &Credential) -> Vec<Link> {
         let links: Vec<_> = self.links().all.iter().filter_map(WeakLink::upgrade).collect();
         links.into_iter().filter(|link| !link.is_closed() && is_former(credential, link)).collect()

@@ -15,11 +15,11 @@ use crate::network::ByteStream;
 use crate::tcp::{Purpose, Secured, TcpLinks, TcpSide};
 use crate::trust::Credential;
 
-/// How long a peer that is refused may take to hear why.
+/// How long a refused peer is given to read the reason and close the connection.
 const REFUSAL_TIME: Duration = Duration::from_millis(500);
 
 impl Prover {
-    /// Proves a connection that this node dialled, by one secret.
+    /// Authenticates an outgoing TCP connection with the single secret in `credential`.
     pub(crate) async fn dialled_tcp(
         &self,
         secured: Secured,
@@ -30,7 +30,8 @@ impl Prover {
         self.prove_tcp(End::Dialler, by, secured, links, deadline).await
     }
 
-    /// Takes a connection that came in as far as a link; `None`, and a line in the log, when that cannot be.
+    /// Sets up TLS on an incoming TCP connection and authenticates it. Returns `None` for a bulk connection,
+    /// and on failure, which is logged.
     pub(crate) async fn incoming_tcp(
         self: Arc<Self>,
         tcp: Arc<TcpSide>,
@@ -48,13 +49,13 @@ impl Prover {
                 }
                 None
             }
-            // A scanner, most likely. Too cheap to make for more than this.
+            // Probably a scanner. Such failures are too easy to cause to be logged above debug level.
             Ok(Err(error)) => {
-                tracing::debug!(%remote, %error, "an incoming TCP connection came to nothing");
+                tracing::debug!(%remote, %error, "an incoming TCP connection failed during TLS or WebSocket setup");
                 None
             }
             Err(_elapsed) => {
-                tracing::debug!(%remote, "an incoming TCP connection did not get to TLS in time");
+                tracing::debug!(%remote, "an incoming TCP connection timed out during TLS or WebSocket setup");
                 None
             }
         }
@@ -77,7 +78,7 @@ impl Prover {
                     Peer { boot, role, remote: Some(route.remote), dialled: end == End::Dialler, wire };
                 let carrier = links.begin(io, end, route, (self.local.role, role));
                 if let Some(reason) = self.endpoint_closed.get() {
-                    // The task that closed the endpoint did not see this one yet, or is about to.
+                    // The endpoint is closing, and the closing task may have missed this link.
                     carrier.close(reason.clone());
                     return Err(ProofError::Lost(DialError::Closed));
                 }
@@ -88,7 +89,7 @@ impl Prover {
             Err(error) => {
                 match &error {
                     ProofError::Here(HandshakeError::Refused(_)) if end == End::Acceptor => {
-                        // The dialler has a verdict to read; closing now might take it away.
+                        // Closing now could discard the verdict before the dialler has read it.
                         let _ = timeout_at(deadline, channel.closed()).await;
                     }
                     ProofError::Here(error) => {

@@ -1,4 +1,4 @@
-//! `CONNECT` (RFC 9110, section 9.3.6): a proxy is asked for a way to a host and a port.
+//! The HTTP `CONNECT` method (RFC 9110, section 9.3.6), which asks a proxy for a tunnel to a host and port.
 
 use std::io;
 use std::time::Duration;
@@ -10,28 +10,28 @@ use zeroize::Zeroizing;
 use super::HttpProxy;
 use crate::http_head::{HEADERS_MAX, read_head};
 
-/// How long a proxy may take: it looks the name up, asks who the user is, and connects. Less than a dial has, so that the
-/// error names the proxy.
+/// How long a proxy may take to resolve the name, authenticate the user and connect. This is below the dial
+/// timeout, so that the resulting error names the proxy.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(4);
 
-/// The longest reason of a proxy's that is quoted.
+/// The maximum number of characters of a proxy's reason phrase that are quoted in an error.
 const REASON_CHARS_MAX: usize = 80;
 
-/// Why a proxy gives no way.
+/// The reason why a proxy did not open a tunnel.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ProxyError {
-    #[error("the proxy {0} wants a user: write http://USER:PASSWORD@HOST:PORT into HTTPS_PROXY")]
+    #[error("the proxy {0} requires authentication; set HTTPS_PROXY to http://USER:PASSWORD@HOST:PORT")]
     NoUser(String),
-    #[error("the proxy {0} refuses user and password of HTTPS_PROXY")]
+    #[error("the proxy {0} rejected the user name and password in HTTPS_PROXY")]
     WrongUser(String),
     #[error(
-        "the proxy {proxy} does not let through to {target} (403 {reason}): most allow port 443 only; let the node listen \
-         there, or ask who runs the proxy"
+        "the proxy {proxy} forbids connections to {target} (403 {reason}); most proxies allow only port \
+         443, so make the node listen on that port, or ask the proxy's administrator"
     )]
     Forbidden { proxy: String, target: String, reason: String },
-    #[error("the proxy {proxy} gives no way to {target}: it answers {status} {reason}")]
+    #[error("the proxy {proxy} did not open a tunnel to {target}: it answered {status} {reason}")]
     Refused { proxy: String, target: String, status: u16, reason: String },
-    #[error("the proxy {0} answers with what is no HTTP, or without an end: is HTTPS_PROXY right?")]
+    #[error("the response of the proxy {0} is not valid HTTP or is too long; check HTTPS_PROXY")]
     Garbled(String),
     #[error("the proxy {proxy} has not answered within {seconds} s", seconds = ANSWER_TIME_MAX.as_secs())]
     Silent { proxy: String },
@@ -43,7 +43,8 @@ pub(crate) enum ProxyError {
     },
 }
 
-/// Asks for the way to `target`, a host with its port. What comes after the answer is the other end's, and nothing of it is read.
+/// Opens a tunnel to `target`, given as `host:port`. Reads nothing beyond the proxy's response, since later
+/// bytes come from the target.
 pub(crate) async fn open(
     io: &mut (impl AsyncRead + AsyncWrite + Unpin),
     proxy: &HttpProxy,
@@ -87,12 +88,13 @@ async fn ask(
 mod tests {
     use super::*;
 
-    /// Asks one that answers so, and gives what it was asked too.
+    /// Opens a tunnel through a fake proxy that replies with `answer`. Returns the outcome and the request
+    /// that the proxy received.
     async fn ask_one(proxy: &HttpProxy, answer: &[u8]) -> (Result<(), String>, String) {
         let (mut near, mut far) = tokio::io::duplex(64 * 1024);
         let asked = async {
             let head = read_head(&mut far).await.unwrap().unwrap();
-            // One that has heard enough reads no more.
+            // The client may stop reading before the end of the response.
             let _ = far.write_all(answer).await;
             (String::from_utf8(head).unwrap(), far)
         };
@@ -109,13 +111,13 @@ mod tests {
             (
                 &proxy,
                 b"HTTP/1.1 407 Auth\r\nProxy-Authenticate: Basic\r\n\r\n<html>".as_slice(),
-                "wants a user",
+                "requires authentication",
             ),
-            (&known, b"HTTP/1.1 407 Auth\r\n\r\n", "refuses user and password"),
+            (&known, b"HTTP/1.1 407 Auth\r\n\r\n", "rejected the user name and password"),
             (&proxy, b"HTTP/1.1 403 Forbidden\r\n\r\n", "control.test:443 (403 Forbidden)"),
-            (&proxy, b"HTTP/1.1 502 Bad Gateway\r\n\r\n", "it answers 502 Bad Gateway"),
-            (&proxy, b"SSH-2.0-x\r\n\r\n", "no HTTP"),
-            (&proxy, &endless, "without an end"),
+            (&proxy, b"HTTP/1.1 502 Bad Gateway\r\n\r\n", "it answered 502 Bad Gateway"),
+            (&proxy, b"SSH-2.0-x\r\n\r\n", "not valid HTTP"),
+            (&proxy, &endless, "too long"),
             (&proxy, b"HTTP/1.1 200 OK\r\n", "has not answered within 4 s"),
             (&proxy, b"", "has not answered within 4 s"),
         ] {
@@ -126,7 +128,7 @@ mod tests {
         let (outcome, head) =
             ask_one(&known, b"HTTP/1.0 200 Connection established\r\nVia: x\r\n\r\nmore").await;
         assert_eq!(outcome, Ok(()));
-        // The pair of RFC 7617, section 2.
+        // The example credentials from RFC 7617, section 2.
         let line = "\r\nProxy-Authorization: Basic QWxhZGRpbjpvcGVuIHNlc2FtZQ==\r\n";
         assert!(
             head.starts_with("CONNECT control.test:443 HTTP/1.1\r\nHost: control.test:443\r\n"),

@@ -1,5 +1,5 @@
-//! HTTP proxies, through which alone some networks let anything out: `settings` says which addresses go through one, `connect`
-//! asks it for the way.
+//! HTTP proxies, which are the only way out of some networks. `settings` decides which addresses use a proxy,
+//! and `connect` opens the tunnel.
 
 mod connect;
 mod settings;
@@ -16,26 +16,27 @@ use zeroize::Zeroizing;
 pub(crate) use connect::open;
 pub(crate) use settings::{Given, Settings};
 
-/// An HTTP proxy on the way to a peer.
+/// An HTTP proxy through which a peer is reached.
 #[derive(Clone)]
 pub struct HttpProxy {
     name: String,
     sockets: Vec<SocketAddr>,
-    /// What is sent to prove a user, ready for its line.
+    /// The base64-encoded credentials for the `Proxy-Authorization` header.
     authorization: Option<Zeroizing<String>>,
 }
 
-/// Ready with the proxy on the way to a peer, see [`Tcp::web_proxy`](crate::Tcp::web_proxy).
+/// The future returned by [`Tcp::web_proxy`](crate::Tcp::web_proxy), which resolves to the proxy for a peer.
 pub type FindingProxy = Pin<Box<dyn Future<Output = io::Result<Option<HttpProxy>>> + Send>>;
 
 impl HttpProxy {
-    /// A proxy at these sockets, which are tried in turn. Errors call it by `name`.
+    /// Creates a proxy whose addresses `sockets` are tried in order. `name` identifies the proxy in error
+    /// messages.
     #[must_use]
     pub fn new(name: impl Into<String>, sockets: Vec<SocketAddr>) -> Self {
         Self { name: name.into(), sockets, authorization: None }
     }
 
-    /// Shows it a user and a password.
+    /// Sets the user name and password for basic authentication with the proxy.
     #[must_use]
     pub fn with_user(self, user: &str, password: &str) -> Self {
         let pair = Zeroizing::new(format!("{user}:{password}"));
@@ -48,7 +49,7 @@ impl HttpProxy {
 }
 
 impl fmt::Debug for HttpProxy {
-    /// Without user and password.
+    /// Formats the proxy without its credentials.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("HttpProxy").field("name", &self.name).finish_non_exhaustive()
     }

@@ -1,51 +1,51 @@
-//! What the environment says of proxies, as `curl` and browsers read it. No I/O.
+//! Parses the proxy environment variables the way `curl` and browsers do. No I/O.
 
 use std::net::{IpAddr, SocketAddr};
 
 use phalanx_base::Host;
 use zeroize::Zeroizing;
 
-/// The port of a proxy that is given without one.
+/// The default port of a proxy whose URL has none.
 const PORT: u16 = 80;
 
-/// Which proxy there is, and for whom it is not.
+/// The configured proxy and the destinations that bypass it.
 #[derive(Default)]
 pub(crate) struct Settings {
     proxy: Option<Given>,
     exceptions: Vec<Exception>,
 }
 
-/// A proxy as it was given.
+/// A parsed proxy URL.
 #[derive(Clone)]
 pub(crate) struct Given {
     pub(crate) host: Host,
     pub(crate) port: u16,
-    /// User and password.
+    /// The user name and password for the proxy.
     pub(crate) user: Option<(String, Zeroizing<String>)>,
 }
 
-/// What is reached directly.
+/// An entry of `NO_PROXY`: a destination that is reached without the proxy.
 #[derive(Debug, PartialEq, Eq)]
 struct Exception {
     what: Exempt,
-    /// `None`: every port.
+    /// The port that the entry is limited to, or `None` for all ports.
     port: Option<u16>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
 enum Exempt {
     All,
-    /// A name, and all below it.
+    /// A domain and all its subdomains.
     Domain(String),
-    /// The addresses that begin with as many bits of this one.
+    /// An IP network, given as an address and a prefix length.
     Network(IpAddr, u8),
 }
 
 impl Settings {
-    /// Reads `HTTPS_PROXY` and `NO_PROXY`; names in small letters count more.
+    /// Reads `HTTPS_PROXY` and `NO_PROXY`. The lower-case variants take precedence.
     ///
     /// # Errors
-    /// What is wrong with the proxy, without its password.
+    /// Returns a message if the proxy URL is invalid. The message never contains the password.
     pub(crate) fn read(variable: impl Fn(&str) -> Option<String>) -> Result<Self, String> {
         let given = |small: &str| {
             let said = variable(small).or_else(|| variable(&small.to_ascii_uppercase()));
@@ -57,7 +57,8 @@ impl Settings {
         Ok(Self { proxy: Some(Given::read(&proxy)?), exceptions })
     }
 
-    /// The proxy on the way to a host, which may have a name. This machine is always reached directly.
+    /// Returns the proxy to use for `address`, whose host name is `name` if known. The local machine is
+    /// always reached directly.
     pub(crate) fn proxy_for(&self, name: Option<&str>, address: SocketAddr) -> Option<&Given> {
         let is_here = match name {
             Some(name) => name == "localhost" || name.ends_with(".localhost"),
@@ -69,13 +70,15 @@ impl Settings {
 }
 
 impl Given {
-    /// Reads `[http://][USER[:PASSWORD]@]HOST[:PORT][/]`.
+    /// Parses `[http://][USER[:PASSWORD]@]HOST[:PORT][/]`.
     fn read(text: &str) -> Result<Self, String> {
         let rest = match text.split_once("://") {
             None => text,
             Some((scheme, rest)) if scheme.eq_ignore_ascii_case("http") => rest,
             Some((scheme, _)) => {
-                return Err(format!("HTTPS_PROXY names a proxy by {scheme}: give one by http://HOST:PORT"));
+                return Err(format!(
+                    "HTTPS_PROXY uses the unsupported scheme {scheme}; use http://HOST:PORT"
+                ));
             }
         };
         let rest = rest.split_once('/').map_or(rest, |(authority, _)| authority);
@@ -91,12 +94,12 @@ impl Given {
             None => (place, Some(PORT)),
             Some((rest, port)) => (&place[..after_host + rest.len()], port.parse().ok()),
         };
-        let wrong = || "HTTPS_PROXY has no host and port: write http://HOST:PORT".to_owned();
+        let wrong = || "HTTPS_PROXY has an invalid host or port; use http://HOST:PORT".to_owned();
         Ok(Self { host: host.parse().map_err(|_| wrong())?, port: port.ok_or_else(wrong)?, user })
     }
 }
 
-/// What a text says in which `%20` stands for a space, and so on.
+/// Decodes percent-encoding, such as `%20` for a space.
 fn decoded(text: &str) -> String {
     let (mut bytes, mut rest) = (Vec::with_capacity(text.len()), text.as_bytes());
     while let Some((first, others)) = rest.split_first() {
@@ -110,7 +113,7 @@ fn decoded(text: &str) -> String {
 }
 
 impl Exception {
-    /// Reads a name, an IP address or a network, with a port or without. What is none of them exempts nothing.
+    /// Parses a host name, IP address or network, with an optional port. Returns `None` for anything else.
     fn read(text: &str) -> Option<Self> {
         if text == "*" {
             return Some(Self { what: Exempt::All, port: None });
@@ -140,7 +143,7 @@ impl Exception {
     }
 }
 
-/// Reads `10.0.0.1` and `10.0.0.0/8`.
+/// Parses an IP address or a network, such as `10.0.0.1` or `10.0.0.0/8`.
 fn network(text: &str) -> Option<Exempt> {
     let (ip, bits) = text.split_once('/').map_or((text, None), |(ip, bits)| (ip, Some(bits)));
     let ip: IpAddr = ip.parse().ok()?;
@@ -149,7 +152,7 @@ fn network(text: &str) -> Option<Exempt> {
     Some(Exempt::Network(ip, bits))
 }
 
-/// Whether two addresses of one family begin with the same bits.
+/// Returns whether two addresses are of the same family and share their first `bits` bits.
 fn shares(one: IpAddr, other: IpAddr, bits: u8) -> bool {
     let differing = match (one, other) {
         (IpAddr::V4(one), IpAddr::V4(other)) => (u32::from(one) ^ u32::from(other)).leading_zeros(),

@@ -1,4 +1,4 @@
-//! Dials in networks that let nothing out but what goes through their proxy: Squid, and small ones of the test's own.
+//! Tests of dialling from networks whose only way out is a proxy, using Squid and small fake proxies.
 
 use std::fs;
 use std::future::pending;
@@ -26,22 +26,22 @@ use crate::{
 /// How long a server may take to start on a machine that is busy with other tests.
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// A network without UDP, and a machine that is set up for it.
+/// A network that blocks UDP, together with its proxy settings.
 #[derive(Clone)]
 struct Strict {
     liar: Liar,
     rules: Arc<Mutex<Rules>>,
-    /// To which ports this side has connected.
+    /// The ports to which TCP connections were attempted.
     connected: Arc<Mutex<Vec<u16>>>,
 }
 
 #[derive(Clone, Default)]
 struct Rules {
-    /// `HTTPS_PROXY`.
+    /// The value of `HTTPS_PROXY`.
     proxy: String,
-    /// `NO_PROXY`.
+    /// The value of `NO_PROXY`.
     exceptions: String,
-    /// The only port that TCP gets through to; `None`: all.
+    /// The only TCP port that is reachable, or `None` if all are.
     open: Option<u16>,
 }
 
@@ -52,7 +52,8 @@ impl Strict {
         Self { liar, rules: Arc::new(Mutex::new(rules)), connected: Arc::default() }
     }
 
-    /// Only the proxy on this port is reached, as this user.
+    /// Returns rules under which only the proxy on `port` is reachable. `user` is the `USER:PASSWORD@` prefix
+    /// of its URL, or empty.
     fn behind(port: u16, user: &str) -> Rules {
         Rules { proxy: format!("http://{user}127.0.0.1:{port}"), open: Some(port), ..Rules::default() }
     }
@@ -92,7 +93,7 @@ impl Tcp for Strict {
     }
 }
 
-/// Two nodes of a cluster. The second is called `stack_control.test` by the first, which is behind this network.
+/// Creates two nodes of one cluster. The first is on `network` and knows the second as `stack_control.test`.
 fn nodes(network: &Strict) -> (Endpoint, Endpoint) {
     let secret = Secret::generate(&SystemEntropy::new());
     let bind = |name, network: &dyn Network| {
@@ -107,7 +108,7 @@ fn nodes(network: &Strict) -> (Endpoint, Endpoint) {
     (a, b)
 }
 
-/// Dials by whatever gets through.
+/// Dials `b` from `a` over any transport that works.
 async fn dial(a: &Endpoint, b: &Endpoint) -> Result<Link, DialError> {
     let mut accepted = Vec::new();
     let accept = async {
@@ -118,7 +119,7 @@ async fn dial(a: &Endpoint, b: &Endpoint) -> Result<Link, DialError> {
     tokio::select! {
         biased;
         outcome = a.dial(b.local_addr()) => outcome,
-        () = accept => unreachable!("it is not closed"),
+        () = accept => unreachable!("the endpoint is still open"),
     }
 }
 
@@ -128,7 +129,7 @@ async fn listen() -> (TokioListener, u16) {
     (listener, port)
 }
 
-/// A Squid of this test. It ends with the value.
+/// A Squid process started by a test, which is killed on drop.
 struct Squid {
     child: Child,
     port: u16,
@@ -137,14 +138,14 @@ struct Squid {
 
 impl Drop for Squid {
     fn drop(&mut self) {
-        // Both fail only where it has ended already.
+        // Both calls fail only if the process has already exited.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 }
 
 impl Squid {
-    /// Starts one that lets the user `aladdin` through to this port.
+    /// Starts a Squid that allows the user `aladdin` to connect to the port `open`.
     async fn start(open: u16) -> Self {
         let folder = tempfile::Builder::new().permissions(world_readable()).tempdir().unwrap();
         let (_, port) = listen().await;
@@ -165,7 +166,9 @@ impl Squid {
         let mut command = Command::new("/usr/sbin/squid");
         command.args(["-N", "-f", &path("squid.conf")]).stdin(Stdio::null()).stdout(Stdio::null());
         let child = command.stderr(Stdio::null()).spawn().unwrap_or_else(|error| {
-            panic!("no squid ({error}): install Debian's package squid, as `cargo xtask test` does")
+            panic!(
+                "cannot start squid: {error}; install the Debian package squid, as `cargo xtask test` does"
+            )
         });
         let squid = Self { child, port, _folder: folder };
         let listens = async {
@@ -173,12 +176,12 @@ impl Squid {
                 sleep(Duration::from_millis(20)).await;
             }
         };
-        timeout(PATIENCE, listens).await.expect("squid listens");
+        timeout(PATIENCE, listens).await.expect("squid starts listening");
         squid
     }
 }
 
-/// Squid reads its files as a user of its own.
+/// Returns permissions that let Squid, which runs as its own user, read its files.
 fn world_readable() -> fs::Permissions {
     std::os::unix::fs::PermissionsExt::from_mode(0o755)
 }
@@ -193,8 +196,8 @@ async fn squid_lets_a_link_through_for_a_user_that_it_knows() {
         let error = a.dial_over(address, TransportKind::WebSocket).await.unwrap_err().to_string();
         assert!(error.contains(part) && !error.contains("secret-1"), "{part}: {error}");
     };
-    refused("", b.local_addr(), "wants a user").await;
-    refused("aladdin:secret-1@", b.local_addr(), "refuses user and password").await;
+    refused("", b.local_addr(), "requires authentication").await;
+    refused("aladdin:secret-1@", b.local_addr(), "rejected the user name and password").await;
     let closed = SocketAddr::new(b.local_addr().ip(), 9);
     refused("aladdin:open%20sesame@", closed, "stack_control.test:9 (403 Forbidden)").await;
     network.connected.lock().unwrap().clear();
@@ -203,7 +206,8 @@ async fn squid_lets_a_link_through_for_a_user_that_it_knows() {
     assert!(network.connected.lock().unwrap().contains(&squid.port));
 }
 
-/// Takes requests, and after a while answers each with this; where that is a way, it leads to the host's port here.
+/// Starts a fake proxy that replies to each request with `answer` after the delay `after`, and returns its
+/// port. A 200 response opens a tunnel to the requested port on localhost.
 async fn proxy(answer: &'static str, after: Duration) -> u16 {
     let (listener, port) = listen().await;
     tokio::spawn(async move {

@@ -1,4 +1,4 @@
-//! A link carried by a QUIC connection: quinn's calls and errors in our words.
+//! A link over a QUIC connection. Maps quinn's calls and errors to this crate's types.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -25,14 +25,15 @@ use crate::quic::lost::link_lost;
 use crate::quic::outgoing::OutgoingStreams;
 use crate::traffic::priority;
 
-/// The code with which a stream of a lane that we do not know is refused.
+/// The code used to refuse a stream on an unknown lane.
 const UNKNOWN_LANE: u32 = 1;
 
-/// A proven connection. Streams hold it too: it lives as long as the link or any of them.
+/// An authenticated QUIC connection. Streams also hold a reference, so it lives as long as the link or any of
+/// its streams.
 #[derive(Debug)]
 pub(crate) struct QuicCarrier {
     connection: Connection,
-    /// Why this end closes it: quinn does not keep that.
+    /// The reason why this end closes the connection, which quinn does not retain.
     ending: OnceLock<Ending>,
     outgoing: OutgoingStreams,
     endpoint_closed: Arc<OnceLock<CloseReason>>,
@@ -42,35 +43,35 @@ pub(crate) struct QuicCarrier {
     annex: Annex,
 }
 
-/// How a link ends at the will of this end.
+/// The reasons recorded when this end closes a link.
 #[derive(Debug)]
 struct Ending {
-    /// What is said here.
+    /// The error reported to local callers.
     lost: LinkLost,
-    /// What the peer is told.
+    /// The reason sent to the peer.
     told: CloseReason,
 }
 
 /// A stream that the peer has opened.
 pub(crate) enum Arrival {
-    /// On this connection.
+    /// A stream on the QUIC connection itself.
     Quic(Lane, SendStream, RecvStream),
-    /// A bulk stream on the link's annex.
+    /// A stream on the link's bulk connection.
     Annex(Halves),
 }
 
-/// What a stream of this connection is for.
+/// The purpose of a QUIC stream, given by its first byte.
 #[derive(Debug)]
 enum Purpose {
     Lane(Lane),
-    /// To make an annex.
+    /// The stream negotiates a bulk connection.
     Signal,
 }
 
 type Named = (Purpose, SendStream, RecvStream);
 
-/// Streams whose lane is not known yet. A stream exists for QUIC before its first byte has come, so that one lost
-/// packet must not hold up the streams after it. As many as the peer may have open.
+/// The incoming streams whose first byte has not arrived yet. They are read concurrently, so that one lost
+/// packet does not delay later streams. Bounded by the peer's stream limit.
 #[derive(Debug, Default)]
 struct Arrivals(FuturesUnordered<BoxFuture<'static, Option<Named>>>);
 
@@ -94,7 +95,7 @@ impl QuicCarrier {
         }
     }
 
-    /// The sending halves of this link's streams.
+    /// Returns the sending halves of this link's streams.
     pub(crate) fn outgoing(&self) -> &OutgoingStreams {
         &self.outgoing
     }
@@ -107,12 +108,12 @@ impl QuicCarrier {
         &self.annex
     }
 
-    /// Whether this end has closed it, or is about to.
+    /// Returns whether this end has closed the link or is closing it.
     pub(crate) fn is_ending(&self) -> bool {
         self.ending.get().is_some()
     }
 
-    /// The key of an annex of this name, which only the two ends of this connection can have.
+    /// Derives the key for the bulk connection `name`. Only the two ends of this connection can derive it.
     pub(crate) fn annex_key(&self, name: &Name) -> Option<[u8; KEY_BYTES]> {
         let mut key = [0; KEY_BYTES];
         self.connection.export_keying_material(&mut key, KEY_LABEL, name).ok()?;
@@ -124,12 +125,13 @@ impl QuicCarrier {
             return Err(ending.lost.clone());
         }
         let (mut send, recv) = self.connection.open_bi().await.map_err(|error| self.lost(&error))?;
-        // Fails only when the link is lost, which the write reports better.
+        // Fails only if the link is lost, which the write below reports.
         let _ = send.set_priority(priority(lane));
         match send.write_all(&[lane.code()]).await {
             Ok(()) => Ok((send, recv)),
             Err(quinn::WriteError::ConnectionLost(error)) => Err(self.lost(&error)),
-            // Stopped before it began: the peer does not know the lane. The first use of the stream says so.
+            // The peer stopped the stream because it does not know the lane. The first use of the stream
+            // reports this.
             Err(_) => Ok((send, recv)),
         }
     }
@@ -150,7 +152,8 @@ impl QuicCarrier {
                 () = self.annex.arrived() => {}
                 opened = self.connection.accept_bi() => match opened {
                     Ok((send, recv)) => arrivals.0.push(Box::pin(read_purpose(send, recv))),
-                    // What came over the annex before the link was lost is still taken.
+                    // Streams that arrived on the bulk connection before the link was lost are still
+                    // accepted.
                     Err(_) if self.annex.may_arrive() => self.annex.arrived().await,
                     Err(error) => return Err(self.lost(&error)),
                 }
@@ -172,40 +175,41 @@ impl QuicCarrier {
     pub(crate) async fn recv_datagram(&self) -> Result<Bytes, LinkLost> {
         loop {
             let datagram = self.connection.read_datagram().await.map_err(|error| self.lost(&error))?;
-            // An empty one is a ping, which QUIC has answered.
+            // An empty datagram is a ping, which QUIC has already acknowledged.
             if !datagram.is_empty() {
                 return Ok(datagram);
             }
         }
     }
 
-    /// Sends what the peer must acknowledge, and its user never sees: an empty datagram.
+    /// Pings the peer with an empty datagram, which the peer must acknowledge but does not deliver to its
+    /// application.
     pub(crate) fn ping(&self) {
-        // Fails only when the link is lost.
+        // Fails only if the link is lost.
         let _ = self.connection.send_datagram(Bytes::new());
     }
 
-    /// How many acknowledgements have come, each in a packet that only the peer can have made.
+    /// Returns the number of acknowledgements received, which only the peer can have produced.
     pub(crate) fn acknowledged(&self) -> u64 {
         self.connection.stats().frame_rx.acks
     }
 
-    /// The network says that the peer's process is gone.
+    /// Counts an ICMP hint that the peer's port is closed.
     pub(crate) fn note_hint(&self) {
         self.hints.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// How often it has said so.
+    /// Returns the number of ICMP hints received that the peer's port is closed.
     pub(crate) fn hints(&self) -> u64 {
         self.hints.load(Ordering::Relaxed)
     }
 
-    /// How many packets have come, whatever is in them.
+    /// Returns the number of UDP datagrams received on this connection, whatever their content.
     pub(crate) fn received(&self) -> u64 {
         self.connection.stats().udp_rx.datagrams
     }
 
-    /// How long the peer has been silent. No code that holds this lock can panic.
+    /// Locks the link's idle tracker. Poisoning is ignored because no code that holds the lock can panic.
     pub(crate) fn quiet(&self) -> MutexGuard<'_, Quiet> {
         self.quiet.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -214,7 +218,7 @@ impl QuicCarrier {
         self.connection.rtt()
     }
 
-    /// Where the peer is now.
+    /// Returns the peer's current address.
     pub(crate) fn remote(&self) -> SocketAddr {
         canonical(self.connection.remote_address())
     }
@@ -227,17 +231,19 @@ impl QuicCarrier {
         self.end(|| Ending { lost: LinkLost::ClosedHere(reason.clone()), told: reason });
     }
 
-    /// The peer's process is dead. Should it live after all, it learns that this end has given it up.
+    /// Closes the link because the peer's process is dead. If the peer is alive after all, it receives
+    /// [`CloseReason::PresumedGone`].
     pub(crate) fn process_gone(&self) {
         self.end(|| Ending { lost: LinkLost::ProcessGone, told: CloseReason::PresumedGone });
     }
 
-    /// Takes no more to send, waits until the peer has what was sent, then closes; also when it is dropped.
+    /// Finishes all streams, waits up to `limit` until the peer has received their data, and closes the link.
+    /// Returns whether the flush completed. The link is also closed if the future is dropped.
     pub(crate) async fn close_flushed(&self, reason: CloseReason, limit: Duration) -> bool {
         struct CloseAtLast<'a>(&'a QuicCarrier);
         impl Drop for CloseAtLast<'_> {
             fn drop(&mut self) {
-                // The reason was given before.
+                // This reason is ignored, because the real one has already been recorded.
                 self.0.close(CloseReason::Dropped);
             }
         }
@@ -277,18 +283,20 @@ impl QuicCarrier {
         self.connection.close_reason().map(|error| self.lost(&error))
     }
 
-    /// What the error of a stream on the annex means to its user: the annex ends with the link, and may end before it.
+    /// Converts an error of a stream on the bulk connection for the caller, distinguishing the loss of the
+    /// link from the loss of the bulk connection alone.
     pub(crate) fn annex_error(&self, error: StreamError) -> StreamError {
         match (error, self.close_reason()) {
             (StreamError::Link(_), Some(lost)) => StreamError::Link(lost),
-            // The peer closes the link, and the annex was quicker.
+            // The peer is closing the link, and the close arrived on the bulk connection first.
             (StreamError::Link(lost @ LinkLost::ClosedByPeer(_)), None) => StreamError::Link(lost),
             (StreamError::Link(_), None) => StreamError::AnnexLost,
             (error, _) => error,
         }
     }
 
-    /// quinn's reason in our words. It does not keep ours, so that we do.
+    /// Converts quinn's error into a [`LinkLost`]. For a local close, uses the recorded reason, which quinn
+    /// does not retain.
     pub(crate) fn lost(&self, error: &ConnectionError) -> LinkLost {
         match error {
             ConnectionError::LocallyClosed => {
@@ -303,12 +311,14 @@ impl QuicCarrier {
 
 impl Drop for QuicCarrier {
     fn drop(&mut self) {
-        // quinn would do it, if no task looked after an annex.
+        // quinn closes a connection when its last handle is dropped, but the bulk connection's task also
+        // holds one.
         self.close(CloseReason::Dropped);
     }
 }
 
-/// Reads the first byte of a stream. `None` when there is none, or when it names nothing that this version knows.
+/// Reads the first byte of a stream to learn its purpose. Returns `None` if the stream is empty or this
+/// version does not know the code.
 async fn read_purpose(mut send: SendStream, mut recv: RecvStream) -> Option<Named> {
     let mut code = [0];
     recv.read_exact(&mut code).await.ok()?;
@@ -317,12 +327,12 @@ async fn read_purpose(mut send: SendStream, mut recv: RecvStream) -> Option<Name
     }
     match Lane::from_code(code[0]) {
         Some(lane) => {
-            // Fails only when the link is lost, which the first use of the stream reports better.
+            // Fails only if the link is lost, which the first use of the stream reports.
             let _ = send.set_priority(priority(lane));
             Some((Purpose::Lane(lane), send, recv))
         }
         None => {
-            tracing::debug!(code = code[0], "a stream of a lane that this version does not know was refused");
+            tracing::debug!(code = code[0], "refused a stream on a lane that this version does not know");
             let _ = send.reset(UNKNOWN_LANE.into());
             let _ = recv.stop(UNKNOWN_LANE.into());
             None

@@ -1,5 +1,5 @@
-//! Datagrams beyond what Ethernet usually takes, where the way to a peer has room for them: within a machine, and in networks whose frames
-//! are long. What fits into one datagram costs both ends one packet instead of three.
+//! Support for datagrams above the usual Ethernet size on paths that allow them: loopback and networks with
+//! jumbo frames. Both ends then process one packet where they would otherwise process three.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -8,27 +8,31 @@ use quinn::{ClientConfig, ServerConfig};
 
 use super::socket::Adapter;
 
-/// The longest one: ten of them, which quinn sends in one call, are within the 65,507 bytes that the system takes at a time.
+/// The maximum size of a large datagram. quinn sends ten in one call, which must stay within the system's
+/// limit of 65,507 bytes.
 pub(crate) const LONG_DATAGRAM_BYTES: u16 = 6_400;
 
-/// The longest datagram of UDP over IPv4. No network carries it in one piece: a way that does is within this machine.
+/// The maximum UDP payload over IPv4. No physical network carries it unfragmented, so a path that does is
+/// local to this machine.
 const WHOLE_DATAGRAM_BYTES: usize = 65_507;
 
-/// How many of the longest ones make up all that the system hands over as one: 64 KiB at most.
+/// The number of large datagrams needed to cover one coalesced receive, which is at most 64 KiB.
 pub(crate) const SEGMENTS_MAX: usize = 1 + (1 << 16) / LONG_DATAGRAM_BYTES as usize;
 
-/// Both ends of connections that begin alike.
+/// The quinn client and server configurations for one initial MTU.
 pub(crate) struct Ends {
     pub(crate) client: ClientConfig,
     pub(crate) server: Arc<ServerConfig>,
 }
 
-/// Settings for connections whose way has room.
+/// The QUIC settings for connections whose path supports large datagrams.
 pub(crate) struct LongDatagrams {
     pub(crate) socket: Arc<Adapter>,
-    /// Within this machine, where the length is known: a packet that looks for it costs what a handshake does.
+    /// The settings for loopback, which start at the large size. The MTU is known there, and a probe costs as
+    /// much as a handshake.
     pub(crate) at_once: Ends,
-    /// In a network, where a longer way may have less room than its first hop.
+    /// The settings for a network, which probe for the size because the path MTU may be smaller than the
+    /// first hop's.
     pub(crate) searching: Ends,
 }
 
@@ -41,12 +45,12 @@ impl LongDatagrams {
         }
     }
 
-    /// For a dial to this address; `None` where the usual settings are right.
+    /// Returns the client configuration for dialling `towards`, or `None` if the default one applies.
     pub(crate) fn client(&self, towards: SocketAddr) -> Option<ClientConfig> {
         self.fitting(towards).map(|ends| ends.client.clone())
     }
 
-    /// For a dialler at this address.
+    /// Returns the server configuration for a dialler at `towards`, or `None` if the default one applies.
     pub(crate) fn server(&self, towards: SocketAddr) -> Option<Arc<ServerConfig>> {
         self.fitting(towards).map(|ends| ends.server.clone())
     }

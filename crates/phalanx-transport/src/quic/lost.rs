@@ -1,11 +1,11 @@
-//! Why a connection is gone: quinn's reasons in our words.
+//! Conversion of quinn's connection errors to this crate's errors.
 
 use quinn::{ConnectionError, TransportErrorCode, VarInt};
 
 use crate::close::{CloseReason, LinkLost, readable};
 use crate::dial_error::DialError;
 
-/// quinn's reason in our words, of a connection that was not closed here on purpose.
+/// Converts quinn's error for a connection that this end did not close deliberately.
 pub(crate) fn link_lost(error: &ConnectionError) -> LinkLost {
     match error {
         ConnectionError::LocallyClosed => LinkLost::ClosedHere(CloseReason::Shutdown),
@@ -14,7 +14,7 @@ pub(crate) fn link_lost(error: &ConnectionError) -> LinkLost {
         }
         ConnectionError::TimedOut => LinkLost::TimedOut,
         ConnectionError::Reset => LinkLost::Reset,
-        // It holds what the peer says, who may be a stranger.
+        // The text includes data from the peer, which may be unauthenticated.
         error => LinkLost::Carrier(readable(error.to_string().as_bytes())),
     }
 }

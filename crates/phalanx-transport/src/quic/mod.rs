@@ -1,4 +1,4 @@
-//! Everything about QUIC that is not a decision: sockets and settings for quinn, and links carried by it.
+//! The integration with quinn: its socket and settings, and links carried by QUIC.
 
 pub(crate) mod carrier;
 pub(crate) mod long_datagrams;

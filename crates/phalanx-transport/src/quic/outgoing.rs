@@ -1,5 +1,5 @@
-//! The sending halves of a link's streams, kept by the link too until the peer has all of them: only who holds a stream
-//! can finish it and hear that it has arrived, and a link that closes wants to know that of each.
+//! The sending halves of a link's QUIC streams. The link keeps a handle to each until the peer has received
+//! all its data, because a flushing close needs the handle to finish the stream and await its delivery.
 
 use std::collections::VecDeque;
 use std::pin::pin;
@@ -12,14 +12,14 @@ use futures_util::future::join_all;
 use quinn::{SendStream, WriteError};
 use tokio::sync::SetOnce;
 
-/// From how many streams on the table is searched for those that have arrived.
+/// The minimum number of entries at which the table is swept for delivered streams.
 const SWEEP_MIN: usize = 32;
 
-/// The sending half of one stream. No lock is held while a task waits.
+/// The sending half of one QUIC stream. Its lock is never held across an await.
 #[derive(Debug)]
 pub(crate) struct Outgoing {
     stream: Mutex<SendStream>,
-    /// It was given up. quinn does not wake who waits for the end of such a one.
+    /// Set when the stream is reset. quinn does not wake tasks that wait for the end of a reset stream.
     is_reset: SetOnce<()>,
 }
 
@@ -28,44 +28,45 @@ impl Outgoing {
         self.stream.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Writes some of what is at the front of `chunks` and takes it out.
+    /// Writes some data from the front of `chunks` and removes it.
     pub(crate) fn poll_write(
         &self,
         cx: &mut Context<'_>,
         chunks: &mut VecDeque<Bytes>,
     ) -> Poll<Result<(), WriteError>> {
         let mut stream = self.stream();
-        // quinn remembers who waits for a stream and not which future does, so that each poll may have its own.
+        // quinn stores the waker per stream rather than per future, so each poll can use a new future.
         let outcome = pin!(stream.write_chunks(chunks.make_contiguous())).poll(cx);
         outcome.map_ok(|written| drop(chunks.drain(..written.chunks)))
     }
 
-    /// Says that nothing more will come; whether that was new.
+    /// Finishes the stream. Returns `false` if it had already ended.
     pub(crate) fn finish(&self) -> bool {
         let mut stream = self.stream();
         let is_new = stream.finish().is_ok();
-        // The place of a stream that the peer has stopped is free only once it is reset.
+        // A stream that the peer has stopped counts against the stream limit until it is reset.
         if let Some(Ok(Some(code))) = stream.stopped().now_or_never() {
             let _ = stream.reset(code);
         }
         is_new
     }
 
-    /// Gives the stream up.
+    /// Resets the stream with `code`.
     pub(crate) fn reset(&self, code: u32) {
-        // Fails only when the stream is over already, or was given up before.
+        // Fails only if the stream has already ended or been reset.
         let _ = self.stream().reset(code.into());
         let _ = self.is_reset.set(());
     }
 
-    /// Whether the peer has all of it, or wants no more.
+    /// Returns whether the peer has received all data or has stopped the stream.
     fn is_over(&self) -> bool {
         let over = self.stream().stopped();
         over.now_or_never().is_some()
     }
 }
 
-/// All of a link's. Bounded by the streams that the peer takes: those that have arrived are dropped in time.
+/// The sending halves of all streams of a link. Bounded by the peer's stream limit, because delivered streams
+/// are swept regularly.
 #[derive(Debug, Default)]
 pub(crate) struct OutgoingStreams(Mutex<Table>);
 
@@ -91,7 +92,8 @@ impl OutgoingStreams {
         stream
     }
 
-    /// Finishes each stream and waits until the peer has all that was written; `false` where the link was lost first.
+    /// Finishes every stream and waits until the peer has received all written data. Returns `false` if the
+    /// link is lost first.
     pub(crate) async fn finish_all(&self) -> bool {
         let streams = self.table().streams.clone();
         let arrivals = streams.iter().map(|stream| {
@@ -101,7 +103,7 @@ impl OutgoingStreams {
                 tokio::select! {
                     biased;
                     stopped = stopped => stopped.is_ok(),
-                    // Nothing of it is to arrive.
+                    // A reset stream has no data to deliver.
                     _ = stream.is_reset.wait() => true,
                 }
             }

@@ -1,5 +1,5 @@
-//! quinn's settings: limits for strangers and for proven peers, times, and every source of randomness that quinn lets
-//! us replace, so that a seeded run sends the same packets.
+//! quinn's settings: limits for unauthenticated and authenticated peers, timeouts, and every replaceable
+//! source of randomness, so that a seeded run sends the same packets.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -19,39 +19,44 @@ use crate::handshake::End;
 use crate::tls::Tls;
 use crate::traffic::{DATAGRAM_BUFFER_BYTES, StreamsMax};
 
-/// Streams that a stranger may open to an acceptor: the one that carries the handshake.
+/// The number of streams that an unauthenticated dialler may open: only the handshake stream.
 const STRANGER_STREAMS_MAX: u32 = 1;
-/// What a stranger may make us buffer on streams. With [`DATAGRAM_BUFFER_BYTES`] all half-open handshakes together then hold 5 MiB
-/// at most.
+/// The receive window for an unauthenticated peer. Including [`DATAGRAM_BUFFER_BYTES`], all half-open
+/// handshakes together buffer at most 5 MiB.
 const STRANGER_WINDOW_BYTES: u32 = 16 * 1024;
-/// What a proven peer may make us buffer on all its streams: 1 Gbit/s over 64 ms.
+/// The receive window for all streams of an authenticated peer, enough for 1 Gbit/s with a 64 ms round trip.
 const PEER_WINDOW_BYTES: u32 = 8 * 1024 * 1024;
-/// What a peer may make us buffer on one stream: an eighth of the whole, so that no stream starves the others.
+/// The receive window of one stream. It is one eighth of the connection's window, so that no stream starves
+/// the others.
 const STREAM_WINDOW_BYTES: u32 = 1024 * 1024;
-/// What we keep of what we sent until the peer has it.
+/// The maximum number of sent but unacknowledged bytes.
 const SEND_WINDOW_BYTES: u64 = 8 * 1024 * 1024;
-/// Connection attempts that wait for [`Endpoint::accept`](crate::Endpoint::accept) to look at them, or for their turn there.
+/// The maximum number of connection attempts waiting for [`Endpoint::accept`](crate::Endpoint::accept) or for
+/// a handshake slot.
 pub(crate) const WAITING_MAX: usize = 1024;
-/// Bytes kept for one attempt that waits, and for all of them.
+/// The maximum number of bytes buffered for one waiting connection attempt, and for all of them together.
 const WAITING_BYTES_MAX: (u64, u64) = (16 * 1024, 4 * 1024 * 1024);
-/// What any way carries: RFC 9000, section 14.
+/// The datagram size that every QUIC path must support (RFC 9000, section 14).
 const INITIAL_DATAGRAM_BYTES: u16 = 1_200;
-/// Length of our connection ids: random, so long that two never meet.
+/// The length of this node's random connection IDs, long enough to make collisions negligible.
 const CONNECTION_ID_BYTES: usize = 8;
-/// Length of the id that a dialler makes up for the acceptor. RFC 9000, section 7.2, asks for 8 or more.
+/// The length of the initial connection ID that a dialler picks for the acceptor. RFC 9000, section 7.2,
+/// requires at least 8 bytes.
 const FIRST_CONNECTION_ID_BYTES: usize = 16;
 
-/// What quinn is made of.
+/// The quinn configurations of an endpoint.
 pub(crate) struct Settings {
     pub(crate) endpoint: quinn::EndpointConfig,
     pub(crate) server: quinn::ServerConfig,
     pub(crate) client: quinn::ClientConfig,
-    /// The same two for [`LongDatagrams`](super::long_datagrams::LongDatagrams): at once, and found by searching.
+    /// The client and server configurations for [`LongDatagrams`](super::long_datagrams::LongDatagrams):
+    /// first for loopback, then for paths that need MTU probing.
     pub(crate) long: [Ends; 2],
 }
 
 impl Settings {
-    /// `reset_key` outlives the process: by it a new one ends the connections of the old one.
+    /// Builds the configurations. `reset_key` must be stable across restarts, so that a new process can send
+    /// stateless resets for the old one's connections.
     pub(crate) fn new(
         config: &EndpointConfig,
         role: Role,
@@ -83,7 +88,7 @@ fn endpoint(entropy: &Arc<dyn Entropy>, reset_key: &[u8]) -> quinn::EndpointConf
     endpoint.cid_generator(move || Box::new(ids.clone())).rng_seed(Some(draw(&**entropy)));
     endpoint
         .max_udp_payload_size(LONG_DATAGRAM_BYTES)
-        .expect("any length from 1,200 to 65,527 bytes is taken");
+        .expect("quinn accepts any payload size from 1,200 to 65,527 bytes");
     endpoint
 }
 
@@ -96,7 +101,7 @@ fn server(config: &EndpointConfig, tls: &Tls, entropy: &dyn Entropy) -> quinn::S
     server
         .transport_config(Arc::new(acceptors(config, &usual_discovery())))
         .validation_token_config(no_tokens)
-        // What is more is looked at, so that the one goes whose address has most.
+        // Allow more than the wait queue holds, so that the queue decides what to evict, by source address.
         .max_incoming(2 * WAITING_MAX)
         .incoming_buffer_size(one)
         .incoming_buffer_size_total(all)
@@ -105,7 +110,7 @@ fn server(config: &EndpointConfig, tls: &Tls, entropy: &dyn Entropy) -> quinn::S
 }
 
 fn acceptors(config: &EndpointConfig, discovery: &MtuDiscoveryConfig) -> TransportConfig {
-    // It is not known yet which peer comes: a control node that does keeps the link alive itself.
+    // The peer's role is not known yet. A dialling control node sends its own, more frequent keep-alives.
     transport(config, STRANGER_STREAMS_MAX, config.worker_keep_alive_interval, discovery)
 }
 
@@ -129,21 +134,23 @@ fn client(config: &EndpointConfig, role: Role, tls: &Tls, entropy: &Arc<dyn Entr
     client
 }
 
-/// The round trip that is assumed before the first was seen. RFC 9002 suggests 333 ms, with which a first packet that is
-/// lost, because the peer's process is a moment younger, costs a second, and the next one three. A longer path costs a
-/// repeated packet or two.
+/// The round-trip time assumed before the first measurement. With the 333 ms that RFC 9002 suggests, losing
+/// the first packet (for example because the peer has not started yet) costs one second, and losing the next
+/// costs three. On slower paths, this lower value costs one or two retransmissions.
 const INITIAL_RTT: Duration = Duration::from_millis(100);
 
-/// How many packets may come before the peer says at once that it has them: RFC 9000 asks for two. Else that goes with what it
-/// has to send anyway, at the latest after 25 ms. A packet that says nothing else costs both ends what a dozen small calls do.
+/// The number of packets that the peer may receive before it must acknowledge them immediately. RFC 9000
+/// recommends two. Otherwise the acknowledgement goes with the peer's next packet, or after at most 25 ms. A
+/// packet with only an acknowledgement costs both ends as much as a dozen small calls.
 const PACKETS_UNACKNOWLEDGED_MAX: u32 = 8;
 
-/// By how much a larger packet must be longer to be tried, on the way from 1,200 bytes to the 1,452 that a common path takes:
-/// so much that the greatest is tried first. quinn would come to it in four steps, each a packet that is all padding.
+/// The minimum step of MTU discovery from 1,200 bytes to the common 1,452. It is large enough that the
+/// largest size is probed first. By default quinn would take four steps, each a packet of padding.
 const MTU_CHANGE_MIN_BYTES: u16 = 127;
 
-/// The same on the way to [`LONG_DATAGRAM_BYTES`], which takes six packets. To the 1,472 bytes that a peer of an earlier version takes there
-/// are two. Where the network has less room than its first hop, this finds 1,361 bytes.
+/// The minimum step of MTU discovery up to [`LONG_DATAGRAM_BYTES`], which takes six probes. Reaching the
+/// 1,472 bytes that older peers accept takes two. If the path MTU is smaller than the first hop's, discovery
+/// settles on 1,361 bytes.
 const LONG_MTU_CHANGE_MIN_BYTES: u16 = 136;
 
 fn usual_discovery() -> MtuDiscoveryConfig {
@@ -158,7 +165,7 @@ fn long_discovery() -> MtuDiscoveryConfig {
     discovery
 }
 
-/// Limits as they are before the proof; [`widen`] raises them after it.
+/// Returns the transport limits that apply before authentication. [`raise_limits`] raises them afterwards.
 fn transport(
     config: &EndpointConfig,
     streams: u32,
@@ -184,13 +191,14 @@ fn transport(
     transport
 }
 
-/// QUIC counts milliseconds in 62 bits; who asks for more gets the most that there is.
+/// Converts an idle timeout for quinn, saturating at QUIC's maximum of 2^62 - 1 milliseconds.
 fn idle_timeout(wanted: Duration) -> IdleTimeout {
     IdleTimeout::try_from(wanted).unwrap_or_else(|_| IdleTimeout::from(VarInt::MAX))
 }
 
-/// Gives a proven peer its room. At the acceptor the handshake's own stream, which still ends, counts too; QUIC would
-/// announce its place only once an eighth of all places has become free. `signals_max` streams are about the link's annex.
+/// Raises the window and stream limit for an authenticated peer. `signals_max` is the number of extra streams
+/// for negotiating a bulk connection. The acceptor also adds one for the handshake stream, which is still
+/// closing, because QUIC returns stream credit only once an eighth of the limit is free.
 pub(crate) fn widen(connection: &quinn::Connection, end: End, streams_max: StreamsMax, signals_max: u16) {
     let handshake = match end {
         End::Dialler => 0,
@@ -201,7 +209,7 @@ pub(crate) fn widen(connection: &quinn::Connection, end: End, streams_max: Strea
     connection.set_max_concurrent_bi_streams(streams_max.into());
 }
 
-/// Connection ids from the entropy seam.
+/// A connection ID generator that uses the endpoint's entropy source.
 #[derive(Clone)]
 struct RandomIds(Arc<dyn Entropy>);
 
@@ -219,8 +227,8 @@ impl ConnectionIdGenerator for RandomIds {
     }
 }
 
-/// The age of a retry token is all that quinn wants a wall clock for, and only this start of this node reads it. So
-/// tokio's clock does, which a simulation controls.
+/// A time source for quinn that follows tokio's clock, which a simulation controls. quinn needs wall-clock
+/// time only for the age of retry tokens, and only this boot of this node reads those.
 struct SinceStart(Instant);
 
 impl TimeSource for SinceStart {

@@ -1,11 +1,12 @@
-//! Our [`UdpSocket`] as quinn wants it.
+//! Adapts a [`UdpSocket`] to quinn's socket interface.
 //!
-//! quinn's endpoint ends on any error of its socket but one. An error that tells of a single peer (an ICMP message, say,
-//! which any host can forge) must not end the node, so it is turned into that one, which quinn ignores. quinn's
-//! connections likewise end when a packet cannot be sent; here that packet is lost, as on the way, and nothing else.
+//! quinn's endpoint stops on every socket error except `ConnectionReset`. An error that concerns one peer
+//! (such as an ICMP message, which any host can forge) must not stop the node, so it is mapped to that kind.
+//! quinn's connections likewise fail if a packet cannot be sent, so a failed send is treated as ordinary
+//! packet loss.
 //!
-//! What the network says of dead peers is collected here too: quinn polls its socket whenever anything happens to it, so
-//! that this needs no task of its own, and ends with the socket.
+//! ICMP hints about dead peers are collected here too. quinn polls the socket whenever it has activity, so
+//! this needs no separate task and ends with the socket.
 
 use std::fmt;
 use std::io::{self, IoSliceMut};
@@ -21,12 +22,13 @@ use super::long_datagrams::SEGMENTS_MAX;
 use crate::evidence::Evidence;
 use crate::network::{CongestionMark, Received, Transmit, UdpSocket, Unreachable, Writable};
 
-/// How many hints are taken at a time, so that a flood of them does not hold up packets.
+/// The maximum number of ICMP hints handled per poll, so that a flood of them does not delay packets.
 const HINTS_MAX: usize = 16;
 
-/// A socket of ours inside quinn, until it is released.
+/// A [`UdpSocket`] wrapped for use by quinn, until it is released.
 pub(crate) struct Adapter {
-    /// Gone once everything is over: quinn and each connection hold this value longer than the port may be taken.
+    /// The socket, or `None` once released. quinn and its connections hold the adapter for longer than the
+    /// port should stay bound.
     socket: RwLock<Option<Arc<dyn UdpSocket>>>,
     hint: Mutex<Option<Unreachable>>,
     evidence: Arc<Evidence>,
@@ -37,13 +39,14 @@ impl Adapter {
         Self { socket: RwLock::new(Some(socket)), hint: Mutex::default(), evidence }
     }
 
-    /// Lets the socket go, and its port with it. Nothing is sent or received any more.
+    /// Drops the socket, which frees its port. Nothing is sent or received afterwards.
     pub(crate) fn release(&self) {
         drop(self.socket.write().unwrap_or_else(PoisonError::into_inner).take());
         drop(self.hint.lock().unwrap_or_else(PoisonError::into_inner).take());
     }
 
-    /// Held while the socket is used, so that no task has it any more once it is released.
+    /// Locks the socket for reading. Callers hold the guard while they use the socket, so that no task uses
+    /// it after the release.
     fn socket(&self) -> RwLockReadGuard<'_, Option<Arc<dyn UdpSocket>>> {
         self.socket.read().unwrap_or_else(PoisonError::into_inner)
     }
@@ -52,7 +55,7 @@ impl Adapter {
         self.socket().as_ref()?.datagram_bytes_max(towards)
     }
 
-    /// Passes on what the network says of dead peers.
+    /// Passes the socket's ICMP hints on to [`Evidence`].
     fn poll_hints(&self, socket: &Arc<dyn UdpSocket>, cx: &mut Context<'_>) {
         let mut hint = self.hint.lock().unwrap_or_else(PoisonError::into_inner);
         for _ in 0..HINTS_MAX {
@@ -88,7 +91,7 @@ impl AsyncUdpSocket for Adapter {
         });
         match outcome {
             Err(error) if error.kind() != io::ErrorKind::WouldBlock => {
-                tracing::trace!(destination = %transmit.destination, %error, "a packet was not sent");
+                tracing::trace!(destination = %transmit.destination, %error, "cannot send a packet");
                 Ok(())
             }
             outcome => outcome,
@@ -103,7 +106,7 @@ impl AsyncUdpSocket for Adapter {
     ) -> Poll<io::Result<usize>> {
         let mut received = [Received::default(); BATCH_SIZE];
         let room = buffers.len().min(meta.len()).min(BATCH_SIZE);
-        // Without a socket nothing ever comes; what holds quinn's driver awake then is not the socket.
+        // A released socket never receives anything, so no waker is needed.
         let socket = self.socket();
         let Some(socket) = &*socket else { return Poll::Pending };
         self.poll_hints(socket, cx);
@@ -115,7 +118,7 @@ impl AsyncUdpSocket for Adapter {
             Err(error) => return Poll::Ready(Err(error)),
         };
         for (to, from) in meta.iter_mut().zip(&received).take(count) {
-            // `RecvMeta` has fields that only some platforms know, so that it is changed rather than made.
+            // `RecvMeta` has platform-specific fields, so update it in place instead of constructing it.
             to.addr = from.source;
             to.len = from.bytes;
             to.stride = from.segment_bytes;
@@ -134,7 +137,8 @@ impl AsyncUdpSocket for Adapter {
         self.socket().as_ref().map_or(1, |socket| socket.transmit_segments_max())
     }
 
-    /// quinn makes room for so many of the longest datagrams, at each endpoint.
+    /// Returns the capped segment count, since each quinn endpoint allocates buffers for this many
+    /// maximum-size datagrams.
     fn max_receive_segments(&self) -> usize {
         self.socket().as_ref().map_or(1, |socket| socket.receive_segments_max()).min(SEGMENTS_MAX)
     }
@@ -144,7 +148,7 @@ impl AsyncUdpSocket for Adapter {
     }
 }
 
-/// Whether an error tells of one peer, or of this moment, and not of the socket.
+/// Returns whether an error is transient or concerns a single peer, rather than the socket.
 fn passes(kind: io::ErrorKind) -> bool {
     matches!(
         kind,
@@ -173,7 +177,7 @@ fn code_point_of(mark: CongestionMark) -> EcnCodepoint {
     }
 }
 
-/// Waits until the socket may take another datagram, for one connection.
+/// Lets one connection wait until the socket can send another datagram.
 struct Poller {
     adapter: Arc<Adapter>,
     waiting: Option<Writable>,

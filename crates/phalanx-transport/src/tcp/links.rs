@@ -1,4 +1,4 @@
-//! The links of an endpoint that TCP carries, and the tasks that move their bytes.
+//! An endpoint's links over TCP, and the tasks that perform their I/O.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
@@ -14,12 +14,13 @@ use crate::mux::driver;
 use crate::network::ByteStream;
 use crate::traffic::StreamsMax;
 
-/// From how many links on the table is searched for those that are gone.
+/// The minimum number of entries at which the table is swept for dropped links.
 const SWEEP_MIN: usize = 64;
-/// How many bulk streams each end may have open on an annex: as many as a worker takes over QUIC. One more waits.
+/// The number of streams that each end may have open on a bulk connection, the same as a worker's limit over
+/// QUIC. Opening another one waits.
 const ANNEX_STREAMS_MAX: u16 = 256;
 
-/// Cheap to clone; all clones are the same.
+/// A shared handle to an endpoint's TCP links and their I/O tasks. Clones are cheap.
 #[derive(Clone)]
 pub(crate) struct TcpLinks(Arc<Inner>);
 
@@ -27,18 +28,18 @@ struct Inner {
     spawn: Arc<dyn Spawn>,
     config: EndpointConfig,
     table: Mutex<Table>,
-    /// How many tasks run.
+    /// The number of running I/O tasks.
     running: watch::Sender<usize>,
 }
 
-/// Bounded by the links that there are: an entry keeps nothing alive.
+/// Weak references to the TCP links. The size is bounded by the existing links.
 #[derive(Default)]
 struct Table {
     carriers: Vec<Weak<MuxCarrier>>,
     sweep_at: usize,
 }
 
-/// Counts one task for as long as it runs.
+/// A guard that counts one I/O task as running until it is dropped.
 struct Running(Arc<Inner>);
 
 impl Drop for Running {
@@ -61,7 +62,7 @@ impl TcpLinks {
         self.0.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Makes a link of a connection whose ends have proved themselves.
+    /// Starts a link on an authenticated connection and spawns its I/O task.
     pub(crate) fn begin(
         &self,
         io: Box<dyn ByteStream>,
@@ -85,7 +86,7 @@ impl TcpLinks {
         carrier
     }
 
-    /// Makes the annex of a link over QUIC, which sees to its end.
+    /// Starts the bulk connection of a QUIC link. That link is responsible for closing it.
     pub(crate) fn begin_annex(&self, io: Box<dyn ByteStream>, end: End, route: Route) -> Arc<MuxCarrier> {
         let keep_alive_interval = self.0.config.worker_keep_alive_interval;
         let streams_max = StreamsMax { ours: ANNEX_STREAMS_MAX, theirs: ANNEX_STREAMS_MAX };
@@ -94,7 +95,8 @@ impl TcpLinks {
         carrier
     }
 
-    /// What moves the bytes of a connection, and is waited for by [`wait_idle`](Self::wait_idle).
+    /// Creates the carrier and the I/O task for a connection. [`wait_idle`](Self::wait_idle) waits for the
+    /// task.
     fn drive(
         &self,
         io: Box<dyn ByteStream>,
@@ -115,14 +117,15 @@ impl TcpLinks {
         (carrier, work)
     }
 
-    /// The links that are there.
+    /// Returns the carriers of all TCP links that still exist.
     pub(crate) fn carriers(&self) -> Vec<Arc<MuxCarrier>> {
         self.table().carriers.iter().filter_map(Weak::upgrade).collect()
     }
 
-    /// Waits until every peer has heard of the end of its link, or its time is over.
+    /// Waits until all I/O tasks have ended, which happens once each peer has received the close or timed
+    /// out.
     pub(crate) async fn wait_idle(&self) {
-        // Fails only without a sender, which `self` holds.
+        // Fails only if the sender is dropped, and `self` holds it.
         let _ = self.0.running.subscribe().wait_for(|running| *running == 0).await;
     }
 }

@@ -1,5 +1,5 @@
-//! Links over TCP, for networks without UDP: TLS, and WebSocket over TLS, on the same port number as QUIC. Which of the two a
-//! dialler wants it says in the TLS handshake (ALPN).
+//! Links over TCP for networks without UDP: TLS, or WebSocket over TLS, on the same port number as QUIC. The
+//! dialler selects one in the TLS handshake (ALPN).
 
 mod links;
 mod read_ahead;
@@ -15,7 +15,7 @@ use crate::handshake::EXPORTER_BYTES;
 use crate::mux::carrier::Route;
 use crate::network::ByteStream;
 
-/// A connection whose TLS session stands, and what only its two ends know of that session.
+/// A connection with an established TLS session, and the keying material exported from that session.
 pub(crate) struct Secured {
     pub(crate) io: Box<dyn ByteStream>,
     pub(crate) exporter: Option<[u8; EXPORTER_BYTES]>,

@@ -1,5 +1,5 @@
-//! Reads more at a time than the TLS library asks for, which is 4 KiB: where much comes, each call of the system costs as much
-//! as what it brings.
+//! Buffers reads beyond the 4 KiB that the TLS library requests. At high throughput, each such system call
+//! costs as much as processing the data it returns.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -9,17 +9,19 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::network::ByteStream;
 
-/// How much is read ahead: a few records of TLS, which stay in the cache until they are decrypted.
+/// The size of the read-ahead buffer: a few TLS records, which stay in the CPU cache until they are
+/// decrypted.
 const AHEAD_BYTES: usize = 64 * 1024;
-/// A read that brings less than this is small talk, for which no buffer is kept.
+/// The read size below which a connection is not considered busy and keeps no buffer.
 const BUSY_BYTES_MIN: usize = 4 * 1024;
 
-/// A connection that is read ahead while much comes. A quiet one has no buffer: there may be thousands.
+/// A connection that reads ahead while it is busy. An idle connection has no buffer, because there may be
+/// thousands.
 pub(super) struct ReadAhead {
     io: Box<dyn ByteStream>,
-    /// Empty while little comes.
+    /// The read-ahead buffer, which is unallocated while the connection is not busy.
     buffer: Vec<u8>,
-    /// What of it is filled, and what of that was taken.
+    /// The number of valid bytes in `buffer`. `taken` counts those already returned.
     filled: usize,
     taken: usize,
 }

@@ -1,4 +1,4 @@
-//! The TCP side of an endpoint: it connects, listens, and sets up TLS on what comes of that.
+//! The TCP side of an endpoint, which connects, listens and sets up TLS on the resulting connections.
 
 use std::future::{pending, poll_fn};
 use std::io;
@@ -27,19 +27,20 @@ use crate::network::{ByteStream, Tcp, TcpListener};
 use crate::proxy;
 use crate::tls::{ALPN, ALPN_ANNEX, ALPN_HTTP, TlsOverTcp};
 
-/// How long to wait after an accept that failed, for example since this process has too many files open.
+/// How long to wait after a failed accept, for example when the process has too many open files.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// The port of web servers, which stands behind no name.
+/// The default HTTPS port, which is omitted from the `Host` header.
 const HTTPS_PORT: u16 = 443;
 
-/// How long the direct way may take once the proxy has given none: enough for a connection that lost a packet.
+/// The timeout for a direct connection after the proxy has failed. It allows for one lost packet.
 const DIRECT_TIME_MAX: Duration = Duration::from_millis(1_500);
 
-/// How long the proxy and the direct way may take together: less than a dial, so that it tells what the proxy has said.
+/// The combined timeout for the proxy and the direct fallback. This is below the dial timeout, so that the
+/// dial reports the proxy's error.
 const WAYS_TIME_MAX: Duration = Duration::from_millis(4_500);
 
-/// What a connection is for, as its dialler says.
+/// The purpose of an incoming TCP connection, which the dialler selects through ALPN.
 pub(crate) enum Purpose {
     Link,
     Annex,
@@ -47,7 +48,7 @@ pub(crate) enum Purpose {
 
 pub(crate) struct TcpSide {
     tcp: Arc<dyn Tcp>,
-    /// From where this node connects: the address that it listens on.
+    /// The source address of outgoing connections, which is the address that this node listens on.
     from: IpAddr,
     listener: Mutex<Option<Box<dyn TcpListener>>>,
     server: Arc<ServerConfig>,
@@ -55,7 +56,7 @@ pub(crate) struct TcpSide {
     client_websocket: Arc<ClientConfig>,
     client_annex: Arc<ClientConfig>,
     entropy: Arc<dyn Entropy>,
-    /// By which names peers were given.
+    /// The host names under which peers were configured.
     pub(crate) names: HostNames,
     pub(crate) links: TcpLinks,
 }
@@ -95,7 +96,7 @@ impl TcpSide {
         self.listener.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The next connection, on which nothing was read; never without a listener.
+    /// Accepts the next TCP connection without reading from it. Never completes if there is no listener.
     ///
     /// Cancellation safe.
     pub(crate) async fn accept(&self) -> (Box<dyn ByteStream>, SocketAddr) {
@@ -107,7 +108,7 @@ impl TcpSide {
             match accepted.await {
                 Some(Ok((io, remote))) => return (io, canonical(remote)),
                 Some(Err(error)) => {
-                    tracing::debug!(%error, "a TCP connection was not accepted");
+                    tracing::debug!(%error, "cannot accept a TCP connection");
                     sleep(ACCEPT_PAUSE).await;
                 }
                 None => pending().await,
@@ -115,12 +116,12 @@ impl TcpSide {
         }
     }
 
-    /// Listens no more; the port is free.
+    /// Stops listening, which frees the TCP port.
     pub(crate) fn stop(&self) {
         drop(self.listener().take());
     }
 
-    /// Sets up TLS, and WebSocket over it where the dialler wants that.
+    /// Accepts TLS on an incoming connection, followed by a WebSocket upgrade if the dialler selected one.
     pub(crate) async fn secure(
         &self,
         io: Box<dyn ByteStream>,
@@ -140,13 +141,16 @@ impl TcpSide {
                 let route = Route { remote, transport: TransportKind::WebSocket };
                 Ok((Purpose::Link, Secured { io, exporter, route }))
             }
-            // Without a protocol it is some other program.
-            _ => Err(io::Error::new(io::ErrorKind::InvalidData, "a protocol that is not ours")),
+            // Without an ALPN protocol, the dialler is not a Phalanx node.
+            _ => Err(io::Error::new(
+                io::ErrorKind::InvalidData,
+                "the peer did not select a supported ALPN protocol",
+            )),
         }
     }
 
-    /// Connects, and sets up TLS, and WebSocket over it where that is wanted. `reached` is called once a connection stands,
-    /// which tells of a host on the way and not yet of the peer.
+    /// Connects to `address` and sets up TLS, plus WebSocket if `transport` requires it. Calls `on_connected`
+    /// once a TCP connection is established, which may be to a proxy rather than the peer.
     pub(crate) async fn connect(
         &self,
         address: SocketAddr,
@@ -163,13 +167,14 @@ impl TcpSide {
         self.secure_as(route, io, server_name(None, address), &self.client_tls).await
     }
 
-    /// Connects to where a link's peer listens, for its annex.
+    /// Opens a TLS connection to a link's peer for use as the bulk connection.
     pub(crate) async fn connect_annex(&self, remote: SocketAddr) -> Result<Secured, DialError> {
         let (route, io) = (Route { remote, transport: TransportKind::Tls }, self.connect_tcp(remote).await?);
         self.secure_as(route, io, server_name(None, remote), &self.client_annex).await
     }
 
-    /// Connects as a browser would: by the peer's name, and through a proxy where this machine has one.
+    /// Connects over WebSocket as a browser would: by the peer's host name, and through this machine's proxy
+    /// if it has one.
     async fn connect_web(&self, route: Route, reached: &(dyn Fn() + Sync)) -> Result<Secured, DialError> {
         let address = route.remote;
         let name = self.names.of(address.ip());
@@ -183,8 +188,9 @@ impl TcpSide {
             Ok(Some(io)) => io,
             Ok(None) => self.connect_tcp(address).await?,
             Err(why) => {
-                tracing::debug!(%address, %why, "no way through the proxy: the direct one is tried");
-                // Some proxies are for the world outside only, and no exception says so.
+                tracing::debug!(%address, %why, "cannot connect through the proxy; trying a direct connection");
+                // Some proxies only serve external hosts, even though `NO_PROXY` has no entry for internal
+                // ones.
                 let rest = ends_at.saturating_duration_since(Instant::now()).min(DIRECT_TIME_MAX);
                 let direct = timeout(rest, self.connect_tcp(address)).await;
                 direct.ok().and_then(Result::ok).ok_or(DialError::Unreachable { address, why })?
@@ -194,14 +200,14 @@ impl TcpSide {
         let server_name = server_name(name.as_deref(), address);
         let secured = self.secure_as(route, io, server_name, &self.client_websocket).await?;
         let Secured { mut io, exporter, route } = secured;
-        // The port of HTTPS is left out, as browsers do.
+        // Omit the default HTTPS port, as browsers do.
         let host = if address.port() == HTTPS_PORT { host } else { format!("{host}:{}", address.port()) };
         websocket::request(&mut io, &host, &*self.entropy).await.map_err(|error| lost(&error))?;
         let io = Box::new(WebSocketStream::new(io, Side::Client(self.entropy.clone())));
         Ok(Secured { io, exporter, route })
     }
 
-    /// The way through this machine's proxy; `None` where there is none for this address.
+    /// Opens a tunnel through this machine's proxy. Returns `None` if no proxy applies to `address`.
     async fn tunnel(
         &self,
         name: Option<&str>,
@@ -220,13 +226,14 @@ impl TcpSide {
                     let opened = proxy::open(&mut io, &proxy, &target).await;
                     return opened.map(|()| Some(io)).map_err(|error| error.to_string());
                 }
-                Err(error) => last = format!("the proxy at {socket} is not reached: {error}"),
+                Err(error) => last = format!("cannot connect to the proxy at {socket}: {error}"),
             }
         }
         Err(last)
     }
 
-    /// From where to connect: a proxy may have another family of addresses than this node listens on.
+    /// Returns the source address for connecting to `to`. A proxy may use a different address family than
+    /// this node listens on.
     fn source(&self, to: SocketAddr) -> IpAddr {
         match to.ip() {
             IpAddr::V4(_) if !self.from.is_ipv4() => Ipv4Addr::UNSPECIFIED.into(),
@@ -252,13 +259,13 @@ impl TcpSide {
         let (_, session) = stream.get_ref();
         let exporter = export(&**session);
         if session.alpn_protocol() != client.alpn_protocols.first().map(Vec::as_slice) {
-            return Err(lost(&io::Error::other("the process that answers there speaks another protocol")));
+            return Err(lost(&io::Error::other("the process at that address uses a different protocol")));
         }
         Ok(Secured { io: Box::new(stream), exporter, route })
     }
 }
 
-/// What TLS calls a server; neither end checks it. Of an IP address nothing is sent.
+/// Returns the TLS server name, which neither end verifies. No SNI is sent for an IP address.
 fn server_name(name: Option<&str>, address: SocketAddr) -> ServerName<'static> {
     let named = name.and_then(|name| ServerName::try_from(name.to_owned()).ok());
     named.unwrap_or_else(|| ServerName::IpAddress(address.ip().into()))
@@ -268,7 +275,7 @@ fn lost(error: &io::Error) -> DialError {
     DialError::Lost(LinkLost::Carrier(error.to_string()))
 }
 
-/// What only the two ends of a TLS session know of it.
+/// Exports keying material that only the two ends of the TLS session can compute.
 fn export<Data>(session: &ConnectionCommon<Data>) -> Option<[u8; EXPORTER_BYTES]> {
     session.export_keying_material([0; EXPORTER_BYTES], EXPORTER_LABEL, Some(b"")).ok()
 }

@@ -1,4 +1,4 @@
-//! One port number for both protocols.
+//! Binds UDP and TCP sockets to the same port number.
 
 use std::io;
 use std::net::SocketAddr;
@@ -8,10 +8,10 @@ use crate::bind_error::BindError;
 use crate::config::EndpointConfig;
 use crate::network::{Network, TcpListener, UdpSocket};
 
-/// How often another port is tried where the system may choose, and has chosen one that is taken for TCP.
+/// The maximum number of tries when the operating system picks a UDP port whose TCP counterpart is in use.
 const TRIES_MAX: usize = 16;
 
-/// The sockets of an endpoint.
+/// An endpoint's UDP socket and optional TCP listener.
 pub(crate) struct Sockets {
     pub(crate) udp: Arc<dyn UdpSocket>,
     pub(crate) local_addr: SocketAddr,

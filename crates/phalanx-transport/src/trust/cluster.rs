@@ -1,4 +1,4 @@
-//! Which cluster: the name that people give it, and the id that nodes derive.
+//! A cluster's identity: its configured name and the ID that nodes derive.
 
 use std::fmt;
 
@@ -7,33 +7,33 @@ use phalanx_base::{Boot, Role};
 use super::secret::{KEY_BYTES, expand};
 use super::text::base32;
 
-/// Why a text cannot be the name of a cluster.
+/// The reason why a cluster name is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ClusterNameError {
-    /// It is empty.
-    #[error("the cluster has no name: give it 1 to {} characters", CLUSTER_NAME_BYTES_MAX)]
+    /// The cluster name is empty.
+    #[error("the cluster name is empty; use 1 to {} characters", CLUSTER_NAME_BYTES_MAX)]
     Empty,
-    /// It has more than [`CLUSTER_NAME_BYTES_MAX`] bytes.
+    /// The cluster name is longer than [`CLUSTER_NAME_BYTES_MAX`] bytes.
     #[error("a cluster name of {length} bytes is longer than {}", CLUSTER_NAME_BYTES_MAX)]
     TooLong {
-        /// Its length in bytes.
+        /// The length of the name in bytes.
         length: usize,
     },
-    /// It holds a character that no cluster name may have.
+    /// The cluster name contains a character that is not allowed.
     #[error("{found:?} at byte {at} of a cluster name: only a-z, A-Z, 0-9, '.', '_' and '-' are allowed")]
     Forbidden {
-        /// The character.
+        /// The invalid character.
         found: char,
-        /// Its position in bytes.
+        /// The byte offset of the character in the name.
         at: usize,
     },
 }
 
-/// The longest name of a cluster: it travels in every hello.
+/// The maximum length of a cluster name, which is sent in every handshake.
 pub const CLUSTER_NAME_BYTES_MAX: usize = 64;
 
-/// Checks the name of a cluster: 1 to 64 of `a-z A-Z 0-9 . _ -`, the characters of a node id, so that a name that a
-/// stranger sends can be logged as it is.
+/// Checks that a cluster name has 1 to 64 characters from `a-z A-Z 0-9 . _ -`, like a node ID. A name from an
+/// unauthenticated peer is then safe to log.
 pub(crate) fn check_name(name: &str) -> Result<(), ClusterNameError> {
     if name.is_empty() {
         return Err(ClusterNameError::Empty);
@@ -48,24 +48,25 @@ pub(crate) fn check_name(name: &str) -> Result<(), ClusterNameError> {
     }
 }
 
-/// What this node says of itself to every peer.
+/// The identity that this node presents to every peer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LocalNode {
-    /// The name of the cluster: 1 to 64 of `a-z A-Z 0-9 . _ -`, checked by [`Endpoint::bind`](crate::Endpoint::bind).
+    /// The cluster name: 1 to 64 characters from `a-z A-Z 0-9 . _ -`, checked by
+    /// [`Endpoint::bind`](crate::Endpoint::bind).
     pub cluster: String,
-    /// Which node, and which start of it.
+    /// This node's name and generation.
     pub boot: Boot,
-    /// What it is for; its credential must allow that.
+    /// This node's role, which its credential must permit.
     pub role: Role,
 }
 
-/// The id of a cluster: derived from its name and the control nodes' public key, never founded, so that nodes which
-/// start apart are two halves of one cluster.
+/// The ID of a cluster. It is derived from the cluster name and the control nodes' public key rather than
+/// generated, so nodes that start separately belong to the same cluster.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterId([u8; ClusterId::BYTES]);
 
 impl ClusterId {
-    /// Its length in bytes.
+    /// The length of a cluster ID in bytes.
     pub const BYTES: usize = 16;
 
     pub(super) fn of(cluster: &str, control_public: &[u8; KEY_BYTES]) -> Result<Self, ClusterNameError> {
@@ -73,13 +74,13 @@ impl ClusterId {
         Ok(Self(*expand(b"phalanx/1 cluster id", control_public, cluster.as_bytes())))
     }
 
-    /// As bytes, for storage.
+    /// Returns the ID's bytes, for storage.
     #[must_use]
     pub fn as_bytes(&self) -> &[u8; Self::BYTES] {
         &self.0
     }
 
-    /// From stored bytes.
+    /// Creates an ID from stored bytes.
     #[must_use]
     pub fn from_bytes(bytes: [u8; Self::BYTES]) -> Self {
         Self(bytes)

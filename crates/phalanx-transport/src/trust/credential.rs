@@ -1,4 +1,5 @@
-//! What a node proves itself with: the key pairs of the roles that it may take, or that of a passport, and the public keys of both roles.
+//! The keys with which a node authenticates: the key pairs of its permitted roles or of a certificate, and
+//! the public keys of both roles.
 
 use std::fmt;
 use std::sync::Arc;
@@ -13,43 +14,44 @@ use super::login::Login;
 use super::passport::{Passport, PassportError, SignedPassport, signed_bytes};
 use super::secret::{KEY_BYTES, Secret, WorkerCredential, expand, pair, public_key, reset_seed};
 
-/// The length of a proof: a signature of Ed25519.
+/// The length of an Ed25519 signature.
 pub(crate) const SIGNATURE_BYTES: usize = 64;
 
-/// The length of a key for stateless resets: a block of SHA-256, for HMAC.
+/// The length of the HMAC key for stateless resets: one SHA-256 block.
 const RESET_KEY_BYTES: usize = 64;
-/// Sets those keys apart from all others.
+/// The HKDF salt that separates stateless reset keys from all other keys.
 const RESET_SALT: &[u8] = b"phalanx/1 stateless reset";
 
-/// What a node proves itself with, made from a [`Secret`], a [`WorkerCredential`] or a [`Login`]. Cheap to clone.
+/// The keys with which a node authenticates, created from a [`Secret`], a [`WorkerCredential`] or a
+/// [`Login`]. Cheap to clone.
 ///
-/// A node takes other keys while it runs by [`replace`](Self::replace), which all clones see. While a cluster changes its secret there
-/// are keys of two: see [`Secrets`](crate::Secrets).
+/// A running node can switch keys with [`replace`](Self::replace), which affects all clones. During a secret
+/// rotation, a credential holds the keys of two secrets (see [`Secrets`](crate::Secrets)).
 #[derive(Clone)]
 pub struct Credential(pub(super) Arc<Live>);
 
-/// The keys of now, and what stays when they are replaced.
+/// The state shared by all clones of a credential: the replaceable keys and the fixed cluster identity.
 pub(super) struct Live {
-    /// The keys of the cluster's first secret. The cluster's id is derived from the public one.
+    /// The keys of the cluster's first secret. The cluster ID is derived from their control public key.
     pub(super) first: Arc<Keys>,
-    /// Those of the present secret, and of an older one that still counts.
+    /// The keys of the current secret, followed by those of an older secret that is still valid.
     pub(super) keys: watch::Sender<Arc<[Arc<Keys>]>>,
 }
 
-/// What is made of one secret.
+/// The keys derived from one secret.
 pub(super) struct Keys {
     pub(super) control: Option<Ed25519KeyPair>,
     pub(super) worker: Option<Ed25519KeyPair>,
     pub(super) holder: Option<Holder>,
     pub(super) control_reset: Option<Zeroizing<[u8; KEY_BYTES]>>,
-    /// Also of who has a passport.
+    /// The seed of the stateless reset key for all roles but control, including certificate holders.
     pub(super) worker_reset: Zeroizing<[u8; KEY_BYTES]>,
     pub(super) control_public: [u8; KEY_BYTES],
-    /// Who has a passport only knows none, and meets control nodes only.
+    /// The workers' public key. `None` for a certificate holder, which connects only to control nodes.
     pub(super) worker_public: Option<[u8; KEY_BYTES]>,
 }
 
-/// Who has a passport.
+/// A certificate together with its holder's role and key pair.
 pub(super) struct Holder {
     role: Role,
     pair: Ed25519KeyPair,
@@ -91,47 +93,50 @@ impl Credential {
         Self::of(keys.clone(), Arc::new([keys]))
     }
 
-    /// The keys of the present secret.
+    /// Returns the keys of the current secret.
     pub(super) fn keys(&self) -> Arc<Keys> {
         self.0.keys.borrow()[0].clone()
     }
 
-    /// Takes the keys of another credential, for all that begins from now on. Links stand as they are; a control node closes those, one after
-    /// the other, that were proved by a secret of which it has no keys any more.
+    /// Replaces this credential's keys with those of `with` for all later handshakes. Existing links stay
+    /// open. A control node gradually closes those that were authenticated with a secret whose keys it no
+    /// longer has.
     pub fn replace(&self, with: &Self) {
-        // Taken before the lock: it may be a clone of this one.
+        // Read the keys before locking, because `with` may be a clone of this credential.
         let keys = with.all();
         self.0.keys.send_replace(keys);
     }
 
-    /// The keys of now, whatever comes later: a handshake ends with those by which it has begun.
+    /// Returns a copy that later replacements do not affect, so that a handshake finishes with the keys it
+    /// started with.
     pub(crate) fn of_now(&self) -> Self {
         Self::of(self.0.first.clone(), self.all())
     }
 
-    /// Whether the holder can prove that it has this role.
+    /// Returns whether this credential can authenticate as `role`.
     #[must_use]
     pub fn may_be(&self, role: Role) -> bool {
         self.keys().pair(role).is_some()
     }
 
-    /// The passport that the holder shows with this role.
+    /// Returns the certificate to present when authenticating as `role`, if any.
     pub(crate) fn passport(&self, role: Role) -> Option<SignedPassport> {
         self.keys().holder(role).map(|holder| holder.signed.clone())
     }
 
-    /// Signs a passport for a cluster.
+    /// Signs a certificate for the cluster named `cluster`.
     ///
     /// # Errors
-    /// [`PassportError`]; among them that this is no credential of a control node.
+    /// Returns a [`PassportError`] if the certificate or cluster name is invalid, or if this is not a control
+    /// node's credential.
     pub fn issue(&self, cluster: &str, passport: &Passport) -> Result<SignedPassport, PassportError> {
         self.issue_fields(cluster, passport.fields()?)
     }
 
-    /// As [`issue`](Self::issue), of bytes that may be no passport: for tests of what reads them.
+    /// Like [`issue`](Self::issue), but signs arbitrary bytes. Intended for tests of certificate parsing.
     ///
     /// # Errors
-    /// [`PassportError`].
+    /// Returns a [`PassportError`] if the cluster name is invalid or this is not a control node's credential.
     #[doc(hidden)]
     pub fn issue_fields(&self, cluster: &str, fields: Vec<u8>) -> Result<SignedPassport, PassportError> {
         let now = self.of_now();
@@ -140,10 +145,11 @@ impl Credential {
         Ok(SignedPassport::new(fields, &signature))
     }
 
-    /// Reads a passport, if a control node has signed it for this cluster. Whether its time is over its reader decides.
+    /// Verifies that a control node signed the certificate for this cluster, and decodes it. The caller must
+    /// check its expiry.
     ///
     /// # Errors
-    /// [`PassportError`].
+    /// Returns a [`PassportError`] if the signature or the contents are invalid.
     pub fn read_passport(&self, cluster: &str, signed: &SignedPassport) -> Result<Passport, PassportError> {
         for keys in self.all().iter() {
             match signed.read(cluster, &keys.control_public) {
@@ -154,19 +160,19 @@ impl Credential {
         Err(PassportError::NotSigned)
     }
 
-    /// Signs as a node of this role; `None` when the credential is not enough for it.
+    /// Signs `message` as `role`. Returns `None` if the credential does not permit that role.
     pub(crate) fn sign(&self, role: Role, message: &[u8]) -> Option<[u8; SIGNATURE_BYTES]> {
         self.keys().sign(role, message)
     }
 
-    /// Whether a signature was made by a holder of this role's key.
+    /// Returns whether `signature` was made over `message` with the key of `role`.
     pub(crate) fn verify(&self, role: Role, message: &[u8], signature: &[u8]) -> bool {
         self.all().iter().any(|keys| keys.verify(role, message, signature))
     }
 
-    /// The key with which a node says that it does not know a connection (RFC 9000, section 10.3.2). The same after each
-    /// start of the node, so that a new process can end the links of the old one; another for each node, so that none
-    /// can be made to say it for another.
+    /// Derives the node's key for QUIC stateless resets (RFC 9000, section 10.3.2). The key is stable across
+    /// restarts, so a new process can end the old one's links. It differs between nodes, so one node cannot
+    /// be tricked into resetting another's connections.
     pub(crate) fn reset_key(&self, local: &LocalNode) -> Zeroizing<[u8; RESET_KEY_BYTES]> {
         let keys = self.keys();
         let seed = match (local.role, &keys.control_reset) {
@@ -177,13 +183,14 @@ impl Credential {
         expand(RESET_SALT, seed.as_slice(), &purpose)
     }
 
-    /// The public key of the control nodes that the cluster's id is derived from: of its first secret.
+    /// Returns the control public key of the cluster's first secret, from which the cluster ID is derived.
     #[must_use]
     pub fn control_public(&self) -> &[u8; KEY_BYTES] {
         &self.0.first.control_public
     }
 
-    /// A liar for tests: has the worker's keys only, and signs with them when asked to sign as a control node.
+    /// Creates a malicious credential for tests. It has only the worker keys, but also signs as a control
+    /// node with them.
     #[cfg(test)]
     pub(crate) fn impostor(worker: &WorkerCredential) -> Self {
         let honest = Self::from(worker).keys();
@@ -200,10 +207,10 @@ impl Credential {
 }
 
 impl ClusterId {
-    /// The id of the cluster that has this name and lets this credential in.
+    /// Derives the ID of the cluster with the name `cluster` to which `credential` belongs.
     ///
     /// # Errors
-    /// [`ClusterNameError`] says what is wrong with the name.
+    /// Returns a [`ClusterNameError`] if the name is invalid.
     pub fn derive(cluster: &str, credential: &Credential) -> Result<Self, ClusterNameError> {
         Self::of(cluster, credential.control_public())
     }
@@ -274,7 +281,7 @@ impl fmt::Debug for Credential {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let kind = match &self.keys().holder {
             _ if self.may_be(Role::Control) => "control and worker",
-            Some(_) => "passport",
+            Some(_) => "certificate",
             None => "worker",
         };
         write!(f, "Credential({kind})")
@@ -309,9 +316,9 @@ mod tests {
         let worker = Credential::from(secret.worker_credential());
         let seal = whole.seal("media").unwrap().seal(b"m").unwrap();
         assert!(worker.seal("media").unwrap().is_sealed(b"m", &seal));
-        assert!(!worker.seal("video").unwrap().is_sealed(b"m", &seal), "another cluster's");
+        assert!(!worker.seal("video").unwrap().is_sealed(b"m", &seal), "a seal is bound to its cluster");
         assert!(!worker.seal("media").unwrap().is_sealed(b"n", &seal));
-        assert!(!whole.verify(Role::Control, b"m", &seal), "a seal is no proof");
+        assert!(!whole.verify(Role::Control, b"m", &seal), "a seal is not a valid handshake signature");
         assert_eq!(worker.seal("media").unwrap().seal(b"m"), None);
         assert!(worker.seal("").is_err());
     }
@@ -338,8 +345,12 @@ mod tests {
         };
         let key = whole.reset_key(&local("w", Role::Worker));
         assert_eq!(worker.reset_key(&local("w", Role::Worker)), key);
-        assert_ne!(whole.reset_key(&local("v", Role::Worker)), key, "each node has its own");
-        assert_ne!(whole.reset_key(&local("w", Role::Control)), key, "no worker can make a control node's");
+        assert_ne!(whole.reset_key(&local("v", Role::Worker)), key, "each node has its own reset key");
+        assert_ne!(
+            whole.reset_key(&local("w", Role::Control)),
+            key,
+            "a worker cannot derive a control node's reset key"
+        );
         assert_eq!(format!("{whole:?} {worker:?}"), "Credential(control and worker) Credential(worker)");
     }
 }

@@ -1,4 +1,5 @@
-//! What an operator or a worker keeps: a passport, its private key, and where the cluster is. An invitation is the same.
+//! Logins and invitations. Each holds an operator's or worker's certificate, its private key and the
+//! cluster's addresses.
 
 use std::fmt;
 use std::str::FromStr;
@@ -13,15 +14,16 @@ use super::secret::{KEY_BYTES, pair};
 use super::several::next_secret_bytes;
 use super::text::{self, SecretTextError};
 
-/// How many addresses of control nodes a login has.
+/// The maximum number of control node addresses in a login.
 const ADDRESSES_MAX: usize = 16;
 
-/// The longest login in bytes, before it is text.
+/// The maximum size of a serialized login before it is encoded as text.
 const BYTES_MAX: usize = 8 << 10;
 
-/// A passport with its key, for one cluster: what an operator or a worker proves itself with.
+/// A certificate and its private key, with which an operator or worker authenticates to one cluster.
 ///
-/// As text it is a secret of its holder. An invitation is a secret too, but good once and for minutes.
+/// The text form of a login must be kept secret. An invitation is secret too, but can be used only once and
+/// expires within minutes.
 #[derive(Clone)]
 pub struct Login {
     cluster: String,
@@ -32,7 +34,7 @@ pub struct Login {
     addresses: Vec<Address>,
 }
 
-/// The form in the text.
+/// The serialized fields of a login's text form.
 #[derive(Serialize, Deserialize)]
 struct Kept {
     cluster: String,
@@ -42,31 +44,32 @@ struct Kept {
     addresses: Vec<Address>,
 }
 
-/// Why a text is no login.
+/// The reason why a text could not be parsed as a login.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum LoginError {
-    /// The text is not whole, or another one.
+    /// The text is incomplete, mistyped or not a login.
     #[error(transparent)]
     Text(#[from] SecretTextError),
-    /// A later version has written it.
-    #[error("it has a form that is not known here: upgrade this program")]
+    /// The login has an unknown format, probably from a newer version.
+    #[error("the login has an unknown format; upgrade this program")]
     Form,
-    /// The passport in it is not right.
+    /// The login's certificate is invalid.
     #[error(transparent)]
     Passport(#[from] PassportError),
 }
 
 impl Login {
-    /// What the text of a login starts with.
+    /// The prefix of a login's text form.
     pub const PREFIX: &'static str = "phalanx-login-";
-    /// What the text of an invitation starts with.
+    /// The prefix of an invitation's text form.
     pub const INVITATION_PREFIX: &'static str = "phalanx-invitation-";
 
-    /// Puts a passport and its key together. Of the addresses the first sixteen stay.
+    /// Creates a login from a certificate and its private key. Only the first sixteen addresses are kept.
     ///
     /// # Errors
-    /// [`PassportError`]: another cluster has signed the passport, or it is for another key.
+    /// Returns a [`PassportError`] if the certificate was signed by another cluster or belongs to another
+    /// key.
     pub fn new(
         cluster: &str,
         control_public: [u8; KEY_BYTES],
@@ -82,27 +85,31 @@ impl Login {
         Ok(Self { cluster: cluster.to_owned(), control_public, signed, passport, key, addresses })
     }
 
-    /// The same for the passport that an invitation was good for, or that comes after this one.
+    /// Returns a copy of this login with a different certificate and key, after redeeming an invitation or
+    /// renewing a certificate.
     ///
     /// # Errors
-    /// [`PassportError`].
+    /// Returns a [`PassportError`] if the certificate was signed by another cluster or belongs to another
+    /// key.
     pub fn with_passport(&self, signed: SignedPassport, key: PassportKey) -> Result<Self, PassportError> {
         Self::new(&self.cluster, self.control_public, signed, key, self.addresses.clone())
     }
 
-    /// The same with a later passport for its key.
+    /// Returns a copy of this login with a newer certificate for the same key.
     ///
     /// # Errors
-    /// [`PassportError`].
+    /// Returns a [`PassportError`] if the certificate was signed by another cluster or belongs to another
+    /// key.
     pub fn renewed(&self, signed: SignedPassport) -> Result<Self, PassportError> {
         self.with_passport(signed, self.key.clone())
     }
 
-    /// The same by a new secret of the cluster, for which the one that this login knows has [vouched](crate::Credential::vouch): with a
-    /// passport for this key, or for another one.
+    /// Returns a copy of this login for the cluster's new secret. `signature` must show that the secret this
+    /// login knows has [vouched](crate::Credential::vouch) for the new `control_public`. The certificate is
+    /// for `key`, or for the current key if that is `None`.
     ///
     /// # Errors
-    /// [`PassportError`].
+    /// Returns a [`PassportError`] if the signature or the certificate is invalid.
     pub fn by_next_secret(
         &self,
         (control_public, word): (&[u8; KEY_BYTES], &[u8]),
@@ -115,13 +122,14 @@ impl Login {
         Self::new(&self.cluster, *control_public, signed, key, self.addresses.clone())
     }
 
-    /// Proves that the holder wants the next passport for this key, of which it has the other half: see [`Passport::has_chosen`].
+    /// Signs `next` to request it as the public key of the holder's next certificate. The holder keeps the
+    /// matching private key. See [`Passport::has_chosen`].
     #[must_use]
     pub fn choose_key(&self, next: &[u8; KEY_BYTES]) -> Vec<u8> {
         pair(&self.key.0).sign(&next_key_bytes(next)).as_ref().to_vec()
     }
 
-    /// The same with other addresses of control nodes. Of these the first sixteen stay.
+    /// Replaces the control node addresses. Only the first sixteen are kept.
     #[must_use]
     pub fn reached_at(mut self, mut addresses: Vec<Address>) -> Self {
         addresses.truncate(ADDRESSES_MAX);
@@ -129,25 +137,26 @@ impl Login {
         self
     }
 
-    /// The cluster that it is for.
+    /// Returns the name of the login's cluster.
     #[must_use]
     pub fn cluster(&self) -> &str {
         &self.cluster
     }
 
-    /// Where control nodes are.
+    /// Returns the addresses of the cluster's control nodes.
     #[must_use]
     pub fn addresses(&self) -> &[Address] {
         &self.addresses
     }
 
-    /// What its holder may do, and until when.
+    /// Returns the certificate, which states the holder's permissions and expiry time.
     #[must_use]
     pub fn passport(&self) -> &Passport {
         &self.passport
     }
 
-    /// The text form, for a file that only its owner may read. Named so that it is not called by accident.
+    /// Returns the secret text form, to be stored in a file that only its owner can read. The name
+    /// discourages accidental use.
     #[must_use]
     pub fn expose(&self) -> String {
         let mut kept = Kept {
@@ -161,7 +170,7 @@ impl Login {
         zeroize::Zeroize::zeroize(&mut kept.seed);
         text::encode(
             self.prefix(),
-            &bytes.expect("it is made of texts and bytes, which postcard always writes"),
+            &bytes.expect("postcard can always serialize the strings and bytes of a login"),
         )
     }
 
@@ -187,7 +196,7 @@ impl Login {
 
 impl FromStr for Login {
     type Err = LoginError;
-    /// Mail and editors break long lines and put quotes around texts, which is taken back here.
+    /// Parses a login, ignoring the line breaks and quotes that mail clients and editors add.
     fn from_str(text: &str) -> Result<Self, LoginError> {
         let is_added = |c: char| c.is_whitespace() || matches!(c, '"' | '\'' | '`' | '\u{feff}' | '\0');
         let text = Zeroizing::new(text.chars().filter(|c| !is_added(*c)).collect::<String>());
@@ -253,7 +262,7 @@ mod tests {
         let bytes = text::decode_any(Login::INVITATION_PREFIX, &login.expose(), BYTES_MAX).unwrap();
         assert_eq!(text::encode(Login::PREFIX, &bytes).parse::<Login>().err(), Some(LoginError::Form));
         let mixed = login.with_passport(other.signed.clone(), other.key.clone());
-        assert_eq!(mixed.err(), Some(PassportError::NotSigned), "of another cluster");
+        assert_eq!(mixed.err(), Some(PassportError::NotSigned), "the certificate belongs to another cluster");
         let taken = login.with_passport(login.signed.clone(), other.key);
         assert_eq!(taken.err(), Some(PassportError::OtherKey));
     }

@@ -1,4 +1,4 @@
-//! Who may take part: the secret, what is derived from it, and what a node says of itself.
+//! Cluster membership and trust: the secret, the credentials derived from it, and a node's identity.
 
 mod cluster;
 mod credential;

@@ -1,7 +1,8 @@
-//! Passports: a control node's word that a key belongs to a name, what its holder may do, and until when.
+//! Certificates: statements signed by a control node that bind a public key to a name, permissions and an
+//! expiry time.
 //!
-//! The control key signs them, which every control node has: there is no authority to set up. Nothing of a passport is decoded
-//! before its signature holds.
+//! Certificates are signed with the control key, which every control node has, so there is no certificate
+//! authority to set up. A certificate is not decoded until its signature has been verified.
 
 use std::fmt;
 use std::sync::Arc;
@@ -16,102 +17,107 @@ use super::credential::SIGNATURE_BYTES;
 use super::rights::{Rights, RightsError};
 use super::secret::{KEY_BYTES, pair, public_key};
 
-/// Sets the signatures of passports apart from whatever else the control key signs.
+/// A domain separator that distinguishes certificate signatures from anything else the control key signs.
 const PASSPORT_LABEL: &[u8] = b"phalanx/1 passport\0";
 
-/// Sets apart the word of a holder which key its next passport is for.
+/// The domain separator for a holder's signature over the public key of its next certificate.
 const NEXT_KEY_LABEL: &[u8] = b"phalanx/1 next key\0";
 
-/// The form of the fields. A released one never changes: another form gets another number.
+/// The version of the certificate encoding. A released encoding never changes, so a new one needs a new
+/// version.
 const FORM: u8 = 1;
 
-/// The longest passport with its signature: with the longest names of sixteen classes.
+/// The maximum size of a signed certificate, enough for sixteen job classes with names of maximum length.
 pub const PASSPORT_BYTES_MAX: usize = 1_536;
 
-/// What a passport is good for.
+/// The purpose of a certificate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum PassportKind {
-    /// To take part.
+    /// A regular certificate, with which its holder authenticates to the cluster.
     Passport,
-    /// To get a passport, once.
+    /// An invitation, which can be exchanged once for a regular certificate.
     Invitation,
 }
 
-/// Who has a key, what for, and until when. Signed it is a [`SignedPassport`].
+/// An operator's or worker's certificate, which binds a public key to a name, permissions and a validity
+/// period. See [`SignedPassport`] for the signed form.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Passport {
-    /// What it is good for.
+    /// Whether this is a regular certificate or an invitation.
     pub kind: PassportKind,
-    /// Its holder: a node's name, or an operator's.
+    /// The name of the worker or operator that holds the certificate.
     pub name: NodeId,
-    /// As what the holder takes part; never as a control node.
+    /// The holder's role, which is never that of a control node.
     pub role: Role,
-    /// The public key whose other half the holder has.
+    /// The holder's public key.
     pub key: [u8; KEY_BYTES],
-    /// What the holder may do; `None` for workers, whose own configuration says that.
+    /// The operator's permissions. `None` for a worker, whose own configuration determines what it does.
     pub rights: Option<Rights>,
-    /// When it was issued, in milliseconds since the Unix epoch by the control node's clock. What is later counts more.
+    /// The time of issue in milliseconds since the Unix epoch, by the control node's clock. A later
+    /// certificate takes precedence.
     pub issued_unix_ms: u64,
-    /// Until when it is good.
+    /// The expiry time in milliseconds since the Unix epoch.
     pub until_unix_ms: u64,
 }
 
-/// Why there is no passport.
+/// The reason why a certificate could not be issued or verified.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum PassportError {
-    /// Only a control node can sign one.
-    #[error("only a control node can issue a passport: it needs the cluster's secret")]
+    /// The credential lacks the control key, which is needed to sign a certificate.
+    #[error("only a control node can issue a certificate, because that requires the cluster secret")]
     NoKey,
-    /// Another key has signed it, or none.
-    #[error("no control node of this cluster has signed this passport")]
+    /// The certificate has no valid signature by this cluster's control key.
+    #[error("this certificate was not signed by a control node of this cluster")]
     NotSigned,
-    /// It is signed, and cannot be read.
-    #[error("this passport has a form that is not known here: upgrade the older program")]
+    /// The certificate's contents are invalid or in an unknown format.
+    #[error("this certificate has an unknown format; upgrade the older program")]
     Malformed,
-    /// The key is another one's.
-    #[error("this passport is for another key")]
+    /// The certificate does not match the given private key.
+    #[error("this certificate is for another key")]
     OtherKey,
-    /// Control nodes have the secret, and need none.
-    #[error("a control node proves the secret, and has no passport")]
+    /// The certificate is for a control node. Control nodes authenticate with the secret instead.
+    #[error("a control node authenticates with the cluster secret and cannot have a certificate")]
     Control,
-    /// The cluster's name is none.
+    /// The cluster name is invalid.
     #[error(transparent)]
     Cluster(#[from] ClusterNameError),
-    /// The list of classes cannot be.
+    /// The certificate's list of job classes is invalid.
     #[error(transparent)]
     Rights(#[from] RightsError),
 }
 
 impl Passport {
-    /// A passport that is good for an operator with these rights.
+    /// Creates an operator's certificate with the given permissions. Set its validity period with
+    /// [`issued`](Self::issued).
     #[must_use]
     pub fn of_operator(kind: PassportKind, name: NodeId, key: [u8; KEY_BYTES], rights: Rights) -> Self {
         let (role, rights) = (Role::Operator, Some(rights));
         Self { kind, name, role, key, rights, issued_unix_ms: 0, until_unix_ms: 0 }
     }
 
-    /// A passport that is good for a worker.
+    /// Creates a worker's certificate. Set its validity period with [`issued`](Self::issued).
     #[must_use]
     pub fn of_worker(kind: PassportKind, name: NodeId, key: [u8; KEY_BYTES]) -> Self {
         Self { kind, name, role: Role::Worker, key, rights: None, issued_unix_ms: 0, until_unix_ms: 0 }
     }
 
-    /// The same for a time.
+    /// Sets the issue and expiry times, in milliseconds since the Unix epoch.
     #[must_use]
     pub fn issued(mut self, issued_unix_ms: u64, until_unix_ms: u64) -> Self {
         (self.issued_unix_ms, self.until_unix_ms) = (issued_unix_ms, until_unix_ms);
         self
     }
 
-    /// Whether this was signed by the holder.
+    /// Returns whether `signature` was made over `message` by the certificate's holder.
     pub(crate) fn verify(&self, message: &[u8], signature: &[u8]) -> bool {
         UnparsedPublicKey::new(&ED25519, &self.key).verify(message, signature).is_ok()
     }
 
-    /// Whether the holder wants the next passport for this key: see [`Login::choose_key`](super::Login::choose_key).
+    /// Returns whether `signature` shows that the holder requested `next` as the key of its next certificate.
+    /// See [`Login::choose_key`](super::Login::choose_key).
     #[must_use]
     pub fn has_chosen(&self, next: &[u8; KEY_BYTES], proof: &[u8]) -> bool {
         self.verify(&next_key_bytes(next), proof)
@@ -126,37 +132,39 @@ impl Passport {
         }
     }
 
-    /// What the control key signs of it, but for the label.
+    /// Validates the certificate and returns its encoded fields, which the control key signs together with a
+    /// label.
     pub(super) fn fields(&self) -> Result<Vec<u8>, PassportError> {
         self.check()?;
         postcard::to_extend(self, vec![FORM]).map_err(|_| PassportError::Malformed)
     }
 }
 
-/// A passport as it travels and is kept: its fields, then the signature of the control key. Cheap to clone.
+/// A certificate as it is sent and stored: its encoded fields followed by the control key's signature. Cheap
+/// to clone.
 #[derive(Clone, PartialEq, Eq)]
 pub struct SignedPassport(Arc<[u8]>);
 
 impl SignedPassport {
-    /// Puts a signature behind the fields.
+    /// Appends `signature` to the encoded `fields`.
     pub(super) fn new(mut fields: Vec<u8>, signature: &[u8; SIGNATURE_BYTES]) -> Self {
         fields.extend_from_slice(signature);
         Self(fields.into())
     }
 
-    /// From the bytes of a peer, whatever they are; `None` where they are too many.
+    /// Wraps bytes from a peer without verifying them. Returns `None` if they exceed [`PASSPORT_BYTES_MAX`].
     #[must_use]
     pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
         (bytes.len() <= PASSPORT_BYTES_MAX).then(|| Self(bytes.into()))
     }
 
-    /// As bytes.
+    /// Returns the encoded certificate, including its signature.
     #[must_use]
     pub fn as_bytes(&self) -> &[u8] {
         &self.0
     }
 
-    /// Reads it, if the holder of this control key has signed it for this cluster.
+    /// Verifies that `control_public` signed the certificate for `cluster`, and decodes it.
     pub(crate) fn read(
         &self,
         cluster: &str,
@@ -181,12 +189,13 @@ impl fmt::Debug for SignedPassport {
     }
 }
 
-/// What a holder signs to choose the key of its next passport.
+/// Returns the bytes that a holder signs to request `next` as the key of its next certificate.
 pub(super) fn next_key_bytes(next: &[u8; KEY_BYTES]) -> Vec<u8> {
     [NEXT_KEY_LABEL, next].concat()
 }
 
-/// What stands under a signature: a passport of one cluster is none of another.
+/// Returns the bytes that a certificate's signature covers. They include the cluster ID, so a certificate is
+/// valid in one cluster only.
 pub(super) fn signed_bytes(
     cluster: &str,
     control_public: &[u8; KEY_BYTES],
@@ -196,12 +205,13 @@ pub(super) fn signed_bytes(
     Ok([PASSPORT_LABEL, id.as_bytes(), fields].concat())
 }
 
-/// The private half of a passport's key. It never leaves the machine that has made it; that of an invitation goes with it.
+/// The private key of a certificate. It never leaves the machine that generated it, except as part of an
+/// invitation.
 #[derive(Clone)]
 pub struct PassportKey(pub(super) Zeroizing<[u8; KEY_BYTES]>);
 
 impl PassportKey {
-    /// A new one.
+    /// Generates a new private key.
     #[must_use]
     pub fn generate(entropy: &dyn Entropy) -> Self {
         let mut seed = Zeroizing::new([0; KEY_BYTES]);
@@ -209,7 +219,7 @@ impl PassportKey {
         Self(seed)
     }
 
-    /// The half that others may know.
+    /// Returns the corresponding public key.
     #[must_use]
     pub fn public(&self) -> [u8; KEY_BYTES] {
         public_key(&pair(&self.0))
@@ -236,7 +246,7 @@ mod tests {
         Passport::of_operator(PassportKind::Invitation, name, [7; 32], rights).issued(300, 301)
     }
 
-    /// The fields are released: another form gets another number.
+    /// This encoding is part of released versions. A new encoding needs a new format version.
     #[test]
     fn the_form_is_pinned() {
         let mut bytes = vec![1, 1, 5];

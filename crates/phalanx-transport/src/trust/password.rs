@@ -1,13 +1,13 @@
-//! A secret made of a password that people remember, for clusters whose nodes cannot be given a file.
+//! Derives a cluster secret from a password, for clusters whose nodes cannot be given a secret file.
 //!
-//! An attacker who gets a node to dial him, or dials one and is patient, holds a signature to guess against. 128 random
-//! bits stand that; a password does not by itself, so that each guess is made expensive: argon2id (RFC 9106) with the
-//! second recommended choice of its section 4, 64 MiB and three passes. It runs once at start and never for what comes
-//! from the network.
+//! An attacker who gets a node to dial them, or who dials one and waits, obtains a signature against which to
+//! test guesses. A random 128-bit secret withstands that, but a password does not, so each guess is made
+//! expensive with argon2id (RFC 9106), using the second recommended option of section 4: 64 MiB and three
+//! passes. The derivation runs once at startup and never on input from the network.
 //!
-//! The salt is a fixed label and the cluster's name, since every node must make the same secret of the same words without
-//! asking another node. So two clusters of one name and one password have one secret, and a table of guesses can be made
-//! in advance for a name: give the cluster a name of its own.
+//! The salt is a fixed label plus the cluster name, because every node must derive the same secret without
+//! contacting another. Two clusters with the same name and password therefore share a secret, and guesses can
+//! be precomputed for a known name. Give each cluster a distinctive name.
 
 use argon2::{Algorithm, Argon2, Params, Version};
 use ring::digest::{SHA256, digest};
@@ -16,56 +16,65 @@ use zeroize::Zeroizing;
 use super::cluster::{ClusterNameError, check_name};
 use super::secret::Secret;
 
-/// The fewest characters of a password. Three guesses a second and core are possible at this cost: twelve random letters
-/// stand that for ever, eight (2^38) would fall to a thousand cores in two years.
+/// The minimum number of characters in a password. An attacker can make about three guesses per second per
+/// core. Twelve random letters withstand that indefinitely, whereas eight (2^38) would fall to a thousand
+/// cores in two years.
 pub const PASSWORD_CHARACTERS_MIN: usize = 12;
-/// The most bytes. More adds nothing to 128 bits, and is a file given by mistake.
+/// The maximum length of a password in bytes. A longer one adds nothing to a 128-bit secret and is probably a
+/// file given by mistake.
 pub const PASSWORD_BYTES_MAX: usize = 1024;
 
-/// What one guess costs in memory.
+/// The argon2 memory cost of one derivation.
 const MEMORY_KIB: u32 = 64 * 1024;
-/// How often that memory is gone through.
+/// The number of argon2 passes over the memory.
 const PASSES: u32 = 3;
-/// One lane: with more, an attacker gains who has more cores than a node.
+/// The argon2 parallelism. More than one lane would favour an attacker with more cores than a node.
 const LANES: u32 = 1;
-/// Sets this salt apart from any other use of the cluster's name.
+/// A domain separator that distinguishes this salt from other uses of the cluster name.
 const SALT_LABEL: &[u8] = b"phalanx/1 password\0";
 
-/// Why no secret was made of a password. Never holds any part of it.
+/// The reason why no secret could be derived from a password. Never contains any of the password.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PasswordError {
-    /// It is too short.
-    #[error("a password of {characters} characters can be guessed: take {} or more", PASSWORD_CHARACTERS_MIN)]
+    /// The password has fewer than [`PASSWORD_CHARACTERS_MIN`] characters.
+    #[error(
+        "the password is too short (characters: {characters}) and could be guessed; use {} or more",
+        PASSWORD_CHARACTERS_MIN
+    )]
     TooShort {
-        /// How many characters it has, white space around it not counted.
+        /// The number of characters in the password, excluding surrounding whitespace.
         characters: usize,
     },
-    /// It is longer than [`PASSWORD_BYTES_MAX`].
+    /// The password is longer than [`PASSWORD_BYTES_MAX`].
     #[error("a password of {bytes} bytes is longer than {}", PASSWORD_BYTES_MAX)]
     TooLong {
-        /// Its length.
+        /// The length of the password in bytes.
         bytes: usize,
     },
-    /// It repeats a few characters.
-    #[error("a password of {distinct} different characters can be guessed: take {} or more", DISTINCT_MIN)]
+    /// The password has too few distinct characters.
+    #[error(
+        "the password has too few distinct characters ({distinct}) and could be guessed; use {} or more",
+        DISTINCT_MIN
+    )]
     TooUniform {
-        /// How many different characters it has.
+        /// The number of distinct characters in the password.
         distinct: usize,
     },
-    /// The name of the cluster is not valid.
+    /// The cluster name is invalid.
     #[error(transparent)]
     Cluster(#[from] ClusterNameError),
-    /// The system does not give the memory.
-    #[error("64 MiB of memory are needed to make a secret of a password, and are not to be had")]
+    /// The memory for the key derivation could not be allocated.
+    #[error("cannot allocate the 64 MiB of memory needed to derive a secret from a password")]
     Memory,
 }
 
-/// The fewest different characters: `aaaaaaaaaaaa` is not twelve letters long to who guesses.
+/// The minimum number of distinct characters in a password, since `aaaaaaaaaaaa` is easy to guess despite its
+/// length.
 const DISTINCT_MIN: usize = 5;
 
 pub(super) fn secret_from_password(cluster: &str, password: &str) -> Result<Secret, PasswordError> {
     check_name(cluster)?;
-    // A line end that an editor left at the end of a file is not part of the password.
+    // A trailing newline that an editor added to a file is not part of the password.
     let password = password.trim();
     check_password(password)?;
     let salt = digest(&SHA256, &[SALT_LABEL, cluster.as_bytes()].concat());
@@ -98,8 +107,9 @@ mod tests {
     use super::*;
     use crate::{ClusterId, Credential};
 
-    /// Part of the wire format: nodes of two versions must make the same keys of the same words. The secret was also made
-    /// by the reference implementation of argon2; the id stands for the control nodes' public key.
+    /// The derivation is part of the wire format, since all versions must derive the same keys from a
+    /// password. The secret was cross-checked with the argon2 reference implementation, and the ID pins the
+    /// control public key.
     #[test]
     fn keys_are_pinned() {
         let secret = Secret::from_password("media", "correct horse battery staple").unwrap();

@@ -1,4 +1,4 @@
-//! What an operator may do.
+//! Operator roles and permissions.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -6,29 +6,29 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-/// How many classes a passport lists. It travels in each hello.
+/// The maximum number of job classes in a certificate, which is sent in every handshake.
 const CLASSES_MAX: usize = 16;
 
-/// The longest name of a class, as the work contract has it.
+/// The maximum length of a job class name, matching the limit for job class definitions.
 const CLASS_NAME_BYTES_MAX: usize = 64;
 
-/// What an operator may do. Each right has those before it.
+/// An operator's role. Each role includes the permissions of those before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Right {
-    /// See how the cluster is.
+    /// Permission to view the cluster's state.
     Read,
-    /// Run work there, and see what it says.
+    /// Permission to run work on the cluster and read its output.
     Run,
-    /// Everything.
+    /// Permission to do everything.
     Admin,
 }
 
 impl Right {
-    /// All of them, the smallest first.
+    /// All roles, from least to most privileged.
     pub const ALL: [Self; 3] = [Self::Read, Self::Run, Self::Admin];
 
-    /// In a word.
+    /// Returns the role's name: `read`, `run` or `admin`.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -45,9 +45,9 @@ impl fmt::Display for Right {
     }
 }
 
-/// A text that names no right.
+/// The error returned when parsing an unknown role name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("unknown right: use read, run or admin")]
+#[error("unknown role: use read, run or admin")]
 pub struct UnknownRight;
 
 impl FromStr for Right {
@@ -57,31 +57,33 @@ impl FromStr for Right {
     }
 }
 
-/// Why classes cannot be listed in a passport.
+/// The reason why a list of job classes is invalid for a certificate.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RightsError {
-    /// The right has nothing to do with classes.
-    #[error("classes belong to the right run: {0} has none")]
+    /// Job classes were given for a role other than `run`.
+    #[error("job classes can be listed only for the role run, not for {0}")]
     NotOfClasses(Right),
-    /// There are too many.
-    #[error("{count} classes are more than {CLASSES_MAX}: name fewer, or leave the list out for all")]
+    /// The list has more than sixteen job classes.
+    #[error(
+        "{count} job classes exceed the limit of {CLASSES_MAX}; list fewer, or omit the list to allow all"
+    )]
     TooMany {
-        /// How many.
+        /// The number of job classes in the list.
         count: usize,
     },
-    /// None at all.
-    #[error("an empty list of classes: name one, or leave the list out for all")]
+    /// The list of job classes is empty.
+    #[error("the list of job classes is empty; list at least one, or omit the list to allow all")]
     Empty,
-    /// One has no name, or a long one.
-    #[error("{name:?} is no class: a name has 1 to {CLASS_NAME_BYTES_MAX} bytes")]
+    /// A job class name is empty, too long or contains a control character.
+    #[error("{name:?} is not a valid job class name: a name has 1 to {CLASS_NAME_BYTES_MAX} bytes")]
     Name {
-        /// The name.
+        /// The invalid job class name.
         name: String,
     },
 }
 
-/// A right, and for which job classes it holds.
+/// An operator's permissions: a role, optionally limited to certain job classes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rights {
     right: Right,
@@ -89,16 +91,16 @@ pub struct Rights {
 }
 
 impl Rights {
-    /// A right for all classes.
+    /// Creates permissions with the given role for all job classes.
     #[must_use]
     pub fn new(right: Right) -> Self {
         Self { right, classes: None }
     }
 
-    /// The right to run work of these classes, and no other.
+    /// Creates permissions to run only the given job classes. The role must be [`Right::Run`].
     ///
     /// # Errors
-    /// [`RightsError`].
+    /// Returns a [`RightsError`] if the role is a different one or the list is invalid.
     pub fn for_classes(
         right: Right,
         classes: impl IntoIterator<Item = impl Into<String>>,
@@ -125,19 +127,19 @@ impl Rights {
         }
     }
 
-    /// The right.
+    /// Returns the operator's role.
     #[must_use]
     pub fn right(&self) -> Right {
         self.right
     }
 
-    /// The classes that it holds for; `None` for all.
+    /// Returns the job classes that the role is limited to, or `None` if it covers all.
     #[must_use]
     pub fn classes(&self) -> Option<&BTreeSet<String>> {
         self.classes.as_ref()
     }
 
-    /// Whether they allow work of this class.
+    /// Returns whether these permissions allow running work of the job class `class`.
     #[must_use]
     pub fn may_run(&self, class: &str) -> bool {
         self.right >= Right::Run && self.classes.as_ref().is_none_or(|classes| classes.contains(class))

@@ -1,4 +1,5 @@
-//! The control key as others may use it: for messages under a label of their own and this cluster's id.
+//! Seals: signatures by the control key for use outside the handshake, bound to a separate label and the
+//! cluster ID.
 
 use std::sync::Arc;
 
@@ -7,7 +8,7 @@ use phalanx_base::{ClusterSeal, Role, SEAL_BYTES};
 use super::cluster::{ClusterId, ClusterNameError};
 use super::credential::Credential;
 
-/// Sets sealed messages apart from the proofs of handshakes, which the same keys sign.
+/// A domain separator that distinguishes seals from handshake signatures, which use the same keys.
 const SEAL_LABEL: &[u8] = b"phalanx/1 seal\0";
 
 struct Seal {
@@ -16,10 +17,10 @@ struct Seal {
 }
 
 impl Credential {
-    /// What seals beacons and their like for a cluster, and checks such seals.
+    /// Returns a signer and verifier of seals for the cluster `cluster`, as used for discovery beacons.
     ///
     /// # Errors
-    /// [`ClusterNameError`] says what is wrong with the name.
+    /// Returns a [`ClusterNameError`] if the name is invalid.
     pub fn seal(&self, cluster: &str) -> Result<Arc<dyn ClusterSeal>, ClusterNameError> {
         let id = ClusterId::derive(cluster, self)?;
         let context = [SEAL_LABEL, id.as_bytes()].concat();

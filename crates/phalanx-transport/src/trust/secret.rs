@@ -1,8 +1,8 @@
-//! What a person hands to a node so that it is let in: the cluster secret, or the worker's half of it.
+//! The cluster secret and the worker credential, with which an administrator lets a node join.
 //!
-//! HKDF (RFC 5869, SHA-256) makes two Ed25519 key pairs of the secret, one for each role. A node that has the secret
-//! has both; a worker may be given its own pair and the public key of the other only, so that a stolen worker cannot
-//! pose as a control node. A key that both share could not prove that to another worker.
+//! HKDF (RFC 5869, SHA-256) derives two Ed25519 key pairs from the secret, one for each role. A node with the
+//! secret has both. A worker can be given only its own pair and the control public key, so that a compromised
+//! worker cannot pose as a control node. With one shared key, other workers could not tell the two apart.
 
 use std::fmt;
 use std::str::FromStr;
@@ -16,26 +16,27 @@ use super::password::{self, PasswordError};
 use super::text::{self, SecretTextError};
 use crate::entropy::SystemEntropy;
 
-/// The length of a seed and of a public key of Ed25519.
+/// The length of an Ed25519 seed or public key.
 pub(crate) const KEY_BYTES: usize = 32;
 
-/// What sets these keys apart from all others that might be derived from the same bytes.
+/// The HKDF salt that separates these keys from any others derived from the same bytes.
 const SALT: &[u8] = b"phalanx/1 cluster secret";
 
-/// The cluster secret: 128 bits, random or made of a password. Its holder may be any node of the cluster, in either role.
+/// The cluster secret: 128 bits, either random or derived from a password. Its holder can act as any node of
+/// the cluster, in any role.
 ///
-/// Its text form ([`Secret::expose`], parsed by [`FromStr`]) has a prefix and a checksum. `Debug` shows nothing of
-/// it, there is no `Display`, and its bytes are wiped when it is dropped.
+/// The text form ([`Secret::expose`], parsed by [`FromStr`]) has a prefix and a checksum. `Debug` hides the
+/// secret, there is no `Display`, and the bytes are zeroed on drop.
 #[derive(Clone)]
 pub struct Secret(Zeroizing<[u8; Secret::BYTES]>);
 
 impl Secret {
-    /// Its length in bytes.
+    /// The length of a secret in bytes.
     pub const BYTES: usize = 16;
-    /// How its text form starts.
+    /// The prefix of a secret's text form.
     pub const PREFIX: &'static str = "phalanx-secret-";
 
-    /// A new secret, from the operating system's randomness.
+    /// Generates a secret from the operating system's random number generator.
     ///
     /// ```
     /// # use phalanx_transport::Secret;
@@ -50,7 +51,7 @@ impl Secret {
         Self::generate(&SystemEntropy::new())
     }
 
-    /// A new secret, from a source of your own: as [`random`](Self::random).
+    /// Like [`random`](Self::random), but uses the given entropy source.
     #[must_use]
     pub fn generate(entropy: &dyn Entropy) -> Self {
         let mut bytes = Zeroizing::new([0; Self::BYTES]);
@@ -58,11 +59,12 @@ impl Secret {
         Self(bytes)
     }
 
-    /// The secret that every node makes of the same cluster name and the same password. Takes 64 MiB and some tenths
-    /// of a second, on the calling thread: do it once, at start, and never for what comes from the network.
+    /// Derives a secret from a cluster name and a password, with the same result on every node. This uses 64
+    /// MiB and blocks the calling thread for a few tenths of a second. Call it once at startup, and never on
+    /// input from the network.
     ///
-    /// A secret of [`random`](Self::random) is better where it can be handed out: it cannot be guessed at any price.
-    /// White space around the password does not count.
+    /// Prefer a [`random`](Self::random) secret if you can distribute one, since it cannot be guessed.
+    /// Whitespace around the password is ignored.
     ///
     /// ```
     /// # use phalanx_transport::{PasswordError, Secret};
@@ -73,7 +75,7 @@ impl Secret {
     /// ```
     ///
     /// # Errors
-    /// [`PasswordError`]: a password that can be guessed, or a name that no cluster may have.
+    /// Returns a [`PasswordError`] if the password is too weak or the cluster name is invalid.
     pub fn from_password(cluster: &str, password: &str) -> Result<Self, PasswordError> {
         password::secret_from_password(cluster, password)
     }
@@ -82,13 +84,13 @@ impl Secret {
         Self(bytes)
     }
 
-    /// The text form, to be kept where only the cluster's nodes can read it.
+    /// Returns the secret's text form. Store it where only the cluster's nodes can read it.
     #[must_use]
     pub fn expose(&self) -> String {
         text::encode(Self::PREFIX, self.0.as_slice())
     }
 
-    /// What a node may be given that must never be a control node.
+    /// Derives the credential for a worker, which cannot be used to run a control node.
     #[must_use]
     pub fn worker_credential(&self) -> WorkerCredential {
         WorkerCredential { seed: self.worker_seed(), control_public: public_key(&pair(&self.control_seed())) }
@@ -120,10 +122,10 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// The worker's key pair and the control nodes' public key: enough to work, not enough to control.
+/// A worker's key pair and the control nodes' public key. This authenticates a worker but not a control node.
 ///
-/// Its text form has a prefix and a checksum. `Debug` shows nothing of it, and its private part is wiped when it is
-/// dropped.
+/// The text form has a prefix and a checksum. `Debug` hides the credential, and the private key is zeroed on
+/// drop.
 #[derive(Clone)]
 pub struct WorkerCredential {
     pub(super) seed: Zeroizing<[u8; KEY_BYTES]>,
@@ -131,10 +133,10 @@ pub struct WorkerCredential {
 }
 
 impl WorkerCredential {
-    /// How its text form starts.
+    /// The prefix of a worker credential's text form.
     pub const PREFIX: &'static str = "phalanx-worker-";
 
-    /// The text form, to be kept where only the worker can read it.
+    /// Returns the credential's text form. Store it where only the worker can read it.
     #[must_use]
     pub fn expose(&self) -> String {
         let mut bytes = Zeroizing::new([0; 2 * KEY_BYTES]);
@@ -161,13 +163,13 @@ impl fmt::Debug for WorkerCredential {
     }
 }
 
-/// What a node's key for stateless resets is derived from: the seed of its role, so that a node which starts anew has the
-/// same key, with the whole secret or without.
+/// Derives the seed of a node's stateless reset key from the seed of its role. A restarted node thus gets the
+/// same key whether it has the secret or only a worker credential.
 pub(super) fn reset_seed(role_seed: &[u8; KEY_BYTES]) -> Zeroizing<[u8; KEY_BYTES]> {
     expand(SALT, role_seed, b"stateless reset key")
 }
 
-/// HKDF-SHA-256 (RFC 5869): salt and input key material, then `N` bytes for one purpose.
+/// Derives `N` bytes for `purpose` from `salt` and the input key `material` with HKDF-SHA-256 (RFC 5869).
 pub(super) fn expand<const N: usize>(salt: &[u8], material: &[u8], purpose: &[u8]) -> Zeroizing<[u8; N]> {
     struct Length(usize);
     impl KeyType for Length {
@@ -180,16 +182,16 @@ pub(super) fn expand<const N: usize>(salt: &[u8], material: &[u8], purpose: &[u8
         .extract(material)
         .expand(&[purpose], Length(N))
         .and_then(|okm| okm.fill(out.as_mut_slice()))
-        .expect("HKDF-SHA-256 makes up to 8,160 bytes, and we ask for 64 at most");
+        .expect("HKDF-SHA-256 yields up to 8,160 bytes, and at most 64 are requested");
     out
 }
 
-/// The key pair of a seed.
+/// Returns the Ed25519 key pair for `seed`.
 pub(super) fn pair(seed: &[u8; KEY_BYTES]) -> Ed25519KeyPair {
-    Ed25519KeyPair::from_seed_unchecked(seed).expect("any 32 bytes are a seed of Ed25519 (RFC 8032)")
+    Ed25519KeyPair::from_seed_unchecked(seed).expect("any 32 bytes are a valid Ed25519 seed (RFC 8032)")
 }
 
-/// The public key of a key pair.
+/// Returns the public key of `pair`.
 pub(super) fn public_key(pair: &Ed25519KeyPair) -> [u8; KEY_BYTES] {
     let mut public = [0; KEY_BYTES];
     public.copy_from_slice(pair.public_key().as_ref());
@@ -218,8 +220,8 @@ mod tests {
         assert_eq!(format!("{secret:?} {:?}", secret.worker_credential()), "Secret(..) WorkerCredential(..)");
     }
 
-    /// The derivation is part of the wire format: nodes of two versions must make the same keys. These come from
-    /// another implementation of HKDF and Ed25519.
+    /// The derivation is part of the wire format, since all versions must derive the same keys. The expected
+    /// values come from an independent implementation of HKDF and Ed25519.
     #[test]
     fn keys_are_pinned() {
         let secret = Secret(Zeroizing::new([7; 16]));

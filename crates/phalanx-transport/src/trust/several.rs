@@ -1,4 +1,4 @@
-//! A credential with the keys of two secrets, while a cluster changes from one to the other.
+//! Credentials that hold the keys of two secrets during a secret rotation.
 
 use std::fmt;
 use std::sync::Arc;
@@ -10,18 +10,18 @@ use super::credential::{Credential, Keys, Live};
 use super::passport::SignedPassport;
 use super::secret::KEY_BYTES;
 
-/// Sets apart the word of a secret for the next one.
+/// The domain separator for an old secret's signature over the new secret's public key.
 const NEXT_SECRET_LABEL: &[u8] = b"phalanx/1 next secret\0";
 
-/// What a secret signs that vouches for the next one, by its public key.
+/// Returns the bytes that a secret signs to vouch for the next secret, whose control public key is `next`.
 pub(super) fn next_secret_bytes(next: &[u8; KEY_BYTES]) -> Vec<u8> {
     [NEXT_SECRET_LABEL, next].concat()
 }
 
-/// Which secret has proved something: the public key that the control nodes make of it.
+/// The identifier of a secret: the control public key derived from it.
 pub(crate) type ProvedBy = [u8; KEY_BYTES];
 
-/// Tells when a [`Credential`] takes other keys.
+/// A subscription to the key changes of a [`Credential`].
 pub struct CredentialChanges(watch::Receiver<Arc<[Arc<Keys>]>>);
 
 impl fmt::Debug for CredentialChanges {
@@ -31,10 +31,11 @@ impl fmt::Debug for CredentialChanges {
 }
 
 impl CredentialChanges {
-    /// Waits until the credential has other keys than at the last call, or than at the beginning. Cancellation safe.
+    /// Waits until the credential's keys have been replaced since the previous call, or since the
+    /// subscription was created. Cancellation safe.
     pub async fn next(&mut self) {
         if self.0.changed().await.is_err() {
-            // No clone is left that could change.
+            // All clones of the credential are gone, so it can never change.
             std::future::pending().await
         }
     }
@@ -45,37 +46,37 @@ impl Credential {
         Self(Arc::new(Live { first, keys: watch::Sender::new(keys) }))
     }
 
-    /// Of each secret that counts, the present one first.
+    /// Returns the keys of every valid secret, the current one first.
     pub(super) fn all(&self) -> Arc<[Arc<Keys>]> {
         self.0.keys.borrow().clone()
     }
 
-    /// Of how many secrets it has keys: two while a cluster changes its secret.
+    /// Returns the number of secrets whose keys this credential holds, which is two during a rotation.
     #[must_use]
     pub fn secrets(&self) -> usize {
         self.0.keys.borrow().len()
     }
 
-    /// Tells of changes from now on.
+    /// Subscribes to future changes of this credential's keys.
     #[must_use]
     pub fn changes(&self) -> CredentialChanges {
         CredentialChanges(self.0.keys.subscribe())
     }
 
-    /// Whether both are of one cluster, by its first secret.
+    /// Returns whether both credentials belong to the same cluster, judged by the cluster's first secret.
     #[must_use]
     pub fn is_of_cluster(&self, other: &Self) -> bool {
         self.control_public() == other.control_public()
     }
 
-    /// The public key of the control nodes by which they sign now.
+    /// Returns the public key of the current secret, with which control nodes sign.
     #[must_use]
     pub fn present_public(&self) -> [u8; KEY_BYTES] {
         self.keys().control_public
     }
 
-    /// The word of one secret, by its public key, that the present one is of the same cluster: for holders of a passport, who know one key.
-    /// `None` where that secret does not count any more.
+    /// Signs the current public key with the secret whose public key is `by`. This lets a certificate holder,
+    /// which knows only one key, trust the new secret. Returns `None` if that secret is no longer valid.
     #[must_use]
     pub fn vouch(&self, by: &[u8; KEY_BYTES]) -> Option<Vec<u8>> {
         let (all, now) = (self.all(), self.present_public());
@@ -83,13 +84,14 @@ impl Credential {
         Some(older.sign(Role::Control, &next_secret_bytes(&now))?.to_vec())
     }
 
-    /// This one, and after it the present keys of another one: who dials tries both.
+    /// Returns a credential with this one's current keys followed by those of `other`. A dialler tries both.
     #[must_use]
     pub fn or(&self, other: &Self) -> Self {
         Self::of(self.0.first.clone(), Arc::new([self.keys(), other.keys()]))
     }
 
-    /// One for each secret, the present one first: who dials proves itself by one of them.
+    /// Splits the credential into one per secret, the current one first. A dialler authenticates with one at
+    /// a time.
     pub(crate) fn each(&self) -> Vec<Self> {
         self.all().iter().map(|keys| self.only(keys)).collect()
     }
@@ -98,7 +100,8 @@ impl Credential {
         Self::of(self.0.first.clone(), Arc::new([keys.clone()]))
     }
 
-    /// The keys of that secret by which a peer proves itself, so that it is answered by the same. Those of all where none fits.
+    /// Returns a credential with only the secret that the peer used, so that the response uses the same one.
+    /// Keeps all secrets if none matches.
     pub(crate) fn used_by(
         &self,
         cluster: &str,
@@ -116,13 +119,14 @@ impl Credential {
         self.each().into_iter().find(fits).unwrap_or_else(|| self.clone())
     }
 
-    /// Whether a secret counts by which something was proved.
+    /// Returns whether the secret `secret_id` is still valid for this credential.
     pub(crate) fn knows(&self, proved_by: &ProvedBy) -> bool {
         self.0.keys.borrow().iter().any(|keys| keys.control_public == *proved_by)
     }
 
-    /// That of one secret, by its [public key](Self::present_public); `None` where it does not count any more. Who has an invitation knows one
-    /// secret's key, and needs a passport that is signed by it.
+    /// Returns the credential for the secret with the [public key](Self::present_public) `public`, or `None`
+    /// if that secret is no longer valid. An invitation's holder knows only one secret's key, and needs a
+    /// certificate signed by that secret.
     #[must_use]
     pub fn of_secret(&self, public: &[u8; KEY_BYTES]) -> Option<Self> {
         self.each().into_iter().find(|one| one.present_public() == *public)

@@ -1,40 +1,45 @@
-//! The text form of secret bytes: a prefix that says what it is, base32, and a checksum against typing errors.
+//! The text form of secret bytes: a prefix that identifies the kind, then base32 with a checksum that catches
+//! typos.
 //!
-//! Base32 of RFC 4648 in lower case without padding, because a person may have to read it out. The checksum is the
-//! start of SHA-256 over prefix and bytes, so that one kind of secret is never taken for another.
+//! The encoding is lower-case RFC 4648 base32 without padding, because a person may have to read it aloud.
+//! The checksum is the start of the SHA-256 hash of the prefix and the bytes, so one kind of secret is never
+//! mistaken for another.
 
 use ring::digest::{Context, SHA256};
 use zeroize::Zeroizing;
 
 const ALPHABET: &[u8; 32] = b"abcdefghijklmnopqrstuvwxyz234567";
-/// Four bytes let one typing error in four thousand million pass.
+/// The checksum length. Four bytes miss one typo in four billion.
 const CHECKSUM_BYTES: usize = 4;
 
-/// Why a text is not a secret or a credential. Never holds any part of the text.
+/// The reason why a text is not a valid secret or credential. Never contains any of the text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum SecretTextError {
-    /// It does not start as this kind of secret does.
-    #[error("this text does not start with {expected:?}: give the whole text, and of the right kind")]
+    /// The text does not start with the prefix of this kind of secret.
+    #[error("this text does not start with {expected:?}; check that it is complete and of the right kind")]
     Prefix {
-        /// How it has to start.
+        /// The expected prefix.
         expected: &'static str,
     },
-    /// It is too short or too long.
-    #[error("this text has {found} letters after its prefix instead of {expected}: copy it whole")]
+    /// The text is too short or too long.
+    #[error(
+        "this text has the wrong length after its prefix ({found} instead of {expected} characters); \
+         copy it in full"
+    )]
     Length {
-        /// How many letters it has to have.
+        /// The expected number of characters after the prefix.
         expected: usize,
-        /// How many it has.
+        /// The actual number of characters after the prefix.
         found: usize,
     },
-    /// A character is not of the alphabet.
-    #[error("letter {at} after the prefix is none of a-z and 2-7")]
+    /// The text contains a character outside the base32 alphabet.
+    #[error("character {at} after the prefix is invalid: only a-z and 2-7 are allowed")]
     Letter {
-        /// Its position after the prefix, from zero.
+        /// The zero-based position of the character after the prefix.
         at: usize,
     },
     /// The checksum does not match.
-    #[error("the checksum does not match: there is a typing error in it")]
+    #[error("the checksum does not match; the text probably contains a typo")]
     Checksum,
 }
 
@@ -51,7 +56,7 @@ const fn letters(bytes: usize) -> usize {
     (bytes * 8).div_ceil(5)
 }
 
-/// Base32 without prefix and checksum.
+/// Encodes `bytes` as base32, without a prefix or checksum.
 pub(crate) fn base32(bytes: &[u8]) -> String {
     let mut text = String::with_capacity(letters(bytes.len()));
     let (mut buffer, mut bits) = (0_u32, 0);
@@ -70,7 +75,7 @@ pub(crate) fn base32(bytes: &[u8]) -> String {
     text
 }
 
-/// The text form of some secret bytes.
+/// Encodes secret bytes as text with a prefix and a checksum.
 pub(crate) fn encode(prefix: &str, bytes: &[u8]) -> String {
     let mut whole = Zeroizing::new(Vec::with_capacity(bytes.len() + CHECKSUM_BYTES));
     whole.extend_from_slice(bytes);
@@ -78,7 +83,7 @@ pub(crate) fn encode(prefix: &str, bytes: &[u8]) -> String {
     format!("{prefix}{}", base32(&whole))
 }
 
-/// The bytes behind a text form. White space around it and upper case are allowed, nothing else.
+/// Decodes a text form of exactly `N` bytes. Surrounding whitespace and upper case are accepted.
 pub(crate) fn decode<const N: usize>(
     prefix: &'static str,
     text: &str,
@@ -90,12 +95,12 @@ pub(crate) fn decode<const N: usize>(
     }
     let body = checked(prefix, rest)?;
     let mut bytes = Zeroizing::new([0; N]);
-    // As many letters give as many bytes.
+    // The length check above guarantees exactly `N` bytes.
     bytes.copy_from_slice(&body);
     Ok(bytes)
 }
 
-/// The bytes behind a prefix, however many there are up to a cap.
+/// Decodes a text form of up to `bytes_max` bytes.
 pub(crate) fn decode_any(
     prefix: &'static str,
     text: &str,
@@ -117,7 +122,7 @@ fn after_prefix<'a>(prefix: &'static str, text: &'a str) -> Result<&'a str, Secr
     }
 }
 
-/// The bytes that the letters stand for, without the checksum, which is right.
+/// Decodes base32, verifies the checksum, and returns the bytes without it.
 fn checked(prefix: &str, letters: &str) -> Result<Zeroizing<Vec<u8>>, SecretTextError> {
     let mut whole = Zeroizing::new(Vec::with_capacity(letters.len() * 5 / 8));
     let (mut buffer, mut bits) = (0_u32, 0);

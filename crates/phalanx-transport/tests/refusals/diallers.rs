@@ -1,20 +1,20 @@
-//! Attackers that dial: whatever they say in whatever order, the listening node refuses them.
+//! Tests that a listening node refuses malicious diallers, whatever they send and in whatever order.
 
 use phalanx_transport::{End, Handshake, HandshakeError, Step, WireRange};
 
 use crate::raw::{ADMITTED, HELLO, PROOF, Raw, Speaker, VERDICT, WRONG_SECRET};
 use crate::victim::{Victim, local};
 
-/// How far an attacker goes as an honest dialler would.
+/// How far an attacker follows the handshake before it deviates.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Begun {
     Nothing,
-    /// The hellos are exchanged.
+    /// The hellos have been exchanged.
     Hello,
 }
 
-/// A dialler that has been honest so far, and has the secret: only what comes next is wrong. Returns the victim's hello
-/// and the proof that would be right.
+/// Runs a valid handshake with the correct secret up to `progress`. Returns the handshake, the victim's hello
+/// and the valid proof to send next.
 async fn begin(speaker: &mut Speaker, victim: &Victim, begun: Begun) -> (Handshake, Vec<u8>, Vec<u8>) {
     let mut honest = speaker.honest(End::Dialler, &local("attacker"), &victim.secret);
     if begun == Begun::Nothing {
@@ -60,7 +60,7 @@ async fn every_wrong_first_message() {
 async fn every_wrong_second_message() {
     let due = Step::Proof;
     let own_hello = |victim_hello: &[u8]| victim_hello.to_vec();
-    // The victim's own hello back to it, or any other hello a second time.
+    // Send the victim's own hello back, which stands for any second hello.
     assert_eq!(attack(Begun::Hello, |_, theirs, _| own_hello(theirs)).await, out_of_order(due, Step::Hello));
     assert_eq!(attack(Begun::Hello, |_, _, _| ADMITTED.to_vec()).await, out_of_order(due, Step::Verdict));
     for garbage in [vec![], vec![PROOF], [vec![PROOF], vec![0; 63]].concat(), vec![0xee; 65]] {
@@ -73,7 +73,7 @@ async fn every_wrong_second_message() {
 async fn proofs_that_prove_nothing() {
     let noise = [vec![PROOF], vec![7; 64]].concat();
     assert_eq!(attack(Begun::Hello, |_, _, _| noise.clone()).await, HandshakeError::WrongSecret);
-    // The right proof with one bit changed.
+    // The valid proof with one bit flipped.
     let changed = |_: &Handshake, _: &[u8], proof: &[u8]| {
         let mut proof = proof.to_vec();
         proof[40] ^= 1;
@@ -82,7 +82,7 @@ async fn proofs_that_prove_nothing() {
     assert_eq!(attack(Begun::Hello, changed).await, HandshakeError::WrongSecret);
 }
 
-/// As [`listeners`](crate::listeners) has it of a node that dials.
+/// The counterpart for a listening node of the same test in [`listeners`](crate::listeners).
 #[tokio::test]
 async fn the_close_says_why_though_the_stream_has_ended_before() {
     let (victim, raw) = (Victim::new(), Raw::new());
@@ -95,7 +95,7 @@ async fn the_close_says_why_though_the_stream_has_ended_before() {
     assert_eq!(victim.heard_errors(), [HandshakeError::WrongSecret]);
 }
 
-/// The proof of an earlier connection of the same honest node to the same victim, with the same hello.
+/// Replays the proof from an earlier connection of the same node to the same victim, with the same hello.
 #[tokio::test]
 async fn a_recorded_proof_is_worth_nothing_later() {
     let (victim, raw) = (Victim::new(), Raw::new());
@@ -112,7 +112,7 @@ async fn a_version_that_nobody_speaks() {
     let (victim, raw) = (Victim::new(), Raw::new());
     let mut speaker = victim.while_listening(raw.dial(victim.address())).await;
     let mut hello = speaker.honest(End::Dialler, &local("attacker"), &victim.secret).poll_transmit().unwrap();
-    // The range of versions is what a hello begins with.
+    // A hello starts with the version range.
     let unknown = hello[2] + 1;
     (hello[1], hello[2]) = (unknown, unknown);
     speaker.say(&hello).await;
@@ -121,7 +121,7 @@ async fn a_version_that_nobody_speaks() {
     assert_eq!(victim.refuses(&speaker).await, error);
 }
 
-/// The victim's own name and boot, as if it had dialled itself.
+/// The attacker claims the victim's name and generation, as if the victim had dialled itself.
 #[tokio::test]
 async fn a_dialler_that_says_to_be_the_victim_itself() {
     let (victim, raw) = (Victim::new(), Raw::new());
@@ -131,16 +131,16 @@ async fn a_dialler_that_says_to_be_the_victim_itself() {
     assert_eq!(victim.refuses(&speaker).await, HandshakeError::Myself);
 }
 
-/// Somebody who speaks TLS but not our protocol does not even get a stream.
+/// A peer that speaks TLS with another ALPN protocol does not even get a stream.
 #[tokio::test]
 async fn another_application_protocol() {
     let (victim, raw) = (Victim::new(), Raw::speaking(b"h3"));
     let outcome = victim.while_listening(raw.try_dial(victim.address())).await;
     assert!(outcome.is_err());
-    assert_eq!(victim.heard(), 0, "a scanner is not worth a word");
+    assert_eq!(victim.heard(), 0, "a scanner is not reported to the admission hook");
 }
 
-/// What comes after the verdict on the handshake's stream is never read, and harms nobody.
+/// Data on the handshake stream after the verdict is never read and does no harm.
 #[tokio::test]
 async fn messages_after_the_end_change_nothing() {
     let (victim, raw) = (Victim::new(), Raw::new());

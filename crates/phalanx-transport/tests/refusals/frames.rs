@@ -1,5 +1,5 @@
-//! A peer that has proved itself and then breaks the rules of frames: each breach ends its stream with a typed error, and
-//! none costs memory.
+//! Tests of an authenticated peer that violates the framing rules. Each violation ends its stream with a
+//! typed error and costs no memory.
 
 use phalanx_base::Lane;
 use phalanx_transport::{End, FRAME_BYTES_MAX, FrameCaps, FrameError, Link, StreamError};
@@ -7,7 +7,7 @@ use phalanx_transport::{End, FRAME_BYTES_MAX, FrameCaps, FrameError, Link, Strea
 use crate::raw::{Raw, Speaker};
 use crate::victim::{Victim, local};
 
-/// A kind without a body, a small one, a large one and the largest that there is.
+/// Limits for four frame kinds: no body, a small body, a large body and the largest possible body.
 static CAPS: FrameCaps =
     FrameCaps::new().with(1, 0).with(2, 64).with(3, 1024 * 1024).with(4, FRAME_BYTES_MAX);
 
@@ -23,7 +23,8 @@ async fn proven() -> (Victim, Raw, Speaker, Link) {
     (victim, raw, speaker, link.unwrap())
 }
 
-/// What the victim reads of a stream on which these bytes come, and nothing after them.
+/// Sends `bytes` on a new stream and returns the error with which the victim rejects them. Finishes the
+/// stream if `ends` is set.
 async fn read(speaker: &Speaker, link: &Link, bytes: &[u8], ends: bool) -> StreamError {
     let (mut send, _recv) = speaker.connection.open_bi().await.unwrap();
     send.write_all(&[&[Lane::Request.code()], bytes].concat()).await.unwrap();
@@ -32,8 +33,8 @@ async fn read(speaker: &Speaker, link: &Link, bytes: &[u8], ends: bool) -> Strea
     }
     let (lane, _sender, mut receiver) = link.accept().await.unwrap();
     assert_eq!(lane, Lane::Request);
-    let error = receiver.next(&CAPS).await.expect_err("a frame that breaks the rules was read");
-    assert_eq!(receiver.next(&CAPS).await, Err(error.clone()), "and for ever");
+    let error = receiver.next(&CAPS).await.expect_err("an invalid frame was accepted");
+    assert_eq!(receiver.next(&CAPS).await, Err(error.clone()), "the error is permanent");
     error
 }
 
@@ -54,7 +55,7 @@ async fn each_cap_holds_at_its_edge_and_by_the_header_alone() {
         let error = read(&speaker, &link, &header(kind, 0), false).await;
         assert_eq!(error, StreamError::Frame(FrameError::UnknownKind { kind }));
     }
-    assert!(!link.is_closed(), "what becomes of the link is for the layer above to say");
+    assert!(!link.is_closed(), "the application decides whether to close the link");
 }
 
 #[tokio::test]

@@ -1,4 +1,4 @@
-//! What a stranger may take of a node before its proof: time, bytes, places.
+//! Tests of the limits on an unauthenticated peer's time, bytes and handshake slots.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use crate::raw::Raw;
 use crate::victim::{SOON, Victim, local};
 
-/// The real limit is 3 s; the same code with a shorter one.
+/// A shortened handshake timeout. The default is 3 s.
 const SHORT: Duration = Duration::from_millis(300);
 
 fn short() -> EndpointConfig {
@@ -30,7 +30,7 @@ fn the_limits_are_what_the_front_page_says() {
     assert_eq!(MESSAGE_BYTES_MAX, 4096);
 }
 
-/// No stream; a stream without a byte; half a length; half a hello; a hello and no proof.
+/// The steps: no stream, an empty stream, half a length prefix, half a hello, and a hello without a proof.
 #[tokio::test]
 async fn a_dialler_that_stalls_at_any_step_is_cut_in_time() {
     for step in 0..5 {
@@ -51,7 +51,7 @@ async fn a_dialler_that_stalls_at_any_step_is_cut_in_time() {
     }
 }
 
-/// Nothing at all; a hello and no proof; a proof and no verdict.
+/// The steps: no message, a hello without a proof, and a proof without a verdict.
 #[tokio::test]
 async fn a_listener_that_stalls_at_any_step_is_given_up_in_time() {
     for honest_messages in 0..3 {
@@ -74,7 +74,8 @@ async fn a_listener_that_stalls_at_any_step_is_given_up_in_time() {
     }
 }
 
-/// One byte too many is refused by its length alone: not one byte of the message is sent. The longest is read.
+/// An oversized message is refused from its length prefix, before any of its body is sent. A message of the
+/// maximum length is accepted.
 #[tokio::test]
 async fn a_message_above_its_cap_is_refused_unread() {
     let malformed = HandshakeError::Malformed { expected: Step::Hello };
@@ -84,7 +85,7 @@ async fn a_message_above_its_cap_is_refused_unread() {
         speaker.send.write_all(&(length as u16).to_le_bytes()).await.unwrap();
         assert_eq!(victim.refuses(&speaker).await, malformed, "{length}");
     }
-    // A later version may say more in its hello, up to the cap.
+    // A newer version may send a longer hello, up to the limit.
     let (victim, raw) = (Victim::new(), Raw::new());
     let mut speaker = victim.while_listening(raw.dial(victim.address())).await;
     let mut hello = speaker.honest(End::Dialler, &local("later"), &victim.secret).poll_transmit().unwrap();
@@ -93,11 +94,12 @@ async fn a_message_above_its_cap_is_refused_unread() {
         speaker.say(&hello).await;
         speaker.hear().await
     });
-    assert!(answer.await.is_some(), "it is answered by a hello");
+    assert!(answer.await.is_some(), "the victim answers with its hello");
 }
 
-/// Carries one packet to a node, and nothing back: whoever dials through it takes a place once, and never gets to TLS. Says
-/// when the packet is on its way. The port stays taken, so that nobody else answers at it.
+/// Starts a relay that forwards one packet to `to` and nothing back, so a dial through it occupies a
+/// handshake slot but never completes TLS. Returns the relay's address and a receiver that fires once the
+/// packet is forwarded. The port stays bound, so that nothing else answers on it.
 async fn one_packet(to: SocketAddr) -> (SocketAddr, oneshot::Receiver<()>) {
     let here = "127.0.0.1:0";
     let (entry, exit) = (UdpSocket::bind(here).await.unwrap(), UdpSocket::bind(here).await.unwrap());
@@ -113,7 +115,7 @@ async fn one_packet(to: SocketAddr) -> (SocketAddr, oneshot::Receiver<()>) {
     (address, carried)
 }
 
-/// Takes whoever has proved itself, until the endpoint is closed.
+/// Accepts authenticated peers until the endpoint is closed.
 async fn let_in(victim: &Victim) {
     let mut held = Vec::new();
     while let Some(link) = victim.endpoint.accept().await {
@@ -121,11 +123,12 @@ async fn let_in(victim: &Victim) {
     }
 }
 
-/// Whoever does not even finish TLS has a place for as long as everybody else, and not longer.
+/// A dialler that never completes TLS holds its handshake slot only until the usual timeout.
 #[tokio::test]
 async fn a_dialler_that_never_gets_to_tls_gives_its_place_back() {
     let secret = Secret::generate(&SystemEntropy::new());
-    // Long enough that two packets which are there together are judged together, however busy the machine is.
+    // Long enough that two packets that arrive together are handled within one timeout, even on a busy
+    // machine.
     let timeout = Duration::from_secs(2);
     let config = EndpointConfig { half_open_max: 1, handshake_timeout: timeout, ..EndpointConfig::default() };
     let victim = Victim::named("victim", &secret, config);
@@ -139,16 +142,17 @@ async fn a_dialler_that_never_gets_to_tls_gives_its_place_back() {
     };
     tokio::select! {
         biased;
-        outcome = raw.try_dial(address) => panic!("nothing comes back, and yet: {outcome:?}"),
+        outcome = raw.try_dial(address) => panic!("the dial ended although it gets no answer: {outcome:?}"),
         () = let_in(&victim) => panic!("the endpoint was closed"),
         () = friend_dials => {}
-        () = tokio::time::sleep(SOON) => panic!("its place never came back"),
+        () = tokio::time::sleep(SOON) => panic!("the handshake slot was never released"),
     }
     assert!(began.elapsed() >= timeout);
-    assert_eq!(victim.heard(), 0, "a peer without TLS is not worth a word");
+    assert_eq!(victim.heard(), 0, "a peer without TLS is not reported to the admission hook");
 }
 
-/// Strangers take all places, and whoever comes next waits; when their time is over it is let in.
+/// Unauthenticated peers occupy all handshake slots. The next dialler waits, and is admitted once they time
+/// out.
 #[tokio::test]
 async fn places_of_the_half_open_are_bounded_and_come_back() {
     let secret = Secret::generate(&SystemEntropy::new());
@@ -163,12 +167,15 @@ async fn places_of_the_half_open_are_bounded_and_come_back() {
     let friend = Victim::named("friend", &secret, EndpointConfig::default());
     let mut strangers = Vec::new();
     for _ in 0..places {
-        // From the third on each has to show its address first.
+        // From the third on, each must first pass address validation.
         strangers.push(victim.while_listening(raw.try_dial(victim.address())).await.unwrap());
     }
     let (dialled, accepted) = tokio::join!(friend.endpoint.dial(victim.address()), victim.endpoint.accept());
     assert!(dialled.is_ok() && accepted.is_some());
-    assert!(strangers.iter().any(|stranger| stranger.close_reason().is_some()), "there were places for all");
+    assert!(
+        strangers.iter().any(|stranger| stranger.close_reason().is_some()),
+        "the friend was admitted although no slot was released"
+    );
     let all_cut = async {
         for stranger in &strangers {
             stranger.closed().await;
@@ -180,7 +187,7 @@ async fn places_of_the_half_open_are_bounded_and_come_back() {
     }
 }
 
-/// Many times as many as there are places, and nobody is sent away.
+/// There are many more diallers than handshake slots, and none is refused.
 #[tokio::test]
 async fn who_comes_with_many_others_waits_for_its_turn() {
     let secret = Secret::generate(&SystemEntropy::new());
@@ -197,8 +204,8 @@ async fn who_comes_with_many_others_waits_for_its_turn() {
     }
 }
 
-/// Strangers at one address take all places for as long as they can, and as many as are left wait. Whoever comes from another address is let
-/// in long before their time is over.
+/// Attackers at one address occupy all handshake slots and queue more connections. A peer from another
+/// address is still admitted long before they time out.
 #[cfg(target_os = "linux")]
 #[tokio::test]
 async fn one_address_keeps_no_other_one_out() {
@@ -228,7 +235,7 @@ async fn one_address_keeps_no_other_one_out() {
         assert!(began.elapsed() < SOON / 2, "{transport}: {:?}", began.elapsed());
         assert!(
             held.iter().filter(|stranger| stranger.close_reason().is_none()).count() >= 2,
-            "they keep half"
+            "the attackers keep half of the slots"
         );
     }
 }

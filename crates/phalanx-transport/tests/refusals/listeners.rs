@@ -1,20 +1,21 @@
-//! Attackers that listen: a node that dials them learns in time that they are none of its own.
+//! Tests that a dialling node detects malicious listeners in time.
 
 use phalanx_transport::{DialError, End, Handshake, HandshakeError, Step};
 
 use crate::raw::{ADMITTED, HELLO, PROOF, Raw, Speaker, WRONG_SECRET};
 use crate::victim::{Victim, local};
 
-/// What a listening attacker has of an honest handshake when it goes wrong.
+/// The state of a listening attacker at the point where it deviates from the handshake.
 struct Scene {
     speaker: Speaker,
     honest: Handshake,
-    /// What the victim has said.
+    /// The hello received from the victim.
     hello: Vec<u8>,
     proof: Vec<u8>,
 }
 
-/// Plays an honest listener for so many messages, then says what the test wants, and keeps the connection.
+/// Acts as a valid listener for `honest_messages` messages, then sends the result of `message` and keeps the
+/// connection open. Returns the victim's dial error.
 async fn attack(honest_messages: usize, message: impl Fn(&mut Scene) -> Vec<u8>) -> DialError {
     let (victim, raw) = (Victim::new(), Raw::new());
     let listen = async {
@@ -65,13 +66,13 @@ async fn every_wrong_first_message() {
 
 #[tokio::test]
 async fn every_wrong_second_message() {
-    // A verdict before the proof must not be believed, whatever it says.
+    // A verdict before the proof must not be trusted, whatever it contains.
     for verdict in [ADMITTED, &[3, 1, 0, 9]] {
         let error = attack(1, |_| verdict.to_vec()).await;
         assert_eq!(error, out_of_order(Step::Proof, Step::Verdict));
     }
     assert_eq!(attack(1, |scene| scene.hello.clone()).await, out_of_order(Step::Proof, Step::Hello));
-    // The victim's own proof back to it; noise; the right proof with one bit changed.
+    // The cases: the victim's own proof, garbage, and the valid proof with one bit flipped.
     assert_eq!(attack(1, |scene| scene.proof.clone()).await, DialError::WrongSecret);
     assert_eq!(attack(1, |_| [vec![PROOF], vec![7; 64]].concat()).await, DialError::WrongSecret);
     let changed = |scene: &mut Scene| {
@@ -93,7 +94,7 @@ async fn every_wrong_third_message() {
     }
 }
 
-/// What a refused peer reads first is chance: the end of the stream and the close travel in packets of their own.
+/// The end of the stream and the close are sent in separate packets, so a refused peer may see either first.
 #[tokio::test]
 async fn the_close_says_why_though_the_stream_has_ended_before() {
     let (victim, raw) = (Victim::new(), Raw::new());

@@ -1,7 +1,7 @@
-//! Peers that have TLS, our application protocol and every bad intention, on real sockets. Each of them must be refused
-//! with a typed error and in time, before anybody is asked whether to admit it, and without a link.
+//! Tests with malicious peers that speak TLS and Phalanx's ALPN protocol on real sockets. Each must be
+//! refused in time with a typed error, before the admission hook is called and without creating a link.
 
-// Helpers of tests may panic as tests do.
+// Test helpers may panic, like the tests themselves.
 #![allow(clippy::unwrap_used)]
 
 mod diallers;

@@ -1,4 +1,4 @@
-//! The same over TCP: whoever has TLS and nothing else gets no further than over QUIC.
+//! Refusal tests over TCP. A peer with TLS but no credential gets no further than over QUIC.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -15,12 +15,12 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 use crate::raw::{ALPN, tls_client, tls_server};
 use crate::victim::Victim;
 
-/// How long a stranger may take here.
+/// A shortened handshake timeout.
 const SHORT: Duration = Duration::from_millis(300);
 
-/// A frame of the kind that carries a message of the handshake.
+/// The frame kind that carries a handshake message.
 const MESSAGE: u8 = 12;
-/// The kind of frame that says why there is no link, and the code of a message that cannot be read.
+/// The frame kind of a close. `CALLED_INVALID` is the close code for a malformed handshake message.
 const CLOSE: u8 = 11;
 const CALLED_INVALID: u8 = 0x10;
 
@@ -34,10 +34,10 @@ async fn dial(address: SocketAddr, protocol: &[u8]) -> std::io::Result<TlsStream
     TlsConnector::from(tls_client(protocol)).connect(name, io).await
 }
 
-/// Everything that comes until the connection ends.
+/// Reads everything until the connection ends.
 async fn rest(stream: &mut (impl AsyncReadExt + Unpin)) -> Vec<u8> {
     let mut bytes = Vec::new();
-    // An end without a word is one too.
+    // An end without a TLS close notification counts too.
     let _ = stream.read_to_end(&mut bytes).await;
     bytes
 }
@@ -74,7 +74,7 @@ async fn what_is_no_handshake_is_refused_with_a_word() {
     let victim = Victim::new();
     let too_long = header(MESSAGE, MESSAGE_BYTES_MAX + 1);
     let noise = [header(MESSAGE, 3), vec![9; 3]].concat();
-    // A stream, before anything is proved.
+    // A frame that opens a stream before authentication.
     let open = [header(1, 1), vec![1]].concat();
     for (count, sent) in [too_long, noise, open].into_iter().enumerate() {
         let say = async {
@@ -98,7 +98,7 @@ async fn what_is_no_handshake_is_refused_with_a_word() {
 async fn another_protocol_and_another_page_lead_nowhere() {
     let victim = Victim::new();
     let other = victim.while_listening(dial(victim.address(), b"h2")).await;
-    assert!(other.is_err(), "TLS says that there is no common protocol");
+    assert!(other.is_err(), "TLS must fail without a common ALPN protocol");
     let ask = async {
         let mut stream = dial(victim.address(), b"http/1.1").await.unwrap();
         stream.write_all(b"GET / HTTP/1.1\r\nHost: a\r\n\r\n").await.unwrap();
@@ -110,7 +110,7 @@ async fn another_protocol_and_another_page_lead_nowhere() {
     victim.is_untouched();
 }
 
-/// Somebody in the middle, with a TLS session to each of two honest nodes, who passes on every byte untouched.
+/// A man in the middle has a TLS session with each of two valid nodes, and relays every byte unchanged.
 #[tokio::test]
 async fn proofs_do_not_pass_through_a_relay_over_tcp() {
     let secret = Secret::generate(&SystemEntropy::new());

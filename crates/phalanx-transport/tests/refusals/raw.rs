@@ -1,4 +1,4 @@
-//! A peer made of quinn alone: it says what a test wants it to say, honest or not.
+//! A peer built directly on quinn, which sends whatever a test specifies, valid or not.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -11,20 +11,20 @@ use rustls::crypto::{CryptoProvider, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer, ServerName, UnixTime};
 use rustls::{DigitallySignedStruct, SignatureScheme};
 
-/// What the real nodes speak.
+/// The ALPN protocol of real nodes.
 pub(crate) const ALPN: &[u8] = b"phalanx/1";
-/// The tags of the three messages.
+/// The tags of the three handshake messages.
 pub(crate) const HELLO: u8 = 1;
 pub(crate) const PROOF: u8 = 2;
 pub(crate) const VERDICT: u8 = 3;
 
-/// A verdict that lets the dialler in.
+/// The encoded verdict that admits the dialler.
 pub(crate) const ADMITTED: &[u8] = &[VERDICT, 0];
 
-/// The close code of a peer that has found that the secrets differ.
+/// The close code that reports mismatched secrets.
 pub(crate) const WRONG_SECRET: u32 = 0x13;
 
-/// A socket that dials and listens, and knows no manners.
+/// A QUIC endpoint that dials and listens without running the handshake.
 pub(crate) struct Raw(Endpoint);
 
 impl Raw {
@@ -48,7 +48,7 @@ impl Raw {
         self.0.connect(address, "phalanx").unwrap().await
     }
 
-    /// Dials and opens the stream of the handshake.
+    /// Dials `address` and opens the handshake stream.
     pub(crate) async fn dial(&self, address: SocketAddr) -> Speaker {
         let connection = self.try_dial(address).await.unwrap();
         let (send, recv) = connection.open_bi().await.unwrap();
@@ -59,7 +59,7 @@ impl Raw {
         self.0.accept().await.unwrap().await
     }
 
-    /// Takes whoever dials, and the stream of the handshake.
+    /// Accepts the next connection and its handshake stream.
     pub(crate) async fn accept(&self) -> Speaker {
         let connection = self.try_accept().await.unwrap();
         let (send, recv) = connection.accept_bi().await.unwrap();
@@ -67,7 +67,7 @@ impl Raw {
     }
 }
 
-/// The stream of a handshake.
+/// A QUIC connection with its handshake stream.
 pub(crate) struct Speaker {
     pub(crate) connection: Connection,
     pub(crate) send: SendStream,
@@ -75,7 +75,8 @@ pub(crate) struct Speaker {
 }
 
 impl Speaker {
-    /// Sends a message. That the victim has gone is no error of the test: it may have refused already.
+    /// Sends a handshake message. Write errors are ignored, because the victim may already have refused the
+    /// connection.
     pub(crate) async fn say(&mut self, message: &[u8]) {
         let bytes = [&(message.len() as u16).to_le_bytes(), message].concat();
         let _ = self.send.write_all(&bytes).await;
@@ -89,7 +90,8 @@ impl Speaker {
         Some(message)
     }
 
-    /// Ends the stream, waits until the victim's side has heard of that, and only then closes the connection.
+    /// Finishes the stream, waits until the victim has acknowledged that, and only then closes the connection
+    /// with `code`.
     pub(crate) async fn ends_before_it_closes(&mut self, code: u32) {
         self.send.finish().unwrap();
         let _ = self.send.stopped().await;
@@ -97,14 +99,14 @@ impl Speaker {
         self.connection.closed().await;
     }
 
-    /// An honest handshake over this very connection.
+    /// Creates a valid handshake state machine bound to this connection's TLS session.
     pub(crate) fn honest(&self, end: End, node: &LocalNode, credential: impl Into<Credential>) -> Handshake {
         let mut exporter = [0; EXPORTER_BYTES];
         self.connection.export_keying_material(&mut exporter, b"EXPORTER-phalanx/1-proof", b"").unwrap();
         Handshake::new(end, node, credential.into(), exporter, [5; NONCE_BYTES])
     }
 
-    /// Runs an honest handshake to its end.
+    /// Runs `handshake` to completion. Panics if it fails.
     pub(crate) async fn prove(&mut self, mut handshake: Handshake) {
         loop {
             while let Some(message) = handshake.poll_transmit() {
@@ -113,7 +115,7 @@ impl Speaker {
             match handshake.poll_event() {
                 Some(HandshakeEvent::Done(_)) => return,
                 Some(HandshakeEvent::AskAdmission(_)) => handshake.handle_admission(Ok(())),
-                Some(HandshakeEvent::Failed(error)) => panic!("an honest peer was refused: {error}"),
+                Some(HandshakeEvent::Failed(error)) => panic!("a valid peer was refused: {error}"),
                 None => handshake.handle_message(&self.hear().await.unwrap()),
             }
         }
@@ -124,12 +126,12 @@ fn client(provider: Arc<CryptoProvider>, alpn: &[u8]) -> ClientConfig {
     ClientConfig::new(Arc::new(QuicClientConfig::try_from(client_tls(provider, alpn)).unwrap()))
 }
 
-/// What dials over TCP.
+/// Returns a TLS client configuration for dialling over TCP.
 pub(crate) fn tls_client(alpn: &[u8]) -> Arc<rustls::ClientConfig> {
     Arc::new(client_tls(Arc::new(rustls::crypto::ring::default_provider()), alpn))
 }
 
-/// What listens over TCP.
+/// Returns a TLS server configuration for listening on TCP.
 pub(crate) fn tls_server(alpn: &[u8]) -> Arc<rustls::ServerConfig> {
     Arc::new(server_tls(&Arc::new(rustls::crypto::ring::default_provider()), alpn))
 }
@@ -164,7 +166,7 @@ fn server_tls(provider: &Arc<CryptoProvider>, alpn: &[u8]) -> rustls::ServerConf
     tls
 }
 
-/// Takes every certificate, as the real nodes do.
+/// A verifier that accepts any certificate, as real nodes do.
 #[derive(Debug)]
 struct Anybody(Arc<CryptoProvider>);
 

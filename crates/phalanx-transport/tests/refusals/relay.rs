@@ -1,15 +1,15 @@
-//! Somebody in the middle, with a TLS session to each of two honest nodes, who passes on every message untouched. Both
-//! proofs are genuine; each is bound to another session.
+//! Tests a man in the middle that has a TLS session with each of two valid nodes and relays every message
+//! unchanged. Both proofs are genuine, but each is bound to a different session.
 
 use phalanx_transport::{EndpointConfig, HandshakeError, Secret, SystemEntropy};
 
 use crate::raw::{Raw, Speaker};
 use crate::victim::Victim;
 
-/// Passes messages both ways until one side ends.
+/// Relays messages in both directions until one side ends. Returns the number of messages relayed.
 async fn relay(mut a: Speaker, mut b: Speaker) -> usize {
     let mut passed = 0;
-    // The order of the handshake: two messages from the dialler, each answered.
+    // The handshake consists of two messages from the dialler, each followed by a response.
     while let Some(message) = a.hear().await {
         b.say(&message).await;
         passed += 1;

@@ -1,4 +1,4 @@
-//! The real node that is under attack, and what it noticed.
+//! The real node under attack, which records the handshake failures that it sees.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
@@ -13,10 +13,10 @@ use tokio::time::timeout;
 
 use crate::raw::Speaker;
 
-/// Long enough for a loaded machine, short enough to fail by.
+/// A timeout that is long enough for a loaded machine, yet lets a failing test end quickly.
 pub(crate) const SOON: Duration = Duration::from_secs(10);
 
-/// Remembers whom it was asked about, and what it heard of.
+/// An [`Admit`] implementation that counts admission requests and records handshake errors.
 #[derive(Debug, Default)]
 pub(crate) struct Door {
     asked: Mutex<u32>,
@@ -67,32 +67,32 @@ impl Victim {
         self.endpoint.local_addr()
     }
 
-    /// Listens while something goes on, and lets nobody in.
+    /// Drives incoming handshakes while `work` runs. Panics if a peer is admitted.
     pub(crate) async fn while_listening<T>(&self, work: impl Future<Output = T>) -> T {
         let listen = async {
             tokio::select! {
                 biased;
                 done = work => done,
-                link = self.endpoint.accept() => panic!("let in: {link:?}"),
+                link = self.endpoint.accept() => panic!("unexpectedly admitted: {link:?}"),
             }
         };
-        timeout(SOON, listen).await.expect("nothing came to an end in time")
+        timeout(SOON, listen).await.expect("the operation did not finish in time")
     }
 
-    /// Listens until this connection is closed; what was heard then, and whether the stream that the attacker opened
-    /// beside the handshake was ever granted.
+    /// Listens until the attacker's connection is closed, and returns the handshake error. Panics if the
+    /// attacker is granted a second stream.
     pub(crate) async fn refuses(&self, attacker: &Speaker) -> HandshakeError {
         let before = self.heard();
         let second = attacker.connection.open_bi();
         let closed = async {
             tokio::select! {
                 biased;
-                Ok(_) = second => panic!("a stranger got a second stream"),
+                Ok(_) = second => panic!("an unauthenticated peer got a second stream"),
                 error = attacker.connection.closed() => error,
             }
         };
         self.while_listening(closed).await;
-        // The peer may know of the close before the task that closed has said so.
+        // The attacker may see the close before the victim has reported the error.
         while self.heard() == before {
             self.while_listening(tokio::task::yield_now()).await;
         }
@@ -102,11 +102,11 @@ impl Victim {
         heard[before].clone()
     }
 
-    /// Dials an attacker, which must not become a link.
+    /// Dials an attacker and returns the dial's error. Panics if a link is established.
     pub(crate) async fn dial_fails(&self, address: SocketAddr) -> DialError {
         let outcome: Result<Link, _> = timeout(SOON, self.endpoint.dial(address)).await.unwrap();
         self.is_untouched();
-        outcome.expect_err("an attacker became a link")
+        outcome.expect_err("a link to the attacker was established")
     }
 
     pub(crate) fn heard(&self) -> usize {
@@ -117,8 +117,8 @@ impl Victim {
         self.door.heard.lock().unwrap().clone()
     }
 
-    /// Nobody was asked about anybody.
+    /// Asserts that no peer has reached the admission hook.
     pub(crate) fn is_untouched(&self) {
-        assert_eq!(*self.door.asked.lock().unwrap(), 0, "asked about somebody who is not proved");
+        assert_eq!(*self.door.asked.lock().unwrap(), 0, "an unauthenticated peer reached the admission hook");
     }
 }

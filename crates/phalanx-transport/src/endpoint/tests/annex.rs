@@ -1,4 +1,4 @@
-//! Bulk on a connection of its own: that it goes there, where it does not, and who cannot get in between.
+//! Tests of bulk connections: when they are used, the fallback to QUIC, and the rejection of third parties.
 
 use std::net::IpAddr;
 use std::pin::Pin;
@@ -16,23 +16,23 @@ use crate::{FrameReceiver, StreamError};
 
 static CAPS: FrameCaps = FrameCaps::new().with(1, 4 << 20);
 
-/// What becomes of TCP connections.
+/// How the test network treats outgoing TCP connections.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Mode {
     Through,
     Refused,
-    /// As by a firewall that drops packets.
+    /// The connection attempt hangs, as behind a firewall that drops packets.
     Unanswered,
 }
 
-/// The real network, whose TCP connections are counted, and can be cut or refused.
+/// The shared state of a real network whose TCP connections are counted and can be cut or refused.
 struct Wires {
     mode: Mode,
     connected: AtomicUsize,
     cut: StdMutex<Vec<Arc<Cut>>>,
 }
 
-/// Whether one connection is cut.
+/// A switch that breaks one TCP connection.
 #[derive(Default)]
 struct Cut {
     is_cut: AtomicBool,
@@ -122,7 +122,8 @@ impl AsyncWrite for Wire {
     }
 }
 
-/// A control node, a worker, and their link. The control node takes every other node that comes.
+/// A control node, a worker and the link between them. The control node keeps accepting connections in the
+/// background.
 struct Scene {
     control: Endpoint,
     worker: Endpoint,
@@ -145,11 +146,11 @@ async fn scene_of(mode: Mode, config: EndpointConfig) -> Scene {
     let worker = bind_worker("w", &secret, &wires);
     let (dialled, accepted) = tokio::join!(worker.dial(control.local_addr()), control.accept());
     let (at_worker, at_control) = (dialled.unwrap(), accepted.unwrap());
-    // Whatever comes now is no link.
+    // Only bulk connections arrive from now on, and `accept` must not return them.
     let accepting = control.clone();
     tokio::spawn(async move {
         let accepted = accepting.accept().await;
-        assert!(accepted.is_none(), "an annex is no link: {accepted:?}");
+        assert!(accepted.is_none(), "a bulk connection was returned as a link: {accepted:?}");
     });
     Scene { control, worker, at_control, at_worker, wires, secret }
 }
@@ -158,7 +159,8 @@ async fn scene(mode: Mode) -> Scene {
     scene_of(mode, EndpointConfig::default()).await
 }
 
-/// One bulk stream from `from` to `to`, on which a frame has gone either way, and how long its opening took.
+/// Opens a bulk stream from `from` to `to` and sends one frame in each direction. Returns both ends of the
+/// stream and the time it took to open.
 async fn stream(
     from: &Link,
     to: &Link,
@@ -192,15 +194,16 @@ async fn bulk_goes_over_tcp_whoever_begins_and_one_connection_does() {
     for control_first in [true, false] {
         let scene = scene(Mode::Through).await;
         let (c, w) = (&scene.at_control, &scene.at_worker);
-        assert_eq!(scene.wires.connected(), 0, "an idle link has none");
+        assert_eq!(scene.wires.connected(), 0, "an idle link has no bulk connection");
         for control_opens in [control_first, !control_first, control_first] {
             let (from, to) = if control_opens { (c, w) } else { (w, c) };
-            // Both ends must accept, as nodes do: one asks the other for it.
+            // Both ends must call `accept`, as nodes do, because the bulk connection is negotiated over a
+            // stream.
             let opener_accepts = async { from.accept().await.map(drop) };
             tokio::select! {
                 biased;
                 _ = stream(from, to) => {}
-                other = opener_accepts => panic!("nobody opened that: {other:?}"),
+                other = opener_accepts => panic!("accepted an unexpected stream: {other:?}"),
             }
         }
         assert_eq!(scene.wires.connected(), 1);
@@ -220,9 +223,12 @@ async fn where_tcp_does_not_get_through_bulk_goes_over_quic_soon_and_then_at_onc
             let accepting = from.clone();
             tokio::spawn(async move { accepting.accept().await.map(drop) });
             let (.., first) = stream(from, to).await;
-            assert!(first < Duration::from_secs(2), "{mode:?}: it took {first:?}");
+            assert!(first < Duration::from_secs(2), "{mode:?}: the first stream took {first:?} to open");
             let (.., second) = stream(from, to).await;
-            assert!(second < Duration::from_millis(200), "{mode:?}: it is remembered, and took {second:?}");
+            assert!(
+                second < Duration::from_millis(200),
+                "{mode:?}: the second stream took {second:?} to open although the failure is cached"
+            );
             assert_eq!(scene.wires.connected(), 0);
         }
     }
@@ -239,10 +245,10 @@ async fn a_lost_annex_fails_its_streams_and_nothing_else() {
     assert_eq!(asked.0.send(1, "more").await, Err(StreamError::AnnexLost));
     assert!(!c.is_closed() && !w.is_closed());
     stream(w, c).await;
-    assert_eq!(scene.wires.connected(), 2, "the next stream has made another");
+    assert_eq!(scene.wires.connected(), 2, "the next stream opened a new bulk connection");
 }
 
-/// The kernel of a peer that was killed closes its TCP connections at once, and says nothing on the link.
+/// When a peer is killed, its kernel closes its TCP connections at once but sends nothing on the QUIC link.
 #[tokio::test]
 async fn who_loses_an_annex_asks_whether_the_peer_lives() {
     let scene = scene(Mode::Through).await;
@@ -251,7 +257,7 @@ async fn who_loses_an_annex_asks_whether_the_peer_lives() {
     let link = carrier(&scene.worker);
     let asked = || link.connection().stats().frame_tx.datagram;
     let (mut sender, _receiver) = c.open(Lane::Event).await.unwrap();
-    // A peer that is heard all the time is not asked for being silent.
+    // Keep the peer sending, so that idleness cannot trigger the ping.
     let speak = async {
         loop {
             sender.send(1, "here").await.unwrap();
@@ -272,10 +278,10 @@ async fn who_loses_an_annex_asks_whether_the_peer_lives() {
             () = speak => {}
         }
     };
-    timeout(Duration::from_secs(20), either).await.expect("the worker asks");
+    timeout(Duration::from_secs(20), either).await.expect("the worker sends a ping");
 }
 
-/// Another worker of the same cluster has overheard the name, and shows it.
+/// Another worker of the same cluster has obtained the bulk connection's name and presents it.
 #[tokio::test]
 async fn nobody_attaches_to_a_link_that_is_not_its_own() {
     let scene = scene(Mode::Through).await;
@@ -290,7 +296,7 @@ async fn nobody_attaches_to_a_link_that_is_not_its_own() {
     let shown = crate::prove::annex::show(&mut secured.io, &name, &key, &exporter).await;
     assert!(shown.is_err(), "{shown:?}");
     assert!(victim.annex().current().is_none());
-    // Its own link is as before.
+    // The victim's link still works.
     stream(&scene.at_worker, &scene.at_control).await;
     assert!(victim.annex().current().is_some());
 }
@@ -320,7 +326,7 @@ async fn the_annex_ends_with_its_link() {
     assert_eq!(asked.1.next(&CAPS).await, Err(StreamError::Link(there.clone())));
     assert_eq!(scene.at_worker.closed().await, there);
 
-    // Dropped by all who hold it, it ends too, and leaves nothing that runs.
+    // Dropping all handles also closes the bulk connection and leaves no task running.
     let scene = self::scene(Mode::Through).await;
     let (asked, answered, _) = stream(&scene.at_worker, &scene.at_control).await;
     drop((asked, scene.at_worker));
@@ -332,7 +338,7 @@ async fn the_annex_ends_with_its_link() {
     }
 }
 
-/// More than any window holds is on the annex when the link is closed, and nothing is missing.
+/// The bulk connection has more than a flow-control window of data to carry when the link is closed.
 #[tokio::test]
 async fn a_close_that_flushes_loses_nothing_on_the_annex() {
     let scene = scene(Mode::Through).await;
@@ -347,7 +353,7 @@ async fn a_close_that_flushes_loses_nothing_on_the_annex() {
         assert!(w.open(Lane::Bulk).await.is_err());
     };
     let ((), ()) = tokio::join!(send, async {
-        // Accepted after the end.
+        // The streams are accepted after the link has closed.
         assert_eq!(c.closed().await, LinkLost::ClosedByPeer(CloseReason::Shutdown));
         for n in 0..40_u8 {
             let (_, _sender, mut receiver) = c.accept().await.unwrap();

@@ -1,9 +1,9 @@
-//! Ends that lose nothing, and leave nothing behind.
+//! Tests that closing a link or an endpoint loses no data and releases all resources.
 
 use super::*;
 use crate::liar::Liar;
 
-/// A node behind a network that can fall silent, its link to another one, and a stream of it in use.
+/// A node on a network that can drop all packets, with a link to another node and an open stream.
 struct Scene {
     liar: Liar,
     link: Link,
@@ -23,7 +23,7 @@ async fn scene() -> Scene {
     Scene { liar, link, sender, _held: (a, b, accepted.unwrap()) }
 }
 
-/// The peer does not say that anything has arrived: the flush is cut in time.
+/// The peer acknowledges nothing, so the flush ends at its time limit.
 #[tokio::test]
 async fn a_flush_ends_in_time() {
     let Scene { liar, link, mut sender, _held } = scene().await;
@@ -42,13 +42,13 @@ async fn a_flush_that_is_given_up_closes_at_once() {
     sender.send(1, "unheard").await.unwrap();
     tokio::select! {
         biased;
-        _ = link.close_flushed(CloseReason::Duplicate, Duration::from_secs(60)) => panic!("nobody answers"),
+        _ = link.close_flushed(CloseReason::Duplicate, Duration::from_secs(60)) => panic!("the flush must not complete while packets are dropped"),
         () = tokio::task::yield_now() => {}
     }
     assert_eq!(link.close_reason(), Some(LinkLost::ClosedHere(CloseReason::Duplicate)));
 }
 
-/// A node stops with work in its streams, and its port is free for the next one while this one's handles still live.
+/// A node shuts down with unsent data in its streams. Its port can be rebound while its handles still exist.
 #[tokio::test]
 async fn an_endpoint_that_closes_flushes_every_link_and_frees_its_port() {
     static CAPS: FrameCaps = FrameCaps::new().with(1, 1_000_000);
@@ -76,7 +76,7 @@ async fn an_endpoint_that_closes_flushes_every_link_and_frees_its_port() {
     assert!(again.is_ok(), "{again:?}");
 }
 
-/// quinn says nothing when the peer has heard that a stream was given up.
+/// quinn does not report when the peer acknowledges a stream reset.
 #[tokio::test]
 async fn a_stream_that_was_given_up_holds_up_no_flush() {
     let Scene { liar: _liar, link, mut sender, _held } = scene().await;
@@ -85,7 +85,7 @@ async fn a_stream_that_was_given_up_holds_up_no_flush() {
     assert!(link.close_flushed(CloseReason::Shutdown, Duration::from_secs(5)).await);
 }
 
-/// Closes the endpoint of the peer that it takes.
+/// An [`Admit`] implementation that closes the dialler's endpoint while admitting it.
 #[derive(Default)]
 struct Spoiler(OnceLock<Endpoint>);
 
@@ -107,7 +107,7 @@ async fn a_dial_that_succeeds_too_late_leaves_no_link() {
         let dialled = tokio::select! {
             biased;
             dialled = a.dial_over(b.local_addr(), transport) => dialled,
-            () = async { while b.accept().await.is_some() {} } => panic!("nobody closed it"),
+            () = async { while b.accept().await.is_some() {} } => panic!("the acceptor closed unexpectedly"),
         };
         assert_eq!(dialled.unwrap_err(), DialError::Closed, "{transport}");
         a.wait_idle().await;

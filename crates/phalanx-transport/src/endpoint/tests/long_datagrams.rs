@@ -1,4 +1,4 @@
-//! Long datagrams: where there is room for them, where there is none, and where there is none any more.
+//! Tests of large QUIC datagrams on paths that support them, do not support them, or stop supporting them.
 
 use tokio::time::{sleep, timeout};
 
@@ -9,13 +9,13 @@ use crate::quic::long_datagrams::LONG_DATAGRAM_BYTES;
 
 static CAPS: FrameCaps = FrameCaps::new().with(1, 1 << 20);
 
-/// What is sent at a time.
+/// The size of a small test frame, in bytes.
 const LITTLE: usize = 1 << 13;
 const MUCH: usize = 1 << 19;
 
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// Two nodes, the first behind such a network, with a stream between them.
+/// Two nodes with a stream between them. The first uses a network that can drop large datagrams.
 struct Scene {
     a: Endpoint,
     liar: Liar,
@@ -41,14 +41,14 @@ impl Scene {
         Self { a, liar, sender, receiver, _held: (b, link, at_peer) }
     }
 
-    /// Sends so many bytes, and waits until they are there.
+    /// Sends a frame with a body of `bytes` bytes and waits until it is received.
     async fn carry(&mut self, bytes: usize) {
         let (sent, received) = tokio::join!(self.sender.send(1, vec![3; bytes]), self.receiver.next(&CAPS));
         sent.unwrap();
         assert_eq!(received.unwrap().unwrap().body.len(), bytes);
     }
 
-    /// Sends a little now and then, so that no buffer overflows, until datagrams are so long.
+    /// Sends small frames, slowly enough not to overflow any buffer, until the path MTU reaches `bytes`.
     async fn grow_to(&mut self, bytes: u16) {
         let growing = async {
             while self.datagram_bytes() < bytes {
@@ -56,7 +56,7 @@ impl Scene {
                 sleep(Duration::from_millis(1)).await;
             }
         };
-        timeout(PATIENCE, growing).await.expect("datagrams grow");
+        timeout(PATIENCE, growing).await.expect("the path MTU grows");
     }
 
     fn datagram_bytes(&self) -> u16 {
@@ -69,7 +69,7 @@ async fn within_a_machine_datagrams_are_long_until_the_way_swallows_them() {
     let mut scene = Scene::new(Liar::new()).await;
     scene.grow_to(LONG_DATAGRAM_BYTES).await;
     scene.liar.swallow_longer_than(1_472);
-    timeout(PATIENCE, scene.carry(MUCH)).await.expect("it goes on with short ones");
+    timeout(PATIENCE, scene.carry(MUCH)).await.expect("the transfer continues with small datagrams");
     assert!(scene.datagram_bytes() <= 1_472);
 }
 

@@ -1,4 +1,4 @@
-//! Endpoints on real sockets: who is let in, who is not, and what both sides learn of it.
+//! Tests of endpoints on real sockets: which peers are admitted or refused, and what each end reports.
 
 use std::io::{self, Write};
 use std::sync::{Mutex as StdMutex, PoisonError};
@@ -22,7 +22,7 @@ mod closing;
 mod long_datagrams;
 mod secrets;
 
-/// What was logged by this crate, at info or above, on this thread.
+/// Captures this crate's log output at info level or above on the current thread.
 #[derive(Clone, Default)]
 struct Log(Arc<StdMutex<Vec<u8>>>);
 
@@ -60,7 +60,7 @@ impl<'a> MakeWriter<'a> for Log {
     }
 }
 
-/// Refuses whom it is told to, and remembers what it hears of.
+/// An [`Admit`] implementation that returns a preset refusal, if any, and records its calls.
 #[derive(Default)]
 struct Doorkeeper {
     refuse: Option<Refusal>,
@@ -114,7 +114,7 @@ fn bind_with(
     credential: impl Into<Credential>,
     admit: Arc<dyn Admit>,
 ) -> Endpoint {
-    // The check of the credential is left out, so that a node can lie.
+    // Skips the credential check, so that a node can claim a role it does not have.
     let prover = Prover { handshake_timeout: config.handshake_timeout, ..prover(node, credential, admit) };
     Endpoint::bind_unchecked(config, prover, here(), &Seams::real()).unwrap()
 }
@@ -123,31 +123,32 @@ fn bind(node: LocalNode, credential: impl Into<Credential>) -> Endpoint {
     bind_with(EndpointConfig::default(), node, credential, Arc::new(AdmitAll))
 }
 
-/// Accepts until the dial is over; nothing may be let in.
+/// Dials `acceptor` and returns the dial's error. Panics if a link is established.
 async fn dial_refused(dialler: &Endpoint, acceptor: &Endpoint) -> DialError {
     let error = tokio::select! {
         biased;
         outcome = dialler.dial(acceptor.local_addr()) => outcome.unwrap_err(),
-        link = acceptor.accept() => panic!("let in: {link:?}"),
+        link = acceptor.accept() => panic!("unexpectedly admitted: {link:?}"),
     };
-    // The acceptor hears of the end a little later: closing it lets every handshake under way come to one.
+    // The acceptor sees the failure slightly later. Closing the dialler ends every handshake in flight.
     dialler.close(CloseReason::Shutdown);
     dialler.wait_idle().await;
     error
 }
 
-/// Accepts until the log has a line.
+/// Drives the acceptor's handshakes until a line has been logged.
 async fn accept_until_logged(acceptor: &Endpoint, log: &Log) {
     while log.lines().is_empty() {
         tokio::select! {
             biased;
-            link = acceptor.accept() => panic!("let in: {link:?}"),
+            link = acceptor.accept() => panic!("unexpectedly admitted: {link:?}"),
             () = tokio::task::yield_now() => {}
         }
     }
 }
 
-/// Runs a dial that must be refused; the error of the dialler, what the acceptor heard, and the one line it logged.
+/// Runs a dial that must be refused. Returns the dialler's error, the acceptor's error and the one line that
+/// the acceptor logged.
 async fn refusal(
     dialler: Endpoint,
     acceptor_is: LocalNode,
@@ -162,7 +163,7 @@ async fn refusal(
     let (lines, heard) = (log.lines(), door.heard.lock().unwrap().clone());
     assert_eq!((lines.len(), heard.len()), (1, 1), "{lines:?} {heard:?}");
     let asked = door.asked.lock().unwrap().len();
-    assert_eq!(asked, usize::from(refuse.is_some()), "asked only about peers that are proved");
+    assert_eq!(asked, usize::from(refuse.is_some()), "only authenticated peers reach the admission hook");
     (error, heard[0].clone(), lines[0].clone())
 }
 
@@ -212,7 +213,7 @@ async fn a_worker_credential_that_claims_control_is_refused() {
     assert_eq!(error, DialError::RoleNotProven { claimed: Role::Control });
     assert_eq!(heard, HandshakeError::RoleNotProven { claimed: Role::Control });
     assert!(line.contains("does not allow the role control"), "{line}");
-    // And one that asks honestly is told so at once.
+    // The public `bind` rejects the role immediately.
     let bound = Endpoint::bind(
         EndpointConfig::default(),
         claims,
@@ -224,13 +225,13 @@ async fn a_worker_credential_that_claims_control_is_refused() {
     assert!(matches!(bound, Err(BindError::RoleNotAllowed { role: Role::Control })));
 }
 
-/// Panics for the first peer.
+/// An [`Admit`] implementation that panics for the first peer.
 #[derive(Default)]
 struct Stumbling(AtomicBool);
 
 impl Admit for Stumbling {
     fn admit(&self, _: &Boot, _: Role) -> Result<(), Refusal> {
-        assert!(self.0.swap(true, Ordering::SeqCst), "the door stumbles");
+        assert!(self.0.swap(true, Ordering::SeqCst), "injected panic in the admission hook");
         Ok(())
     }
 }
@@ -253,7 +254,7 @@ async fn an_acceptor_that_only_claims_control_is_found_by_the_worker() {
     let dialler = bind(local("media", "w", Role::Worker), secret.worker_credential());
     let impostor = Credential::impostor(&secret.worker_credential());
     let acceptor = bind(local("media", "a", Role::Control), impostor);
-    // The liar lets the worker in and believes in a link, until the worker has seen its proof.
+    // The impostor admits the worker and considers the link open until the worker has checked its signature.
     let (dialled, accepted) = tokio::join!(dialler.dial(acceptor.local_addr()), acceptor.accept());
     assert_eq!(dialled.unwrap_err(), DialError::RoleNotProven { claimed: Role::Control });
     assert_eq!(accepted.unwrap().closed().await, LinkLost::ClosedByPeer(CloseReason::NotProven));
@@ -291,7 +292,7 @@ async fn a_node_that_dials_itself_learns_so() {
     tokio::select! {
         biased;
         outcome = node.dial(node.local_addr()) => assert_eq!(outcome.unwrap_err(), DialError::Myself),
-        link = node.accept() => panic!("let in: {link:?}"),
+        link = node.accept() => panic!("unexpectedly admitted: {link:?}"),
     }
     accept_until_logged(&node, &log).await;
     assert_eq!(log.lines().len(), 1);
@@ -320,7 +321,7 @@ async fn too_many_handshakes_are_answered_busy_and_some_by_a_detour() {
     tokio::select! {
         biased;
         outcome = dialler.dial(acceptor.local_addr()) => assert_eq!(outcome.unwrap_err(), DialError::Busy),
-        link = acceptor.accept() => panic!("let in: {link:?}"),
+        link = acceptor.accept() => panic!("unexpectedly admitted: {link:?}"),
     }
     let wary = EndpointConfig { half_open_unchecked_max: 0, ..EndpointConfig::default() };
     let acceptor = bind_with(wary, local("media", "b", Role::Control), &secret, Arc::new(AdmitAll));
@@ -328,7 +329,7 @@ async fn too_many_handshakes_are_answered_busy_and_some_by_a_detour() {
     assert!(dialled.is_ok() && accepted.is_some());
 }
 
-/// A peer with TLS and no manners.
+/// Opens a raw QUIC connection to `to` that completes TLS but does not authenticate.
 async fn stranger(to: &Endpoint) -> (quinn::Endpoint, Connection) {
     let entropy: Arc<dyn Entropy> = Arc::new(SystemEntropy::new());
     let tls = Tls::new(&TlsProvider::ring(), &*entropy).unwrap();
@@ -345,7 +346,7 @@ async fn stranger(to: &Endpoint) -> (quinn::Endpoint, Connection) {
     let connection = tokio::select! {
         biased;
         connection = connecting => connection.unwrap(),
-        _ = to.accept() => panic!("let in"),
+        _ = to.accept() => panic!("unexpectedly admitted"),
     };
     (quinn, connection)
 }
@@ -355,9 +356,9 @@ async fn closed_with(acceptor: &Endpoint, connection: &Connection) -> u64 {
         biased;
         error = connection.closed() => match error {
             ConnectionError::ApplicationClosed(close) => close.error_code.into_inner(),
-            other => panic!("closed otherwise: {other}"),
+            other => panic!("closed with an unexpected error: {other}"),
         },
-        link = acceptor.accept() => panic!("let in: {link:?}"),
+        link = acceptor.accept() => panic!("unexpectedly admitted: {link:?}"),
     }
 }
 
@@ -369,23 +370,24 @@ async fn a_peer_that_stalls_is_cut_in_time_and_has_one_stream_until_then() {
     let acceptor = bind_with(config, local("media", "a", Role::Control), secret(), Arc::new(AdmitAll));
     let (_socket, connection) = stranger(&acceptor).await;
     let (mut handshake, _) = connection.open_bi().await.unwrap();
-    // Half a length, and then nothing more.
+    // Send half of a length prefix, then stall.
     handshake.write_all(&[1]).await.unwrap();
     let code = tokio::select! {
         biased;
-        Ok(_) = connection.open_bi() => panic!("a stranger got a second stream"),
+        Ok(_) = connection.open_bi() => panic!("an unauthenticated peer got a second stream"),
         code = closed_with(&acceptor, &connection) => code,
     };
     assert_eq!(code, u64::from(HandshakeError::TimedOut.encode().0));
     let lines = log.lines();
-    assert!(lines.len() == 1 && lines[0].contains("not done in time"), "{lines:?}");
+    assert!(lines.len() == 1 && lines[0].contains("the handshake timed out"), "{lines:?}");
 }
 
 #[tokio::test]
 async fn messages_of_strangers_are_bounded_and_must_make_sense() {
     let acceptor = bind(local("media", "a", Role::Control), secret());
     let invalid = u64::from(HandshakeError::CalledInvalid.encode().0);
-    // A length above the limit, of which no byte is waited for; then noise; then a lane where the hello is due.
+    // The cases: a length above the limit (rejected without waiting for the body), garbage, and a lane code
+    // in place of the hello.
     for sent in [&[0x01, 0x10][..], &[3, 0, 9, 9, 9], &[1, 0, Lane::Control.code()]] {
         let (_socket, connection) = stranger(&acceptor).await;
         let (mut send, _recv) = connection.open_bi().await.unwrap();
@@ -394,7 +396,7 @@ async fn messages_of_strangers_are_bounded_and_must_make_sense() {
     }
 }
 
-/// Frames that a dialler sends as soon as it can reach the acceptor only after both proofs hold, and not before.
+/// A frame that the dialler sends as early as possible is delivered only after both ends have authenticated.
 #[tokio::test]
 async fn streams_wait_for_the_proof() {
     static CAPS: FrameCaps = FrameCaps::new().with(1, 9);
@@ -433,7 +435,7 @@ async fn streams_that_name_no_lane_hold_up_nobody() {
     let raw = a.connection();
     let (mut unknown, _kept) = raw.open_bi().await.unwrap();
     unknown.write_all(&[0x77]).await.unwrap();
-    // Exists for the peer because a later stream does, though not one byte of it has been sent.
+    // The peer sees this stream because a later one is opened, although no byte is sent on it.
     let _silent = raw.open_bi().await.unwrap();
     let (mut empty, _kept) = raw.open_bi().await.unwrap();
     empty.finish().unwrap();
@@ -456,7 +458,7 @@ async fn links_outlive_their_endpoints() {
     assert_eq!(to_a.accept().await.unwrap().0, Lane::Event);
 }
 
-/// Callers run these on tasks of their own.
+/// The futures must be `Send`, because callers spawn them as tasks.
 #[test]
 fn the_futures_can_move_between_threads() {
     fn check<T: Send>(_: impl Fn() -> T) {}

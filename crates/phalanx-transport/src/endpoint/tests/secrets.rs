@@ -1,9 +1,9 @@
-//! Endpoints that live through a change of their cluster's secret.
+//! Tests of endpoints during a rotation of the cluster secret.
 
 use super::*;
 use crate::{LinkLost, Secrets};
 
-/// What a cluster has before, during and after a change.
+/// Returns a cluster's credentials before, during and after a secret rotation.
 fn change() -> [Credential; 3] {
     let old = Secrets::from(secret());
     let both = old.with_new(secret()).unwrap();
@@ -32,8 +32,12 @@ async fn a_node_that_knows_only_the_older_secret_is_reached_and_asked_only_once(
             let (dialled, accepted) = link(&dialler, &acceptor, over).await;
             assert_eq!([dialled.proved_by(), accepted.proved_by()], [Some(&old.present_public()); 2]);
         }
-        assert_eq!(*door.heard.lock().unwrap(), [HandshakeError::WrongSecret], "{over}: by the first dial");
-        // The other way there is nothing to try.
+        assert_eq!(
+            *door.heard.lock().unwrap(),
+            [HandshakeError::WrongSecret],
+            "{over}: only the first dial fails"
+        );
+        // In the other direction the dialler has only one secret to try.
         link(&acceptor, &dialler, over).await;
     }
 }

@@ -1,4 +1,5 @@
-//! Two handshakes wired together by hand, and every way in which a peer can misbehave.
+//! Tests that connect two handshake state machines directly, including the ways in which a peer can
+//! misbehave.
 
 mod passports;
 mod secrets;
@@ -48,7 +49,8 @@ impl Ends {
         }
     }
 
-    /// Carries every message over until nothing moves.
+    /// Delivers messages in both directions until none is left. Returns the events of the dialler and of the
+    /// acceptor.
     fn run(mut self, admission: Result<(), Refusal>) -> (Vec<HandshakeEvent>, Vec<HandshakeEvent>) {
         let (mut at_dialler, mut at_acceptor) = (Vec::new(), Vec::new());
         loop {
@@ -152,12 +154,13 @@ fn claims_more(role: Role) {
     let (_, at_acceptor) = Ends::of(&claims, impostor.clone(), &honest, &secret).run(Ok(()));
     assert_eq!(failed(&at_acceptor), &error);
     if role == Role::Control {
-        // A worker that dials such an impostor finds it too: it has the control nodes' public key.
+        // A worker that dials the impostor also detects it, because workers have the control nodes' public
+        // key.
         let worker = node("media", "w", Role::Worker);
         let ends = Ends::of(&worker, secret.worker_credential(), &claims, impostor);
         assert_eq!(failed(&ends.run(Ok(())).0), &error);
     }
-    // A node that knows that it has no right to the role does not even try to sign.
+    // A node whose credential does not permit the role fails without signing.
     let ends = Ends::of(&claims, secret.worker_credential(), &honest, &secret);
     assert_eq!(failed(&ends.run(Ok(())).0), &error);
 }
@@ -173,7 +176,7 @@ fn hellos_that_do_not_fit_end_it_before_any_proof() {
     {
         let (at_dialler, at_acceptor) = Ends::of(&dialler, &secret, &control("a"), &secret).run(Ok(()));
         assert_eq!(failed(&at_acceptor), &error);
-        assert_eq!(at_dialler, [], "no message came back");
+        assert_eq!(at_dialler, [], "the acceptor sent no message");
     }
     for dialler in [worker("d"), node("media", "d", Role::Operator)] {
         let (_, at_acceptor) = Ends::of(&dialler, &secret, &worker("a"), &secret).run(Ok(()));
@@ -191,7 +194,7 @@ fn no_version_in_common_is_told_with_both_ranges() {
     assert_eq!(ends.acceptor.poll_event(), Some(HandshakeEvent::Failed(error)));
 }
 
-/// The acceptor's own proof, or the dialler's, shown to the one who made it.
+/// A node's proof is sent back to it.
 #[test]
 fn a_reflected_proof_proves_nothing() {
     let secret = secret();
@@ -203,7 +206,7 @@ fn a_reflected_proof_proves_nothing() {
     assert_eq!(ends.dialler.poll_event(), Some(HandshakeEvent::Failed(HandshakeError::WrongSecret)));
 }
 
-/// A node's own hello shown to it: the same boot.
+/// A node's hello is sent back to it, so the peer appears to have the same boot.
 #[test]
 fn a_reflected_hello_is_this_node_itself() {
     let mut ends = Ends::new(&secret());
@@ -212,7 +215,7 @@ fn a_reflected_hello_is_this_node_itself() {
     assert_eq!(ends.dialler.poll_event(), Some(HandshakeEvent::Failed(HandshakeError::Myself)));
 }
 
-/// An attacker in the middle has two TLS sessions, and so two exporters, and passes every message on.
+/// A man in the middle relays every message, but has two TLS sessions and therefore two different exporters.
 #[test]
 fn a_relay_proves_nothing() {
     let secret = secret();
@@ -222,7 +225,7 @@ fn a_relay_proves_nothing() {
     assert_eq!(failed(&at_acceptor), &HandshakeError::WrongSecret);
 }
 
-/// An attacker in the middle of one session changes a hello: lowers the version, say.
+/// An attacker modifies a hello within one session, for example to lower the version.
 #[test]
 fn a_changed_hello_proves_nothing() {
     let secret = secret();
@@ -235,7 +238,8 @@ fn a_changed_hello_proves_nothing() {
     assert_eq!(ends.acceptor.poll_event(), Some(HandshakeEvent::Failed(HandshakeError::WrongSecret)));
 }
 
-/// What each end reads in an honest handshake. Signatures of Ed25519 repeat, so these bytes do.
+/// The messages that each end receives in a valid handshake. They are reproducible because Ed25519 signatures
+/// are deterministic.
 struct Honest {
     to_dialler: Vec<Vec<u8>>,
     to_acceptor: Vec<Vec<u8>>,
@@ -265,7 +269,8 @@ impl Honest {
     }
 }
 
-/// Feeds messages to a fresh end; its last event. `admit` is asked only when the end itself asks.
+/// Feeds `messages` to a new handshake and returns its last event. The peer is admitted whenever the
+/// handshake asks.
 fn feed(secret: &Secret, end: End, messages: &[Vec<u8>]) -> Option<HandshakeEvent> {
     let ends = Ends::new(secret);
     let mut one = if end == End::Dialler { ends.dialler } else { ends.acceptor };
@@ -281,7 +286,8 @@ fn feed(secret: &Secret, end: End, messages: &[Vec<u8>]) -> Option<HandshakeEven
     last
 }
 
-/// After every honest beginning, every other message ends it: out of order, repeated, or of the other direction.
+/// After any valid prefix, every other message fails the handshake, whether it is out of order, repeated or
+/// meant for the other end.
 #[test]
 fn every_wrong_order_fails() {
     let secret = secret();
@@ -314,7 +320,7 @@ fn a_message_while_the_owner_decides_fails() {
         acceptor.handle_message(wrong);
         assert!(matches!(acceptor.poll_event(), Some(HandshakeEvent::Failed(_))));
         acceptor.handle_admission(Ok(()));
-        assert_eq!(acceptor.poll_event(), None, "too late: it has failed");
+        assert_eq!(acceptor.poll_event(), None, "admission is ignored after a failure");
     }
 }
 
@@ -328,7 +334,8 @@ fn nothing_is_read_once_it_is_over() {
     }
 }
 
-/// A message that a peer without the secret can make or get hold of: any of this session or another, changed, or noise.
+/// Generates messages available to a peer without the secret: ones from this or another session, modified
+/// ones, and random bytes.
 fn message(pool: Vec<Vec<u8>>) -> impl Strategy<Value = Vec<u8>> {
     let changed = (proptest::sample::select(pool.clone()), any::<prop::sample::Index>(), 1_u8..).prop_map(
         |(mut message, at, by)| {
@@ -347,7 +354,7 @@ fn message(pool: Vec<Vec<u8>>) -> impl Strategy<Value = Vec<u8>> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(300))]
 
-    /// Only the honest script is ever taken for a proof, whatever comes and in whichever order.
+    /// Only the valid sequence of messages authenticates a peer, whatever else is sent and in whatever order.
     #[test]
     fn no_other_sequence_authenticates(dialler: bool, picks in {
         let secret: Secret = PINNED.parse().unwrap();
@@ -364,5 +371,5 @@ proptest! {
     }
 }
 
-/// Any secret does; one that is fixed lets a failing case be replayed.
+/// An arbitrary secret, fixed so that a failing case can be replayed.
 const PINNED: &str = "phalanx-secret-a4dqobyha4dqobyha4dqobyha6k5wroa";

@@ -1,9 +1,10 @@
-//! Handshakes of those who have a passport and not the secret.
+//! Tests of handshakes by peers that hold a certificate instead of the secret.
 
 use super::*;
 use crate::{Login, PassportKey, PassportKind, Right, Rights};
 
-/// An operator with a passport, and the secret of its cluster.
+/// Returns an operator that calls itself `claimed_name`, its credential with a certificate issued to `name`,
+/// and the cluster's secret.
 fn operator(name: &str, shown_as: &str) -> (LocalNode, Credential, Secret) {
     let secret = secret();
     let control = Credential::from(&secret);
@@ -26,7 +27,7 @@ fn a_passport_proves_its_holder() {
     ends.acceptor.handle_message(&hello);
     let hello = ends.acceptor.poll_transmit().unwrap();
     ends.dialler.handle_message(&hello);
-    assert_eq!(ends.acceptor.passport(), None, "before the proof it is the word of a stranger");
+    assert_eq!(ends.acceptor.passport(), None, "the certificate is not trusted before the proof");
     let proof = ends.dialler.poll_transmit().unwrap();
     ends.acceptor.handle_message(&proof);
     assert!(matches!(ends.acceptor.poll_event(), Some(HandshakeEvent::AskAdmission(_))));
@@ -44,7 +45,7 @@ fn refusal_of(local: &LocalNode, credential: Credential, secret: &Secret, knows:
     let (at_dialler, at_acceptor) = ends.run(Ok(()));
     match at_dialler.into_iter().chain(at_acceptor).next() {
         Some(HandshakeEvent::Failed(error)) => error,
-        other => panic!("it is let in: {other:?}"),
+        other => panic!("unexpectedly admitted: {other:?}"),
     }
 }
 
@@ -52,11 +53,15 @@ fn refusal_of(local: &LocalNode, credential: Credential, secret: &Secret, knows:
 fn a_passport_is_of_no_use_to_others() {
     let (local, credential, secret) = operator("night", "day");
     let claimed = HandshakeError::RoleNotProven { claimed: Role::Operator };
-    assert_eq!(refusal_of(&local, credential, &secret, true), claimed, "another name");
+    assert_eq!(
+        refusal_of(&local, credential, &secret, true),
+        claimed,
+        "the name differs from the certificate's"
+    );
     let (local, credential, _) = operator("night", "night");
     let other = refusal_of(&local, credential.clone(), &super::secret(), true);
-    assert_eq!(other, HandshakeError::WrongSecret, "another cluster");
-    // Who has seen a hello can show the passport in it, and not sign.
+    assert_eq!(other, HandshakeError::WrongSecret, "the certificate belongs to another cluster");
+    // Anyone who has seen a hello can present its certificate, but cannot sign with the certificate's key.
     let mut thief = Hello::new(&local, [1; NONCE_BYTES]);
     (thief.introduction.knows_passports, thief.passport) = (true, credential.passport(Role::Operator));
     let (_, other_login, secret) = operator("night", "night");

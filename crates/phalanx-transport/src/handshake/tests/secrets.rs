@@ -1,10 +1,10 @@
-//! Handshakes while a cluster changes its secret: some nodes know the older one, some the new one, some both.
+//! Tests of handshakes during a secret rotation, when nodes know the old secret, the new one, or both.
 
 use super::*;
 use crate::trust::ProvedBy;
 use crate::{Login, PassportKey, PassportKind, Right, Rights, Secrets};
 
-/// What control nodes have before, during and after a change; then a stranger.
+/// The secrets that control nodes hold before, during and after a rotation.
 struct Change {
     steps: [Secrets; 3],
 }
@@ -25,7 +25,8 @@ impl Change {
     }
 }
 
-/// Dials by each secret in turn, as `Dialler` does. Says by which the ends have proved themselves.
+/// Dials with each secret in turn, as `Dialler` does. Returns the index of the successful attempt and the ID
+/// of its secret.
 fn dial(
     (dialler, has): (&LocalNode, &Credential),
     (acceptor, there): (&LocalNode, &Credential),
@@ -39,7 +40,11 @@ fn dial(
                     HandshakeEvent::AskAdmission(_) => ends.acceptor.handle_admission(Ok(())),
                     HandshakeEvent::Done(_) => {}
                     HandshakeEvent::Failed(error) => {
-                        assert_eq!(error, HandshakeError::WrongSecret, "a dialler tries the next one");
+                        assert_eq!(
+                            error,
+                            HandshakeError::WrongSecret,
+                            "only a wrong secret makes the dialler try the next one"
+                        );
                         return None;
                     }
                 }
@@ -50,7 +55,7 @@ fn dial(
         }
         assert!(matches!(ends.dialler.poll_event(), Some(HandshakeEvent::Done(_))));
         let [here, there] = [&ends.dialler, &ends.acceptor].map(Handshake::proved_by);
-        assert_eq!(here, there, "both know by which secret");
+        assert_eq!(here, there, "both ends agree on the secret");
         Some((attempt, here))
     })
 }
@@ -74,7 +79,7 @@ fn nodes_link_at_each_step_unless_they_are_two_steps_apart() {
         });
         let expected = [
             [Some((0, old)), Some((0, old)), None],
-            // The new one comes first, and costs one more handshake where it is not known yet.
+            // The new secret is tried first, which costs an extra handshake if the peer does not have it yet.
             [Some((1, old)), Some((0, new)), Some((0, new))],
             [None, Some((0, new)), Some((0, new))],
         ];

@@ -1,5 +1,5 @@
-//! A link in memory, with the limits and the manners of one over QUIC: streams with flow control and a bound on their
-//! number, datagrams that are dropped when the peer does not read them, a close that both ends learn of.
+//! An in-memory link with the same limits and behaviour as a QUIC link: a bounded number of flow-controlled
+//! streams, datagrams that are dropped if the peer does not read them, and a close that both ends observe.
 
 mod stream;
 
@@ -16,8 +16,8 @@ use crate::traffic::{DATAGRAM_BUFFER_BYTES, StreamsMax};
 use stream::Pipe;
 pub(super) use stream::{MemoryRecv, MemorySend};
 
-/// The longest datagram, as over QUIC on a path whose packet size is not known yet: who relies on more in memory would
-/// find out on a network.
+/// The maximum datagram size. It matches QUIC before the path MTU is known, so that code that works in memory
+/// also works on a network.
 const DATAGRAM_BYTES_MAX: usize = 1162;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -35,7 +35,8 @@ impl Side {
     }
 }
 
-/// One end. Streams hold it too: when the last of them and the link are dropped, the link closes.
+/// One end of an in-memory link. Streams share its handle, and the link closes when the link and all its
+/// streams are dropped.
 #[derive(Debug)]
 pub(crate) struct MemoryCarrier(Arc<Hold>);
 
@@ -58,7 +59,7 @@ struct Shared {
     b: End,
 }
 
-/// What has come to one end and was not taken yet.
+/// The streams and datagrams that have arrived at one end and have not been consumed yet.
 #[derive(Debug)]
 struct End {
     arrivals: mpsc::Sender<Arrival>,
@@ -82,7 +83,7 @@ struct Datagrams {
     bytes: usize,
 }
 
-/// Both halves of a stream.
+/// The sending and receiving halves of an in-memory stream.
 pub(super) type Halves = (MemorySend, MemoryRecv);
 
 impl End {
@@ -127,13 +128,13 @@ impl Hold {
 
     async fn closed(&self) -> LinkLost {
         let mut closed = self.shared.closed.subscribe();
-        // Ends with an error only when the sender is gone, which `self.shared` holds.
+        // Fails only if the sender is dropped, and `self.shared` holds it.
         let _ = closed.wait_for(Option::is_some).await;
         self.lost().unwrap_or(LinkLost::ClosedHere(CloseReason::Dropped))
     }
 
-    /// Waits for something on this link, or until the link is gone. What came before that counts, however late the waiting task
-    /// has its turn.
+    /// Runs `work` until it completes or the link is lost. A ready result takes precedence over the loss,
+    /// however late the task is polled.
     async fn unless_lost<T>(&self, work: impl Future<Output = T>) -> Result<T, LinkLost> {
         tokio::select! {
             biased;
@@ -144,7 +145,7 @@ impl Hold {
 }
 
 impl MemoryCarrier {
-    /// Two ends, the first of which calls itself "us".
+    /// Creates both ends of a link. `streams_max` is given from the first end's point of view.
     pub(super) fn pair(streams_max: StreamsMax) -> (Self, Self) {
         let shared = Arc::new(Shared {
             closed: watch::Sender::new(None),
@@ -169,18 +170,18 @@ impl MemoryCarrier {
         }
         let credit = self.there().credit.clone();
         let gone = || LinkLost::ClosedHere(CloseReason::Dropped);
-        // The semaphore and the queue are never closed: `shared` holds both ends of each.
+        // The semaphore and the channel are never closed, because `shared` holds both ends of each.
         let permit = self.0.unless_lost(credit.acquire_owned()).await?.map_err(|_| gone())?;
         let (inward, outward) = (Arc::new(Pipe::default()), Arc::new(Pipe::default()));
         let arrival = Arrival { lane, inward: outward.clone(), outward: inward.clone(), permit };
-        // There is room: as many permits as places.
+        // The channel has capacity, because it has one slot per permit.
         self.there().arrivals.try_send(arrival).map_err(|_| gone())?;
         let (send, recv) = (MemorySend::new(outward, &self.0, None), MemoryRecv::new(inward, &self.0, None));
         Ok((send, recv))
     }
 
     pub(super) async fn accept(&self) -> Result<(Lane, Halves), LinkLost> {
-        // What came before the link was lost is still taken.
+        // Streams that arrived before the link was lost are still accepted.
         let arrived = tokio::select! {
             biased;
             arrived = async { self.here().arrived.lock().await.recv().await } => arrived,
@@ -232,7 +233,7 @@ impl MemoryCarrier {
         let datagram = datagrams.queue.pop_front()?;
         datagrams.bytes -= datagram.len();
         if !datagrams.queue.is_empty() {
-            // Several may wait, and only one was woken for several datagrams.
+            // Several datagrams may have woken only one receiver, so wake the next.
             self.here().datagram_came.notify_one();
         }
         Some(datagram)
@@ -255,7 +256,8 @@ impl MemoryCarrier {
     }
 }
 
-/// No code that holds one of these locks can panic halfway through a change, so that a poisoned one is still whole.
+/// Locks `mutex`. Poisoning is ignored because no code that holds one of these locks can panic during an
+/// update.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,4 +1,4 @@
-//! The streams of a link in memory: what one end writes waits in a pipe, up to a bound, until the other one reads it.
+//! The streams of an in-memory link. Written data waits in a bounded pipe until the other end reads it.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
@@ -9,7 +9,7 @@ use tokio::sync::{Notify, OwnedSemaphorePermit};
 use super::{Hold, lock};
 use crate::link_error::StreamError;
 
-/// What one stream may hold that is not read yet.
+/// The maximum number of unread bytes that a stream buffers.
 const STREAM_BYTES_MAX: usize = 256 * 1024;
 
 /// One direction of a stream.
@@ -25,7 +25,7 @@ struct PipeState {
     chunks: VecDeque<Bytes>,
     bytes: usize,
     end: Option<PipeEnd>,
-    /// The caller reads no more.
+    /// Whether the receiver has stopped reading.
     stopped: bool,
 }
 
@@ -48,7 +48,7 @@ impl MemorySend {
         Self { pipe, hold: hold.clone(), _credit: credit }
     }
 
-    /// Moves what there is room for; waits while there is none.
+    /// Moves as much of `chunks` into the pipe as fits. Waits while the pipe is full.
     pub(in crate::link) async fn write(&mut self, chunks: &mut VecDeque<Bytes>) -> Result<(), StreamError> {
         loop {
             if let Some(lost) = self.hold.lost() {
@@ -95,7 +95,7 @@ impl MemorySend {
     }
 
     pub(in crate::link) fn reset(&mut self) {
-        // Fails only when the stream is over already.
+        // Fails only if the stream has already ended.
         let _ = self.end(PipeEnd::Reset);
     }
 
@@ -128,7 +128,8 @@ impl MemoryRecv {
         Self { pipe, hold: hold.clone(), _credit: credit }
     }
 
-    /// The next piece; `None` at the end. What came before the link was lost is still read.
+    /// Returns the next chunk, or `None` at the end of the stream. Data that arrived before the link was lost
+    /// can still be read.
     pub(in crate::link) async fn read(&mut self) -> Result<Option<Bytes>, StreamError> {
         loop {
             if let Some(outcome) = self.try_read() {

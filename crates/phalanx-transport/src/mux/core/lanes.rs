@@ -1,7 +1,7 @@
-//! Whose turn it is: lanes by priority, and the streams of a lane in turn.
+//! The send scheduler, which serves lanes by priority and the streams of a lane round-robin.
 //!
-//! A lane that has been passed over for some time goes once all the same, so that no amount of requests stops events, or
-//! transfers, for ever.
+//! A lane that has been passed over for long enough gets to send once regardless, so that requests can never
+//! starve events or transfers.
 
 use std::collections::VecDeque;
 
@@ -9,19 +9,19 @@ use phalanx_base::Lane;
 
 use crate::mux::windows::{lane_window, rank};
 
-/// How much more urgent lanes send before a lane that waits may send one piece: so it gets a seventeenth of the whole at
-/// least.
+/// The number of bytes that higher-priority lanes may send before a waiting lane sends one chunk. This
+/// guarantees the waiting lane at least one seventeenth of the bandwidth.
 const PASSED_BYTES_MAX: u64 = 256 * 1024;
 
 #[derive(Debug)]
 struct Queue {
-    /// Streams that had data to send when they were put here.
+    /// The streams that had data to send when they were queued.
     ready: VecDeque<u64>,
     send_credit: u64,
     receive_credit: u64,
-    /// What was read and not told.
+    /// The number of bytes read but not yet returned to the peer as credit.
     grant: u32,
-    /// What more urgent lanes have sent while this one waited.
+    /// The number of bytes that higher-priority lanes have sent while this lane was waiting.
     passed: u64,
 }
 
@@ -52,8 +52,8 @@ impl Lanes {
         self.0[rank(lane)].send_credit
     }
 
-    /// The lane that may send now: one that has waited for too long, else the most urgent one; of those at least as urgent
-    /// as `least`.
+    /// Returns the lane that may send now: a starved lane if there is one, otherwise the highest-priority
+    /// lane with at least the priority of `least`.
     pub(super) fn next_lane(&self, least: Lane) -> Option<Lane> {
         let may = |lane: &Lane| {
             let queue = &self.0[rank(*lane)];
@@ -68,7 +68,7 @@ impl Lanes {
         self.of(lane).ready.pop_front()
     }
 
-    /// So many bytes of a lane were sent; no more than there was credit for.
+    /// Records that `bytes` bytes were sent on `lane`. `bytes` must not exceed the lane's credit.
     pub(super) fn sent(&mut self, lane: Lane, bytes: u64) {
         let queue = self.of(lane);
         queue.send_credit -= bytes;
@@ -76,7 +76,7 @@ impl Lanes {
         self.passed(rank(lane) + 1, bytes);
     }
 
-    /// So many bytes were sent before the lanes from this rank on.
+    /// Records that `bytes` bytes were sent ahead of all waiting lanes of rank `rank` or lower priority.
     pub(super) fn passed(&mut self, rank: usize, bytes: u64) {
         for queue in self.0.iter_mut().skip(rank) {
             if !queue.ready.is_empty() && queue.send_credit > 0 {
@@ -85,7 +85,7 @@ impl Lanes {
         }
     }
 
-    /// The peer takes so much more. `false` where that is more than the whole window.
+    /// Adds send credit from the peer. Returns `false` if the credit now exceeds the lane's window.
     #[must_use]
     pub(super) fn add_send_credit(&mut self, lane: Lane, bytes: u32) -> bool {
         let queue = self.of(lane);
@@ -93,7 +93,7 @@ impl Lanes {
         queue.send_credit <= u64::from(lane_window(lane))
     }
 
-    /// So much has come. `false` where the peer had no credit for that.
+    /// Records that `bytes` bytes arrived on `lane`. Returns `false` if the peer did not have enough credit.
     #[must_use]
     pub(super) fn received(&mut self, lane: Lane, bytes: u64) -> bool {
         let queue = self.of(lane);
@@ -102,13 +102,14 @@ impl Lanes {
         left.is_some()
     }
 
-    /// So much was read, or thrown away.
+    /// Records that `bytes` bytes of `lane` were read or discarded.
     pub(super) fn read(&mut self, lane: Lane, bytes: u32) {
         let queue = self.of(lane);
         queue.grant = queue.grant.saturating_add(bytes);
     }
 
-    /// Credit that is to be told, and counts from now on.
+    /// Returns credit to grant to the peer, for a lane on which at least `1 / divisor` of the window has been
+    /// read. The credit takes effect immediately.
     pub(super) fn take_grant(&mut self, part: u32) -> Option<(Lane, u32)> {
         let due = |lane: &Lane| self.0[rank(*lane)].grant >= lane_window(*lane) / part;
         let lane = Lane::ALL.into_iter().find(due)?;

@@ -1,4 +1,4 @@
-//! Whether the peer is there, and how far away: pings when it is quiet.
+//! Keep-alive pings, the idle timeout and round-trip measurement for a multiplexed connection.
 
 use std::time::Duration;
 
@@ -12,20 +12,20 @@ pub(super) struct Liveness {
     keep_alive_interval: Duration,
     heard_at: Instant,
     pinged_at: Instant,
-    /// How many pings were sent.
+    /// The number of pings sent, which is also the number of the latest ping.
     pings: u64,
-    /// The last one that was answered.
+    /// The number of the latest ping that was answered.
     answered: u64,
     is_ping_due: bool,
-    /// The last ping of the peer that was not answered; an answer stands for all before it.
+    /// The number of the peer's latest unanswered ping. Answering it also answers all earlier ones.
     pong: Option<u64>,
-    /// When the ping was sent that measures the round trip, and which it is.
+    /// The number and send time of the ping that is measuring the round trip.
     measured: Option<(u64, Instant)>,
     round_trip: Option<Duration>,
 }
 
 impl Liveness {
-    /// Begins with a ping, to know how far away the peer is.
+    /// Creates the state with a ping due immediately, to measure the round trip.
     pub(super) fn new(now: Instant, idle_timeout: Duration, keep_alive_interval: Duration) -> Self {
         Self {
             idle_timeout,
@@ -49,7 +49,7 @@ impl Liveness {
         self.pong = Some(number);
     }
 
-    /// `false` where no such ping was sent.
+    /// Handles the reply to a ping. Returns `false` if no ping with that number was sent.
     #[must_use]
     pub(super) fn handle_pong(&mut self, now: Instant, number: u64) -> bool {
         if number > self.pings {
@@ -62,7 +62,7 @@ impl Liveness {
         true
     }
 
-    /// Looks at the time. `false` once the peer has been silent for too long.
+    /// Schedules a ping if one is due. Returns `false` once the idle timeout has expired.
     #[must_use]
     pub(super) fn handle_timeout(&mut self, now: Instant) -> bool {
         if now >= self.ping_at() {
@@ -80,7 +80,7 @@ impl Liveness {
     }
 
     pub(super) fn poll_timeout(&self) -> Instant {
-        // A ping that is due and was not sent must not make time stand still.
+        // If a ping is due but not yet sent, returning its past deadline would cause a busy loop.
         if self.is_ping_due { self.idle_at() } else { self.idle_at().min(self.ping_at()) }
     }
 
@@ -94,7 +94,7 @@ impl Liveness {
         Some(self.ping(now).1)
     }
 
-    /// A ping to send now, and its number.
+    /// Creates a ping to send now, and returns its number and its frame.
     pub(super) fn ping(&mut self, now: Instant) -> (u64, Transmit) {
         self.pings += 1;
         self.pinged_at = now;
@@ -102,17 +102,18 @@ impl Liveness {
         (self.pings, Transmit::ping(PING, self.pings))
     }
 
-    /// Asks the peer at once.
+    /// Makes a ping due immediately.
     pub(super) fn ask(&mut self) {
         self.is_ping_due = true;
     }
 
-    /// The last ping that was answered.
+    /// Returns the number of the latest ping that was answered.
     pub(super) fn answered(&self) -> u64 {
         self.answered
     }
 
-    /// Whether a ping was answered: whatever was sent before it has arrived.
+    /// Returns whether the ping `number` was answered, which implies that everything sent before it has
+    /// arrived.
     pub(super) fn is_answered(&self, number: u64) -> bool {
         self.answered >= number
     }

@@ -1,5 +1,5 @@
-//! The state of a multiplexed connection at one end: what is sent next, and what the peer may do. No I/O, no clock, and no
-//! data: what a user has written waits elsewhere, and is counted here.
+//! The state machine for one end of a multiplexed connection. It decides what to send next and validates the
+//! peer's frames. It has no I/O and no clock, and only counts the stream data that is buffered elsewhere.
 
 mod lanes;
 mod liveness;
@@ -25,31 +25,33 @@ use lanes::Lanes;
 use liveness::Liveness;
 use stream::{ReceiveState, SendState, Stream};
 
-/// What the owner of a [`Core`] has to know.
+/// An event that the driver of a [`Core`] must handle.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Event {
     /// The peer has opened a stream.
     Opened { stream: u64, lane: Lane },
-    /// More of a stream.
+    /// Data has arrived on a stream.
     Data { stream: u64, bytes: Bytes },
-    /// Nothing more will come of it.
+    /// The peer has finished sending on a stream.
     Finished { stream: u64 },
-    /// The peer has given it up.
+    /// The peer has reset a stream.
     Reset { stream: u64 },
-    /// The peer does not read it: what waits is thrown away, and nothing more is taken. To be answered by
-    /// [`Core::handle_reset`] with the same code, once a caller here knows of the stream.
+    /// The peer has stopped reading a stream, so queued data is discarded and further writes fail. Respond
+    /// with [`Core::handle_reset`] and the same code once the application knows about the stream.
     Stopped { stream: u64, code: u32 },
-    /// Both halves are over: nothing more is said of it. Where it was ours its place is free.
+    /// Both halves of a stream have ended, and no more events follow for it. If this end opened the stream,
+    /// another may now be opened.
     Over { stream: u64, is_ours: bool },
-    /// A datagram.
+    /// A datagram has arrived.
     Datagram(Bytes),
-    /// The peer has everything that was sent.
+    /// The peer has received all data written before the flush.
     Flushed,
-    /// The link is lost; for a violation, see [`Core::violation`]. What is left to transmit tells the peer why.
+    /// The link is lost. If the peer caused this, [`Core::violation`] has the details. Any remaining transmit
+    /// carries the reason to the peer.
     Lost(LinkLost),
 }
 
-/// Times and limits of one link.
+/// The timeouts and stream limits of one multiplexed link.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct CoreConfig {
     pub(crate) streams_max: StreamsMax,
@@ -60,17 +62,18 @@ pub(crate) struct CoreConfig {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Flush {
     Idle,
-    /// Once all data is sent a ping follows it.
+    /// A flush was requested. A ping will be sent after all queued data.
     Wanted,
-    /// This ping stands behind everything.
+    /// The ping with this number was sent after all data, and its reply completes the flush.
     Sent(u64),
 }
 
 /// One end of a multiplexed connection.
 ///
-/// - *in*: `handle_…`; data of a stream is only announced, by [`handle_written`](Self::handle_written);
-/// - *out*: [`poll_transmit`](Self::poll_transmit), [`poll_event`](Self::poll_event), both until `None` after each input,
-///   and [`poll_timeout`](Self::poll_timeout).
+/// - Inputs: the `handle_…` methods. Stream data is not passed in, only its length (see
+///   [`handle_written`](Self::handle_written)).
+/// - Outputs: [`poll_transmit`](Self::poll_transmit) and [`poll_event`](Self::poll_event), both to be called
+///   until they return `None` after each input, and [`poll_timeout`](Self::poll_timeout).
 #[derive(Debug)]
 pub(crate) struct Core {
     config: CoreConfig,
@@ -79,17 +82,17 @@ pub(crate) struct Core {
     next_theirs: u64,
     open_ours: u16,
     open_theirs: u16,
-    /// All that waits for being sent.
+    /// The total number of bytes waiting to be sent on all streams.
     queued: u64,
     lanes: Lanes,
-    /// Streams with something to say that needs no credit, each once.
+    /// The streams that have a control frame to send, which needs no credit. Each is listed once.
     urgent: VecDeque<u64>,
     datagrams: Datagrams,
     liveness: Liveness,
     flush: Flush,
     decoder: Decoder,
     events: VecDeque<Event>,
-    /// What the peer is still to be told.
+    /// The close frame that has yet to be sent to the peer.
     farewell: Option<Transmit>,
     is_over: bool,
     violation: Option<Violation>,
@@ -97,7 +100,7 @@ pub(crate) struct Core {
 
 impl Core {
     pub(crate) fn new(now: Instant, end: End, config: CoreConfig) -> Self {
-        // The numbers of streams tell who has opened them.
+        // The parity of a stream ID shows which end opened the stream.
         let (next_ours, next_theirs) = match end {
             End::Dialler => (1, 2),
             End::Acceptor => (2, 1),
@@ -123,7 +126,8 @@ impl Core {
         }
     }
 
-    /// Opens a stream; `None` while as many are open as the peer takes.
+    /// Opens a stream and returns its ID. Returns `None` if the peer's stream limit is reached or the link is
+    /// closed.
     pub(crate) fn handle_open(&mut self, lane: Lane) -> Option<u64> {
         if self.open_ours >= self.config.streams_max.ours || self.is_over {
             return None;
@@ -136,7 +140,7 @@ impl Core {
         Some(id)
     }
 
-    /// So much more of a stream waits for being sent.
+    /// Records that `bytes` more bytes are waiting to be sent on the stream `id`.
     pub(crate) fn handle_written(&mut self, id: u64, bytes: usize) {
         let Some(stream) = self.streams.get_mut(&id).filter(|stream| stream.sending == SendState::Open)
         else {
@@ -147,7 +151,7 @@ impl Core {
         self.settle(id);
     }
 
-    /// Nothing more of a stream will be written.
+    /// Finishes the stream `id` once its queued data has been sent.
     pub(crate) fn handle_finish(&mut self, id: u64) {
         if let Some(stream) = self.streams.get_mut(&id)
             && stream.sending == SendState::Open
@@ -157,7 +161,7 @@ impl Core {
         }
     }
 
-    /// Gives a stream up: what waits is not sent any more.
+    /// Resets the stream `id` and discards its queued data.
     pub(crate) fn handle_reset(&mut self, id: u64, code: u32) {
         if let Some(stream) = self.streams.get_mut(&id)
             && matches!(stream.sending, SendState::Open | SendState::Finishing)
@@ -171,7 +175,7 @@ impl Core {
         }
     }
 
-    /// The peer reads a stream no more.
+    /// Stops reading the stream `id` and asks the peer to stop sending.
     pub(crate) fn handle_stop(&mut self, id: u64, code: u32) {
         if let Some(stream) = self.streams.get_mut(&id)
             && stream.receiving == ReceiveState::Open
@@ -182,7 +186,8 @@ impl Core {
         }
     }
 
-    /// So much of a stream was read. Its lane is told apart, by [`handle_lane_read`](Self::handle_lane_read).
+    /// Records that the application has read `bytes` bytes of the stream `id`. Lane credit is reported
+    /// separately through [`handle_lane_read`](Self::handle_lane_read).
     pub(crate) fn handle_read(&mut self, id: u64, bytes: u32) {
         if let Some(stream) = self.streams.get_mut(&id) {
             stream.grant = stream.grant.saturating_add(bytes);
@@ -190,24 +195,24 @@ impl Core {
         }
     }
 
-    /// So much of all streams of a lane was read, or thrown away.
+    /// Records that `bytes` bytes were read or discarded on the streams of `lane`.
     pub(crate) fn handle_lane_read(&mut self, lane: Lane, bytes: u32) {
         self.lanes.read(lane, bytes);
     }
 
-    /// A datagram to send; too many, and the oldest are dropped.
+    /// Queues a datagram. If the queue is full, the oldest ones are dropped.
     pub(crate) fn handle_datagram(&mut self, datagram: Bytes) {
         if !self.is_over {
             self.datagrams.push(datagram);
         }
     }
 
-    /// [`Event::Flushed`] is to follow once the peer has everything that was written so far.
+    /// Requests an [`Event::Flushed`] once the peer has received everything written so far.
     pub(crate) fn handle_flush(&mut self) {
         self.flush = Flush::Wanted;
     }
 
-    /// Closes the link: the peer is told, and nothing else is sent any more.
+    /// Closes the link. Only the close frame is sent after this.
     pub(crate) fn handle_close(&mut self, reason: &CloseReason) {
         if !self.is_over {
             let (code, detail) = reason.encode();
@@ -216,24 +221,25 @@ impl Core {
         }
     }
 
-    /// Looks at the time.
+    /// Advances the keep-alive and idle timers to `now`.
     pub(crate) fn handle_timeout(&mut self, now: Instant) {
         if !self.is_over && !self.liveness.handle_timeout(now) {
             self.end(LinkLost::TimedOut);
         }
     }
 
-    /// When to look at the time next; `None` once the link is over.
+    /// Returns when to call [`handle_timeout`](Self::handle_timeout) next, or `None` once the link is closed.
     pub(crate) fn poll_timeout(&self) -> Option<Instant> {
         (!self.is_over).then(|| self.liveness.poll_timeout())
     }
 
-    /// The next event.
+    /// Returns the next event for the driver.
     pub(crate) fn poll_event(&mut self) -> Option<Event> {
         self.events.pop_front()
     }
 
-    /// The next frame to send. Where it announces bytes of a stream, these follow it at once.
+    /// Returns the next frame to send. If it is a data frame, the driver must write the stream's bytes
+    /// directly after it.
     pub(crate) fn poll_transmit(&mut self, now: Instant) -> Option<Transmit> {
         if self.is_over {
             return self.farewell.take();
@@ -260,7 +266,7 @@ impl Core {
         self.flush_frame(now)
     }
 
-    /// A ping behind everything, where a caller wants to know when all of it has arrived.
+    /// Returns the ping that marks the end of a requested flush, once all queued data has been sent.
     fn flush_frame(&mut self, now: Instant) -> Option<Transmit> {
         if self.flush != Flush::Wanted || self.queued > 0 {
             return None;
@@ -270,27 +276,28 @@ impl Core {
         Some(transmit)
     }
 
-    /// A caller wants a sign of life now: see [`answered`](Self::answered).
+    /// Sends a ping as soon as possible. The reply shows in [`answered`](Self::answered).
     pub(crate) fn handle_ask(&mut self) {
         self.liveness.ask();
     }
 
-    /// Grows with each sign of life that the peer was asked for.
+    /// Returns the number of the latest ping that the peer has answered.
     pub(crate) fn answered(&self) -> u64 {
         self.liveness.answered()
     }
 
-    /// The best estimate of a round trip.
+    /// Returns the latest round-trip time, if one has been measured.
     pub(crate) fn round_trip(&self) -> Option<Duration> {
         self.liveness.round_trip()
     }
 
-    /// What the peer did that it must not do.
+    /// Returns the peer's protocol violation, if one closed the link.
     pub(crate) fn violation(&self) -> Option<Violation> {
         self.violation
     }
 
-    /// Whether nothing more will be sent but what [`poll_transmit`](Self::poll_transmit) still gives.
+    /// Returns whether the link is closed. [`poll_transmit`](Self::poll_transmit) may still return the close
+    /// frame.
     pub(crate) fn is_over(&self) -> bool {
         self.is_over
     }
@@ -301,7 +308,7 @@ impl Core {
         self.events.push_back(Event::Lost(lost));
     }
 
-    /// After a stream has changed: lists it where it belongs, or forgets it.
+    /// Adds a changed stream to the send queues that it belongs in, or removes it if both halves have ended.
     fn settle(&mut self, id: u64) {
         let Some(stream) = self.streams.get_mut(&id) else { return };
         if !stream.is_urgent && stream.has_urgent() {
@@ -323,7 +330,8 @@ impl Core {
         }
     }
 
-    /// What one stream has to say that needs no credit. One that has more to say is listed again.
+    /// Returns the next stream control frame, which needs no credit. A stream with further control frames is
+    /// queued again.
     fn urgent_frame(&mut self) -> Option<Transmit> {
         while let Some(id) = self.urgent.pop_front() {
             let Some(stream) = self.streams.get_mut(&id) else { continue };
@@ -337,7 +345,8 @@ impl Core {
         None
     }
 
-    /// The next piece of data, of lanes as urgent as `least`, or of one that has waited for too long.
+    /// Returns the next data frame from a lane with at least the priority of `least`, or from a lane that is
+    /// being starved.
     fn data_frame(&mut self, least: Lane) -> Option<Transmit> {
         while let Some(lane) = self.lanes.next_lane(least) {
             let Some(id) = self.lanes.pop(lane) else { continue };
@@ -359,7 +368,7 @@ impl Core {
     }
 }
 
-/// What a stream has to say, the opening first.
+/// Returns the next control frame of a stream. The open frame always comes first.
 fn say_urgent(id: u64, stream: &mut Stream) -> Option<Transmit> {
     if std::mem::take(&mut stream.is_new) {
         return Some(Transmit::open(id, stream.lane.code()));

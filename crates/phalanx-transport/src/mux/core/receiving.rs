@@ -1,5 +1,4 @@
-//! What comes from the peer: every frame is held against what the peer may do, and the first that breaks a rule closes the
-//! link.
+//! Handles incoming frames. Each is validated against the protocol, and the first violation closes the link.
 
 use bytes::Bytes;
 use phalanx_base::Lane;
@@ -10,11 +9,11 @@ use crate::close::{CloseReason, LinkLost};
 use crate::mux::windows::stream_window;
 use crate::mux::wire::{Input, Transmit, Violation};
 
-/// The code with which a stream of a lane that we do not know is refused.
+/// The code used to refuse a stream on an unknown lane.
 const UNKNOWN_LANE: u32 = 1;
 
 impl Core {
-    /// Bytes from the peer, in order, however they are split.
+    /// Handles the next bytes from the peer, which may be split at any point.
     pub(crate) fn handle_bytes(&mut self, now: Instant, mut bytes: Bytes) {
         self.liveness.heard(now);
         while !self.is_over {
@@ -29,7 +28,7 @@ impl Core {
         }
     }
 
-    /// The peer's bytes have ended, or can neither be read nor sent any more.
+    /// Ends the link because the connection reached end of file or failed.
     pub(crate) fn handle_end(&mut self, why: &str) {
         if !self.is_over {
             self.end(LinkLost::Carrier(why.to_owned()));
@@ -53,11 +52,11 @@ impl Core {
             Input::StreamCredit { stream, bytes } => self.on_stream_credit(stream, bytes),
             Input::LaneCredit { lane, bytes } => match Lane::from_code(lane) {
                 Some(lane) if !self.lanes.add_send_credit(lane, bytes) => Err(Violation::TooMuchCredit),
-                // A lane of a later version is not used here.
+                // Ignore credit for lanes that only newer versions know.
                 _ => Ok(()),
             },
             Input::Datagram(datagram) => {
-                // An empty one only shows that the peer is there.
+                // An empty datagram is only a keep-alive.
                 if !datagram.is_empty() {
                     self.events.push_back(Event::Datagram(datagram));
                 }
@@ -87,7 +86,7 @@ impl Core {
         let lane = Lane::from_code(code);
         let mut stream = Stream::new(lane.unwrap_or(Lane::Bulk), false);
         if lane.is_none() {
-            tracing::debug!(code, "a stream of a lane that this version does not know was refused");
+            tracing::debug!(code, "refused a stream on a lane that this version does not know");
             stream.is_known = false;
             stream.receiving = ReceiveState::Unwanted;
             stream.stop = Some(UNKNOWN_LANE);
@@ -99,7 +98,7 @@ impl Core {
         Ok(())
     }
 
-    /// Whether a stream was opened at some time, and may be over.
+    /// Returns whether the stream `id` was ever opened. It may have ended since.
     fn is_used(&self, id: u64) -> bool {
         let next = if id % 2 == self.next_ours % 2 { self.next_ours } else { self.next_theirs };
         0 < id && id < next
@@ -127,7 +126,7 @@ impl Core {
         Ok(())
     }
 
-    /// The peer sends nothing more of a stream.
+    /// Handles a finish or reset frame, after which the peer sends nothing more on the stream.
     fn on_end(&mut self, id: u64, event: Event) -> Result<(), Violation> {
         let stream = self.streams.get_mut(&id).ok_or(Violation::NoSuchStream)?;
         match stream.receiving {
@@ -136,13 +135,14 @@ impl Core {
             ReceiveState::Unwanted => {}
         }
         stream.receiving = ReceiveState::Over;
-        // The peer need not be told any more that this end reads no more.
+        // A pending stop frame is no longer needed.
         stream.stop = None;
         self.settle(id);
         Ok(())
     }
 
-    /// The peer does not read a stream; its own end of it may have come before this.
+    /// Handles a stop frame. The stream may already have ended, because the peer's finish or reset can arrive
+    /// first.
     fn on_stop(&mut self, id: u64, code: u32) -> Result<(), Violation> {
         let Some(stream) = self.streams.get(&id) else {
             return if self.is_used(id) { Ok(()) } else { Err(Violation::NoSuchStream) };

@@ -1,54 +1,54 @@
-//! What one end knows of one stream.
+//! The state of one multiplexed stream at one end.
 
 use phalanx_base::Lane;
 
 use crate::mux::windows::stream_window;
 
-/// How far the sending half is.
+/// The state of a stream's sending half.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum SendState {
     Open,
-    /// Nothing will be added to what waits; its end was not told.
+    /// No more data will be written, and the finish frame has not been sent yet.
     Finishing,
-    /// It is given up, and that was not told.
+    /// The stream was reset with this code, and the reset frame has not been sent yet.
     Resetting(u32),
-    /// The peer was told of its end.
+    /// The finish or reset frame has been sent.
     Over,
 }
 
-/// How far the receiving half is.
+/// The state of a stream's receiving half.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ReceiveState {
     Open,
-    /// The caller reads no more: what comes is thrown away.
+    /// The application has stopped reading, so incoming data is discarded.
     Unwanted,
-    /// The peer has told its end.
+    /// The peer's finish or reset frame has arrived.
     Over,
 }
 
 #[derive(Debug)]
 pub(super) struct Stream {
     pub(super) lane: Lane,
-    /// Whether it names a lane that this version knows; what comes on another one is not counted.
+    /// Whether this version knows the stream's lane. Data on an unknown lane is not counted for flow control.
     pub(super) is_known: bool,
     pub(super) is_ours: bool,
-    /// The peer was not told of it.
+    /// Whether the open frame has yet to be sent.
     pub(super) is_new: bool,
     pub(super) sending: SendState,
-    /// What waits for being sent.
+    /// The number of bytes waiting to be sent.
     pub(super) queued: u64,
-    /// How much more the peer takes.
+    /// The number of additional bytes that the peer will accept.
     pub(super) send_credit: u64,
     pub(super) receiving: ReceiveState,
-    /// How much more the peer may send.
+    /// The number of additional bytes that the peer may send.
     pub(super) receive_credit: u64,
-    /// What was read and not told.
+    /// The number of bytes read but not yet returned to the peer as credit.
     pub(super) grant: u32,
-    /// A stop that was not told.
+    /// The code of a stop frame that has yet to be sent.
     pub(super) stop: Option<u32>,
-    /// Whether it is in the list of those with something urgent to say.
+    /// Whether the stream is in the queue of streams with a control frame to send.
     pub(super) is_urgent: bool,
-    /// Whether it is in the list of those with data to send.
+    /// Whether the stream is in its lane's queue of streams with data to send.
     pub(super) is_ready: bool,
 }
 
@@ -72,14 +72,14 @@ impl Stream {
         }
     }
 
-    /// Whether it has data that may be sent.
+    /// Returns whether the stream has queued data and the credit to send some of it.
     pub(super) fn may_send(&self) -> bool {
         self.queued > 0
             && self.send_credit > 0
             && matches!(self.sending, SendState::Open | SendState::Finishing)
     }
 
-    /// Whether there is something to say of it that needs no credit.
+    /// Returns whether the stream has a control frame to send, which needs no credit.
     pub(super) fn has_urgent(&self) -> bool {
         let ends = match self.sending {
             SendState::Finishing => self.queued == 0,
@@ -89,12 +89,12 @@ impl Stream {
         self.is_new || self.stop.is_some() || ends || self.grants()
     }
 
-    /// Whether credit is to be told: the peer does not need it once it has told the end.
+    /// Returns whether there is credit to grant. The peer needs none after it has ended the stream.
     pub(super) fn grants(&self) -> bool {
         self.grant > 0 && self.receiving == ReceiveState::Open
     }
 
-    /// Whether both ends have told each other all there is.
+    /// Returns whether both halves have ended and no control frame remains to be sent.
     pub(super) fn is_over(&self) -> bool {
         self.sending == SendState::Over && self.receiving == ReceiveState::Over && self.stop.is_none()
     }

@@ -1,4 +1,5 @@
-//! Two cores against each other under every interleaving that chance finds, and one against a peer that keeps to nothing.
+//! Tests of two cores against each other under random interleavings, and of one core against a peer that
+//! ignores the protocol.
 
 use std::collections::BTreeMap;
 
@@ -23,12 +24,12 @@ fn core(end: End) -> Core {
     Core::new(Instant::now(), end, config())
 }
 
-/// What stands at one place of one stream, in one direction.
+/// Returns the test byte that `end` sends at `offset` of `stream`.
 fn byte_at(stream: u64, end: End, offset: u64) -> u8 {
     (stream.wrapping_mul(31) ^ offset.wrapping_mul(7) ^ (offset >> 8) ^ u64::from(end == End::Dialler)) as u8
 }
 
-/// What one end's users know of a stream.
+/// The application's view of a stream at one end.
 #[derive(Debug, Default)]
 struct Half {
     lane: Option<Lane>,
@@ -47,7 +48,7 @@ struct Node {
     core: Core,
     end: End,
     halves: BTreeMap<u64, Half>,
-    /// What this end has sent and the other one has not received.
+    /// The bytes that this end has sent and the other end has not received yet.
     wire: Vec<u8>,
     datagrams: usize,
     is_flushed: bool,
@@ -74,7 +75,7 @@ impl Node {
                         (half.sent..half.sent + bytes as u64).map(|offset| byte_at(stream, end, offset)),
                     );
                     half.sent += bytes as u64;
-                    assert!(half.sent <= half.written, "more than was written");
+                    assert!(half.sent <= half.written, "sent more than was written");
                 }
             }
         }
@@ -120,7 +121,10 @@ impl Node {
         for lane in Lane::ALL {
             let of_lane = self.halves.values().filter(|half| half.lane == Some(lane));
             let unread: u64 = of_lane.map(|half| half.unread).sum();
-            assert!(unread <= u64::from(lane_window(lane)), "{unread} bytes of {lane:?} wait");
+            assert!(
+                unread <= u64::from(lane_window(lane)),
+                "{unread} unread bytes exceed the window of {lane:?}"
+            );
         }
         assert!(self.core.streams.len() <= 2 * usize::from(STREAMS_MAX));
     }
@@ -211,12 +215,13 @@ fn action() -> impl Strategy<Value = Action> {
     ]
 }
 
-/// Who acts, what they do, and how much the other one receives after it.
+/// Generates steps, each consisting of the acting end, its action, and the number of bytes that the other end
+/// then receives.
 fn steps() -> impl Strategy<Value = Vec<(bool, Action, usize)>> {
     proptest::collection::vec((any::<bool>(), action(), prop_oneof![0..30_usize, 0..300_000_usize]), 0..120)
 }
 
-/// What one end has to send arrives, and is read.
+/// Delivers everything that `from` has to send, and lets `to` read it.
 fn pass_on(from: &mut Node, to: &mut Node) {
     from.transmit(usize::MAX);
     to.receive(from, usize::MAX);
@@ -227,7 +232,7 @@ fn pass_on(from: &mut Node, to: &mut Node) {
     }
 }
 
-/// Everything goes on until nothing happens any more: all is read, and each end flushes.
+/// Flushes both ends and exchanges frames until all data has been read.
 fn drain(a: &mut Node, b: &mut Node) {
     a.core.handle_flush();
     b.core.handle_flush();
@@ -238,13 +243,14 @@ fn drain(a: &mut Node, b: &mut Node) {
             return;
         }
     }
-    panic!("two ends wait for each other: {:?} {:?}", a.core, b.core);
+    panic!("the two ends are deadlocked: {:?} {:?}", a.core, b.core);
 }
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(96))]
 
-    /// Every stream arrives in order, and whole where neither end gave it up; neither end is ever accused.
+    /// Every stream arrives in order, and completely unless it was reset or stopped. Neither end reports a
+    /// violation.
     #[test]
     fn streams_arrive_in_order_and_whole(steps in steps()) {
         let (mut a, mut b) = (Node::new(End::Dialler), Node::new(End::Acceptor));
@@ -256,7 +262,7 @@ proptest! {
         drain(&mut a, &mut b);
         for (from, to) in [(&a, &b), (&b, &a)] {
             for (id, half) in &from.halves {
-                // A peer's stream is still told of when the peer opens it and gives it up at once.
+                // A stream is reported even if the peer resets it right after opening it.
                 let Some(theirs) = to.halves.get(id) else { panic!("stream {id} never arrived") };
                 prop_assert_eq!(half.lane, theirs.lane);
                 prop_assert!(theirs.received <= half.sent);
@@ -266,7 +272,7 @@ proptest! {
                 }
             }
         }
-        // Every place comes back.
+        // Finishing all streams frees every stream slot.
         let ids: Vec<_> = a.halves.keys().copied().collect();
         for id in ids {
             a.core.handle_finish(id);
@@ -279,7 +285,7 @@ proptest! {
         prop_assert_eq!((a.core.queued, b.core.queued), (0, 0));
     }
 
-    /// A peer that sends any frames at all makes this end neither keep more than agreed nor fail.
+    /// Arbitrary frames from a peer neither exceed this end's memory limits nor cause a panic.
     #[test]
     fn a_hostile_peer_is_bounded(
         frames in proptest::collection::vec((0..14_u8, 0..12_u64, 0..40_usize, any::<u8>()), 0..300),
@@ -298,7 +304,7 @@ proptest! {
                 _ => bytes,
             };
             wire.extend(Header { kind, stream, bytes }.encode());
-            // Low numbers, so that credit and lanes are often valid.
+            // Use small values, so that credits and lanes are often valid.
             wire.extend((0..bytes).map(|place| if place == 0 { fill % 6 } else { 0 }));
         }
         for piece in wire.chunks(piece) {
@@ -310,19 +316,20 @@ proptest! {
         if let Some(violation) = core.violation() {
             prop_assert!(!violation.to_string().is_empty());
             prop_assert!(core.is_over());
-            let told = core.poll_transmit(Instant::now()).expect("the peer is told why");
+            let told = core.poll_transmit(Instant::now()).expect("a close frame is sent to the peer");
             prop_assert_eq!(told.head()[0], crate::mux::wire::CLOSE);
-            prop_assert_eq!(core.poll_transmit(Instant::now()), None, "and nothing after it");
+            prop_assert_eq!(core.poll_transmit(Instant::now()), None, "nothing follows the close frame");
         }
         let mut frames = 0;
         while core.poll_transmit(Instant::now()).is_some() {
             frames += 1;
         }
-        prop_assert!(frames < 100, "{} frames answer a peer that reads nothing", frames);
+        prop_assert!(frames < 100, "{} frames are queued for a peer that reads nothing", frames);
     }
 }
 
-/// A core whose lanes all have more to send than their windows.
+/// Returns a core whose lanes all have more data queued than their windows allow, and the lane of each
+/// stream.
 fn busy() -> (Core, BTreeMap<u64, Lane>) {
     let mut core = core(End::Dialler);
     let mut streams = BTreeMap::new();
@@ -337,7 +344,7 @@ fn busy() -> (Core, BTreeMap<u64, Lane>) {
 
 fn next_data(core: &mut Core) -> (u64, usize) {
     loop {
-        match core.poll_transmit(Instant::now()).expect("there is data").content {
+        match core.poll_transmit(Instant::now()).expect("a data frame is pending").content {
             Content::Stream { stream, bytes } => return (stream, bytes),
             Content::None | Content::Bytes(_) => {}
         }
@@ -352,7 +359,7 @@ fn the_most_urgent_lane_goes_first_and_the_others_never_starve() {
         let (stream, bytes) = next_data(&mut core);
         let lane = streams[&stream];
         *sent.entry(lane).or_default() += bytes;
-        // The peer reads at once.
+        // The peer reads immediately and returns the credit.
         let credit = Transmit::number(STREAM_CREDIT, stream, bytes as u32);
         let of_lane = Transmit::lane_credit(lane.code(), bytes as u32);
         core.handle_bytes(Instant::now(), Bytes::copy_from_slice(credit.head()));
@@ -399,7 +406,7 @@ fn nobody_who_does_not_read_stops_another_lane() {
 fn silence_is_answered_by_a_ping_and_then_by_the_end() {
     let start = Instant::now();
     let mut core = Core::new(start, End::Dialler, config());
-    assert!(core.poll_transmit(start).is_some(), "the first one measures the round trip");
+    assert!(core.poll_transmit(start).is_some(), "the first ping measures the round trip");
     assert_eq!(core.poll_transmit(start), None);
     let at = core.poll_timeout().unwrap();
     assert_eq!(at, start + Duration::from_secs(1));
@@ -417,7 +424,7 @@ fn silence_is_answered_by_a_ping_and_then_by_the_end() {
     assert_eq!((core.poll_timeout(), core.poll_transmit(idle_at)), (None, None));
 }
 
-/// Else a peer could open streams without end while no caller here looks at them.
+/// Otherwise a peer could open unlimited streams that the application never accepts.
 #[test]
 fn a_stream_that_was_given_up_keeps_its_place_until_somebody_knew_of_it() {
     let mut core = core(End::Acceptor);
@@ -442,7 +449,7 @@ fn a_stream_that_was_given_up_keeps_its_place_until_somebody_knew_of_it() {
     core.handle_reset(1, 3);
     while core.poll_transmit(Instant::now()).is_some() {}
     give_up(&mut core, 2 * u64::from(STREAMS_MAX) + 1);
-    assert_eq!(core.violation(), None, "one place was free");
+    assert_eq!(core.violation(), None, "one stream slot was freed");
     give_up(&mut core, 2 * u64::from(STREAMS_MAX) + 3);
     assert_eq!(core.violation(), Some(Violation::TooManyStreams));
 }

@@ -1,17 +1,17 @@
-//! The headers of frames (RFC 6455, section 5.2), and the masks of what follows them.
+//! WebSocket frame headers (RFC 6455, section 5.2) and payload masking.
 
 use bytes::{Buf as _, BufMut as _, BytesMut};
 
-/// The longest header: two bytes, a length of eight and a mask.
+/// The maximum length of a frame header: two fixed bytes, an eight-byte length and a mask.
 pub(super) const HEADER_BYTES_MAX: usize = 14;
-/// The longest content of a frame that is not data (RFC 6455, section 5.5).
+/// The maximum payload length of a control frame (RFC 6455, section 5.5).
 pub(super) const CONTROL_BYTES_MAX: usize = 125;
 
-/// In the first byte: the message ends with this frame.
+/// The FIN bit of the first header byte, set on the last frame of a message.
 const FINAL: u8 = 0x80;
-/// In the first byte: bits for extensions, of which none is agreed on.
+/// The reserved bits of the first header byte. They must be zero, because no extension is negotiated.
 const EXTENSIONS: u8 = 0x70;
-/// In the second byte: the content is masked.
+/// The bit of the second header byte that marks a masked payload.
 const MASKED: u8 = 0x80;
 
 const CONTINUATION: u8 = 0;
@@ -21,12 +21,12 @@ const CLOSE: u8 = 8;
 const PING: u8 = 9;
 const PONG: u8 = 10;
 
-/// What a frame is.
+/// The type (opcode) of a WebSocket frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
-    /// The next part of a message.
+    /// A further fragment of a message.
     Continuation,
-    /// A message, or its first part.
+    /// A binary message, or its first fragment.
     Binary,
     Close,
     Ping,
@@ -49,25 +49,25 @@ impl Kind {
     }
 }
 
-/// Why a connection is closed, as the other end is told.
+/// A WebSocket protocol violation, with the code and reason to send in the close frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Violation {
-    /// The standard's code for it (RFC 6455, section 7.4.1).
+    /// The close status code (RFC 6455, section 7.4.1).
     pub(super) code: u16,
     pub(super) what: &'static str,
 }
 
-/// A frame that the standard forbids.
+/// Returns a violation with the status code 1002 (protocol error).
 pub(super) const fn forbidden(what: &'static str) -> Violation {
     Violation { code: 1002, what }
 }
 
-/// What the content of a client's frame is combined with.
+/// The key with which the payload of a client's frame is XORed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct Mask(pub(super) [u8; 4]);
 
 impl Mask {
-    /// Puts it on, or takes it off. The next bytes of the same frame go on where these end.
+    /// Masks or unmasks `bytes`. The next call continues at the following position of the same frame.
     pub(super) fn apply(&mut self, bytes: &mut [u8]) {
         if self.0 == [0; 4] {
             return;
@@ -82,18 +82,18 @@ impl Mask {
     }
 }
 
-/// What stands before the content of a frame.
+/// The header of a WebSocket frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Header {
     pub(super) kind: Kind,
     pub(super) is_final: bool,
     pub(super) length: u64,
-    /// A client has one, a server has none.
+    /// The masking key, which only frames from a client have.
     pub(super) mask: Option<Mask>,
 }
 
 impl Header {
-    /// How long a header is, by its first two bytes.
+    /// Returns the length of a header, given its first two bytes.
     pub(super) fn bytes([_, second]: [u8; 2]) -> usize {
         let length = match second & !MASKED {
             126 => 2,
@@ -103,7 +103,7 @@ impl Header {
         2 + length + if second & MASKED == 0 { 0 } else { 4 }
     }
 
-    /// Reads one that is there as a whole.
+    /// Parses a complete header.
     pub(super) fn read(mut bytes: &[u8]) -> Result<Self, Violation> {
         let short = |_| forbidden("a header is too short");
         let first = bytes.try_get_u8().map_err(short)?;
@@ -124,17 +124,17 @@ impl Header {
             PING => Kind::Ping,
             PONG => Kind::Pong,
             TEXT => return Err(Violation { code: 1003, what: "send binary frames, not text" }),
-            _ => return Err(forbidden("a frame of an unknown kind")),
+            _ => return Err(forbidden("unknown frame opcode")),
         };
         let is_final = first & FINAL != 0;
         if first & EXTENSIONS != 0 {
-            return Err(forbidden("a frame of an extension that was not agreed on"));
+            return Err(forbidden("a frame uses an extension that was not negotiated"));
         }
         if length > i64::MAX as u64 {
-            return Err(forbidden("a frame that is longer than any may be"));
+            return Err(forbidden("the frame length exceeds the protocol's maximum"));
         }
         if !kind.is_data() && (!is_final || length > CONTROL_BYTES_MAX as u64) {
-            return Err(forbidden("a ping, pong or close frame is too long, or in parts"));
+            return Err(forbidden("a ping, pong or close frame is too long or fragmented"));
         }
         Ok(Self { kind, is_final, length, mask })
     }

@@ -1,8 +1,8 @@
-//! Takes frames apart: of the bytes of a connection, only the content of binary messages is left. Where one of them ends means nothing.
+//! Decodes WebSocket frames, keeping only the payload of binary messages. Message boundaries are ignored.
 
 use super::frame::{CONTROL_BYTES_MAX, HEADER_BYTES_MAX, Header, Kind, Mask, Violation, forbidden};
 
-/// What comes next.
+/// The section of a frame that the decoder expects next.
 #[derive(Debug)]
 enum Next {
     Header { bytes: [u8; HEADER_BYTES_MAX], filled: u8 },
@@ -11,34 +11,36 @@ enum Next {
 
 const BEGIN: Next = Next::Header { bytes: [0; HEADER_BYTES_MAX], filled: 0 };
 
-/// Why nothing more comes.
+/// The reason why no more data will arrive on a WebSocket connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Ended {
-    /// The other end has closed the connection, with this code if it gave one.
+    /// The peer sent a close frame, with this status code if it gave one.
     Closed(Option<[u8; 2]>),
     Broken(Violation),
 }
 
-/// The frames that come from the other end. It keeps no data, and no memory while none but data comes.
+/// A decoder for incoming WebSocket frames. It buffers only control frames, so data frames need no memory.
 #[derive(Debug)]
 pub(super) struct Incoming {
     must_mask: bool,
     next: Next,
-    /// A message has begun, and its last part has not come.
+    /// Whether a fragmented message has started and its final frame has not arrived yet.
     is_within: bool,
-    /// What has come of a ping, or of another frame that is not data.
+    /// The payload received so far of the current control frame.
     control: Vec<u8>,
     ping: Option<Vec<u8>>,
     ended: Option<Ended>,
 }
 
 impl Incoming {
-    /// Frames of a client, which masks them, or of a server, which does not.
+    /// Creates a decoder. `must_mask` is `true` for frames from a client, and `false` for frames from a
+    /// server.
     pub(super) fn new(must_mask: bool) -> Self {
         Self { must_mask, next: BEGIN, is_within: false, control: Vec::new(), ping: None, ended: None }
     }
 
-    /// Takes the next bytes of the connection, and leaves the data among them at their begin. Returns how much that is.
+    /// Decodes the next bytes of the connection in place, moving the data payload to the start of `bytes`.
+    /// Returns the payload's length.
     pub(super) fn take(&mut self, bytes: &mut [u8]) -> usize {
         let (mut taken, mut kept) = (0, 0);
         while taken < bytes.len() && self.ended.is_none() {
@@ -88,18 +90,22 @@ impl Incoming {
         }
     }
 
-    /// What the standard forbids only here.
+    /// Checks the rules that depend on the connection's state: masking and the order of fragments.
     fn check(&self, header: Header) -> Result<Header, Violation> {
         match (header.mask, header.kind) {
             (None, _) if self.must_mask => Err(forbidden("a client has to mask its frames")),
-            (Some(_), _) if !self.must_mask => Err(forbidden("a server may not mask its frames")),
-            (_, Kind::Continuation) if !self.is_within => Err(forbidden("a part of no message")),
-            (_, Kind::Binary) if self.is_within => Err(forbidden("a message within another one")),
+            (Some(_), _) if !self.must_mask => Err(forbidden("a server must not mask its frames")),
+            (_, Kind::Continuation) if !self.is_within => {
+                Err(forbidden("a continuation frame arrived outside a message"))
+            }
+            (_, Kind::Binary) if self.is_within => {
+                Err(forbidden("a new message started before the previous one ended"))
+            }
             _ => Ok(header),
         }
     }
 
-    /// Where a frame is there as a whole, the next one comes.
+    /// Handles the current frame if its payload is complete, and then expects the next header.
     fn end_if_whole(&mut self) {
         let Next::Content { kind, left: 0, .. } = self.next else { return };
         self.next = BEGIN;
@@ -113,18 +119,19 @@ impl Incoming {
         }
     }
 
-    /// Whether a ping wants an answer.
+    /// Returns whether a ping is waiting for a pong.
     pub(super) fn has_ping(&self) -> bool {
         self.ping.is_some()
     }
 
-    /// The content of the last ping, which wants an answer. One answer is enough for several (RFC 6455, section 5.5.3).
+    /// Takes the payload of the latest unanswered ping. One pong is enough for several pings (RFC 6455,
+    /// section 5.5.3).
     pub(super) fn take_ping(&mut self) -> Option<Vec<u8>> {
         debug_assert!(self.ping.as_ref().is_none_or(|ping| ping.len() <= CONTROL_BYTES_MAX));
         self.ping.take()
     }
 
-    /// Why nothing more comes, once that is so.
+    /// Returns why the connection ended, or `None` while it is open.
     pub(super) fn ended(&self) -> Option<Ended> {
         self.ended
     }
@@ -137,7 +144,7 @@ mod tests {
 
     use super::*;
 
-    /// What is left of these bytes, where so many come at a time.
+    /// Decodes `wire` in pieces of `piece` bytes and returns the data payload.
     fn data(incoming: &mut Incoming, wire: &[u8], piece: usize) -> Vec<u8> {
         let mut data = Vec::new();
         for piece in wire.chunks(piece.max(1)) {
@@ -156,7 +163,7 @@ mod tests {
             let mut server = Incoming::new(true);
             assert_eq!(data(&mut server, masked, piece), b"Hello");
             assert_eq!(server.ended(), Some(Ended::Closed(Some([3, 232]))));
-            // In two parts with a ping between them.
+            // A message in two fragments with a ping between them.
             let mut client = Incoming::new(false);
             let wire = b"\x02\x03Hel\x89\x05Hello\x80\x02lo\x88\x00what follows means nothing";
             assert_eq!(data(&mut client, wire, piece), b"Hello");
@@ -198,7 +205,7 @@ mod tests {
         assert_eq!((&wire[..4], incoming.control.capacity()), (&b"data"[..], 0));
     }
 
-    /// A frame of a client or a server: `kind` stands for data, a ping or a pong.
+    /// A generated frame. `kind` selects final data, non-final data, a ping or a pong.
     #[derive(Debug, Clone)]
     struct Frame {
         kind: u8,
@@ -217,7 +224,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(64))]
 
-        /// Messages in parts, with pings and pongs between these, come whole however the network cuts them.
+        /// Fragmented messages, interleaved with pings and pongs, arrive intact however the bytes are split.
         #[test]
         fn data_comes_whole(
             frames in proptest::collection::vec(frame(), 0..12),

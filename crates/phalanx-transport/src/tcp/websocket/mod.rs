@@ -1,10 +1,12 @@
-//! WebSocket (RFC 6455) as a stream of bytes: for links through networks that let nothing through but what looks like the web, and for
-//! clients of MQTT in browsers.
+//! WebSocket (RFC 6455) as a byte stream. It is used for links through networks that allow only web traffic,
+//! and for MQTT clients in browsers.
 //!
-//! Written here rather than taken from a library, since all that both need is the upgrade and the frames of binary messages whose borders
-//! mean nothing: libraries keep whole messages, and draw their masks from elsewhere than our seam.
+//! This is implemented here because both uses need only the upgrade and binary frames, without message
+//! boundaries. Libraries buffer complete messages, and do not take their masks from the endpoint's entropy
+//! source.
 //!
-//! `frame` has the headers, `incoming` takes frames apart without I/O, `stream` moves bytes. `upgrade` is what comes before.
+//! `frame` encodes and parses headers, `decoder` decodes frames without I/O, `stream` performs the I/O, and
+//! `upgrade` handles the HTTP handshake.
 
 mod frame;
 mod incoming;

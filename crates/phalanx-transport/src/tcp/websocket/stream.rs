@@ -1,4 +1,4 @@
-//! Bytes over WebSocket, as over any other connection.
+//! A byte stream over WebSocket, usable like any other connection.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -14,43 +14,44 @@ use super::frame::{HEADER_BYTES_MAX, Header, Kind, Mask};
 use super::incoming::{Ended, Incoming};
 use crate::entropy::draw;
 
-/// How much goes into one message.
+/// The maximum payload of one outgoing message.
 const MESSAGE_BYTES_MAX: usize = 64 * 1024;
 
-/// Which end this is: the dialler masks what it sends.
+/// The role of this end of a WebSocket connection. A client masks the frames that it sends.
 #[derive(Clone)]
 pub(crate) enum Side {
     Client(Arc<dyn Entropy>),
     Server,
 }
 
-/// The bytes of binary messages, one after the other: where one message ends means nothing. A message is sent with each write, and
-/// nothing is kept while nothing moves.
+/// A byte stream made of the payloads of binary WebSocket messages, ignoring message boundaries. Each write
+/// sends one message, and an idle stream holds no buffers.
 ///
-/// Its two halves may be in different tasks, if the writing one flushes what it has written.
+/// The read and write halves may be used by different tasks, provided that the writer flushes what it writes.
 pub struct WebSocketStream<S> {
     inner: S,
     side: Side,
     incoming: Incoming,
-    /// Frames that are ready to be written.
+    /// The encoded frames that are waiting to be written.
     outgoing: BytesMut,
-    /// The writing half waits for the connection, which wakes one task only: it writes the answers of the reading half too.
+    /// Whether the write half is waiting for the connection. The connection wakes only one task, so the write
+    /// half then also sends the read half's replies.
     writer_waits: bool,
-    /// The reading half has something to answer.
+    /// Whether the read half has a pong or close frame to send.
     must_answer: bool,
     is_closed: bool,
-    /// The other end broke the rules, and has been told.
+    /// Whether the peer's protocol violation has been reported.
     is_broken: bool,
 }
 
 impl<S> std::fmt::Debug for WebSocketStream<S> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("WebSocketStream").field("incoming", &self.incoming).finish_non_exhaustive()
+        f.debug_struct("WebSocketStream").field("decoder", &self.incoming).finish_non_exhaustive()
     }
 }
 
 impl<S> WebSocketStream<S> {
-    /// Bytes over a connection whose upgrade is done.
+    /// Wraps a connection whose upgrade has completed.
     pub(crate) fn new(inner: S, side: Side) -> Self {
         Self {
             inner,
@@ -64,7 +65,7 @@ impl<S> WebSocketStream<S> {
         }
     }
 
-    /// Puts a frame with this content behind what is ready.
+    /// Appends a frame with the first `length` bytes of `content` to the write buffer.
     fn push_frame<'a>(&mut self, kind: Kind, length: usize, content: impl Iterator<Item = &'a [u8]>) {
         let mask = match &self.side {
             Side::Client(entropy) => Some(Mask(draw::<4>(&**entropy))),
@@ -82,7 +83,7 @@ impl<S> WebSocketStream<S> {
         mask.unwrap_or_default().apply(&mut self.outgoing[begin..]);
     }
 
-    /// Says that nothing more is sent, and why.
+    /// Appends a close frame with `code` and `reason`, unless one was already sent.
     fn push_close(&mut self, code: &[u8], what: &str) {
         if !std::mem::replace(&mut self.is_closed, true) {
             self.push_frame(Kind::Close, code.len() + what.len(), [code, what.as_bytes()].into_iter());
@@ -91,7 +92,7 @@ impl<S> WebSocketStream<S> {
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> WebSocketStream<S> {
-    /// Writes what is ready, and the answer to a ping.
+    /// Writes the buffered frames, and a pong if a ping is pending.
     fn poll_drain(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         loop {
             while !self.outgoing.is_empty() {
@@ -117,7 +118,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> WebSocketStream<S> {
         Pin::new(&mut self.inner).poll_flush(cx)
     }
 
-    /// Writes what the reading half has to answer, as far as the connection takes it now.
+    /// Sends the read half's pending replies, as far as the connection accepts them without waiting.
     fn answer(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
         if self.must_answer && !self.writer_waits {
             self.must_answer = match self.poll_drain_and_flush(cx) {
@@ -128,10 +129,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> WebSocketStream<S> {
         Ok(())
     }
 
-    /// Tells the other end why nothing more is read.
+    /// Sends the close frame after the peer has closed or violated the protocol. Returns an error for a
+    /// violation.
     fn end(&mut self, cx: &mut Context<'_>, ended: Ended) -> io::Result<()> {
         let (code, what) = match ended {
-            // It is told its own code.
+            // Echo the peer's status code.
             Ended::Closed(code) => (code, ""),
             Ended::Broken(violation) => (Some(violation.code.to_be_bytes()), violation.what),
         };
@@ -143,7 +145,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> WebSocketStream<S> {
         if let Ended::Broken(violation) = ended {
             self.is_broken = true;
             if !self.must_answer {
-                // The other end has all that it gets, and closes the connection.
+                // The close frame has been sent, and the peer is expected to close the connection.
                 let _ = Pin::new(&mut self.inner).poll_shutdown(cx);
             }
             return Err(broken(violation.what));
@@ -153,7 +155,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> WebSocketStream<S> {
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for WebSocketStream<S> {
-    /// Reads on after an error until the other end has closed the connection: before, the system might take back what it was told.
+    /// Reads payload data. After a protocol error, further reads continue until the peer closes the
+    /// connection, because closing earlier could make the operating system discard the close frame.
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         let begin = into.filled().len();
@@ -164,7 +167,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for WebSocketStream<S> {
                 return Poll::Ready(this.end(cx, ended));
             }
             this.answer(cx)?;
-            // All that comes goes where it is wanted, and what is no data is taken out there.
+            // Read directly into the caller's buffer, then strip everything but the payload in place.
             ready!(Pin::new(&mut this.inner).poll_read(cx, into))?;
             let read = &mut into.filled_mut()[begin..];
             let is_over = read.is_empty();
@@ -204,7 +207,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for WebSocketStream<S> {
         if length > 0 {
             this.push_frame(Kind::Binary, length, slices.iter().map(|slice| &**slice));
         }
-        // What cannot be written now is written first the next time.
+        // Anything that cannot be written now is written first on the next call.
         this.writer_waits = this.poll_drain(cx)?.is_pending();
         Poll::Ready(Ok(length))
     }
@@ -262,7 +265,7 @@ mod tests {
         let (read, answered) = read_all(wire, Side::Server).await.unwrap();
         assert_eq!((&*read, &*answered), (&b"a"[..], &b"\x8a\x02hi\x88\x02\x03\xe9"[..]));
         let torn = read_all(b"\x82\x05abc", client()).await.unwrap_err();
-        assert_eq!(torn.kind(), io::ErrorKind::UnexpectedEof, "an end without a close is none");
+        assert_eq!(torn.kind(), io::ErrorKind::UnexpectedEof, "EOF without a close frame is an error");
     }
 
     #[tokio::test]
@@ -285,7 +288,7 @@ mod tests {
         assert!(stream.write_all(b"more").await.is_err(), "nothing follows a close");
     }
 
-    /// The two halves are polled by tasks of their own, and a connection wakes the last one only.
+    /// The two halves are polled by separate tasks, and a connection wakes only the task that polled it last.
     #[tokio::test]
     async fn a_ping_takes_no_place_of_a_writer_that_waits() {
         let (near, mut far) = duplex(8);
@@ -296,7 +299,7 @@ mod tests {
             writer
         });
         let reads = tokio::spawn(async move { reader.read(&mut [0; 10]).await });
-        // While the writer waits, a ping comes.
+        // A ping arrives while the writer is waiting.
         far.write_all(b"\x89\x80\0\0\0\0").await.unwrap();
         far.write_all(b"\x82\x81\0\0\0\0a").await.unwrap();
         assert_eq!(reads.await.unwrap().unwrap(), 1);

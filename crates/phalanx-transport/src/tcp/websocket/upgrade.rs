@@ -1,4 +1,4 @@
-//! The request that turns HTTP into WebSocket, and its answer.
+//! The HTTP request that upgrades a connection to WebSocket, and its response.
 
 use std::io;
 
@@ -13,54 +13,54 @@ use super::stream::{Side, WebSocketStream};
 use crate::entropy::draw;
 use crate::http_head::{HEAD_BYTES_MAX, HEADERS_MAX, read_head};
 
-/// Where links are on a web server.
+/// The URL path on which links are accepted.
 const PATH: &str = "/phalanx";
-/// How much of a request is read at a time: most fit.
+/// The number of bytes of a request read at once, which is enough for most requests.
 const READ_BYTES: usize = 1024;
-/// What RFC 6455 appends to a key before it is hashed, section 1.3. Nothing secret.
+/// The public constant that is appended to the client's key before hashing (RFC 6455, section 1.3).
 const KEY_SUFFIX: &str = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
 
-/// What a client says that asks a server for WebSocket.
+/// A client's request to upgrade an HTTP connection to WebSocket.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct UpgradeRequest {
-    /// What it asks for, with the query.
+    /// The requested path, including the query string.
     pub path: String,
-    /// The host and port that it believes to talk to.
+    /// The `Host` header: the host and port that the client addressed.
     pub host: Option<String>,
-    /// Of which site the page is that asks, as browsers say it.
+    /// The `Origin` header: the site of the web page that made the request, as sent by browsers.
     pub origin: Option<String>,
-    /// What it can speak, best first.
+    /// The subprotocols that the client offers, in order of preference.
     pub protocols: Vec<String>,
     key: String,
 }
 
-/// Why there is no request for WebSocket.
+/// The reason why no valid WebSocket upgrade request was received.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum UpgradeError {
-    /// These bytes came, which are no HTTP.
+    /// The client did not send HTTP. Holds the bytes received so far.
     #[error("the client does not speak HTTP")]
     NotHttp(Vec<u8>),
-    /// It is HTTP, and asks for something else.
+    /// The request is HTTP, but not a WebSocket upgrade.
     #[error("the client asks for a page, not for WebSocket")]
     NotWebSocket,
-    /// It is for another version than 13, the only one that was ever released.
+    /// The client requested a WebSocket version other than 13, the only one ever standardized.
     #[error("the client speaks another version of WebSocket")]
     Version,
-    /// Its head has more than 16 KiB, or than 100 lines.
+    /// The request head exceeds 16 KiB or 100 headers.
     #[error("the head of the request is too long")]
     TooLong,
-    /// The connection was lost.
+    /// The connection failed or closed before the request was complete.
     #[error("the connection was lost: {0}")]
     Lost(#[from] io::Error),
 }
 
 impl UpgradeRequest {
-    /// Waits for a request. Give it a time limit.
+    /// Reads an upgrade request from `io`. The caller should apply a timeout.
     ///
     /// # Errors
-    /// It is none for WebSocket, or the connection is lost.
+    /// Returns an [`UpgradeError`] if the request is not a WebSocket upgrade or the connection is lost.
     pub async fn receive(io: &mut (impl AsyncRead + Unpin)) -> Result<Self, UpgradeError> {
         let mut head = Vec::new();
         loop {
@@ -68,7 +68,7 @@ impl UpgradeRequest {
             if read == 0 {
                 return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
             }
-            // Each method of HTTP has such a name, and no other protocol on these ports begins so.
+            // Every HTTP method starts with an upper-case letter, and no other protocol on these ports does.
             if !head[0].is_ascii_uppercase() {
                 return Err(UpgradeError::NotHttp(head));
             }
@@ -91,7 +91,7 @@ impl UpgradeRequest {
             Ok(httparse::Status::Partial) | Err(_) => return Err(UpgradeError::NotHttp(head.to_vec())),
         };
         let says = |name, word: &str| list(request.headers, name).any(|part| part.eq_ignore_ascii_case(word));
-        // A client waits for the answer before it says more (RFC 6455, section 4.1).
+        // A client must wait for the response before it sends more (RFC 6455, section 4.1).
         let is_asked = request.method == Some("GET")
             && length == head.len()
             && says("upgrade", "websocket")
@@ -112,10 +112,10 @@ impl UpgradeRequest {
         })
     }
 
-    /// Lets the client in, to speak this of its protocols.
+    /// Completes the upgrade and returns the stream. `protocol` is the selected subprotocol, if any.
     ///
     /// # Errors
-    /// The connection is lost.
+    /// Returns an error if the response cannot be written.
     pub async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
         self,
         mut io: S,
@@ -133,10 +133,11 @@ impl UpgradeRequest {
     }
 }
 
-/// An answer of HTTP with a status, such as `403 Forbidden`, and with words for people. The connection ends after it.
+/// Formats an HTTP response that rejects a request and closes the connection. `status` is for example
+/// `403 Forbidden`, and `body` is a plain-text explanation.
 #[must_use]
 pub fn refusal(status: &str, words: &str) -> String {
-    // These say what the client may try instead (RFC 9110, section 15.5.22; RFC 6455, section 4.4).
+    // These headers show the client what to send instead (RFC 9110, section 15.5.22; RFC 6455, section 4.4).
     let upgrade = if status.starts_with("426") {
         "Connection: close, Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\n"
     } else {
@@ -148,7 +149,7 @@ pub fn refusal(status: &str, words: &str) -> String {
     )
 }
 
-/// Lets a link in; another request is told that there is nothing.
+/// Accepts the WebSocket upgrade for a link. Any other request gets a 404 response.
 pub(crate) async fn accept<S: AsyncRead + AsyncWrite + Unpin>(mut io: S) -> io::Result<WebSocketStream<S>> {
     match UpgradeRequest::receive(&mut io).await {
         Ok(request) if request.path == PATH => request.accept(io, None).await,
@@ -156,12 +157,12 @@ pub(crate) async fn accept<S: AsyncRead + AsyncWrite + Unpin>(mut io: S) -> io::
         _ => {
             io.write_all(refusal("404 Not Found", "").as_bytes()).await?;
             io.shutdown().await?;
-            Err(broken("a request for something else"))
+            Err(broken("the request is not an upgrade for a link"))
         }
     }
 }
 
-/// Asks the server of this host for the upgrade. Nothing is read beyond the answer.
+/// Sends an upgrade request for `host` and validates the response. Reads nothing beyond the response.
 pub(crate) async fn request(
     io: &mut (impl AsyncRead + AsyncWrite + Unpin),
     host: &str,
@@ -174,15 +175,15 @@ pub(crate) async fn request(
     );
     io.write_all(head.as_bytes()).await?;
     io.flush().await?;
-    let head = read_head(io).await?.ok_or_else(|| broken("the head is too long"))?;
+    let head = read_head(io).await?.ok_or_else(|| broken("the response head is too long"))?;
     let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
     let mut answer = httparse::Response::new(&mut headers);
     let is_whole = answer.parse(&head).is_ok_and(|status| status.is_complete());
     if !is_whole || answer.code != Some(101) {
-        return Err(broken("the server does not take the upgrade"));
+        return Err(broken("the server refused the upgrade"));
     }
     if value(answer.headers, "sec-websocket-accept") != Some(accept_key(&key).as_bytes()) {
-        return Err(broken("the server's answer is for another request"));
+        return Err(broken("the server's Sec-WebSocket-Accept does not match the request"));
     }
     Ok(())
 }
@@ -191,7 +192,7 @@ fn value<'a>(headers: &[httparse::Header<'a>], name: &str) -> Option<&'a [u8]> {
     headers.iter().find(|header| header.name.eq_ignore_ascii_case(name)).map(|header| header.value)
 }
 
-/// The words of a list, which may stand on several lines.
+/// Returns the items of the comma-separated header `name`, which may be repeated.
 fn list<'a>(headers: &[httparse::Header<'a>], name: &str) -> impl Iterator<Item = &'a str> {
     let lines = headers.iter().filter(move |header| header.name.eq_ignore_ascii_case(name));
     let lines = lines.filter_map(|header| std::str::from_utf8(header.value).ok());

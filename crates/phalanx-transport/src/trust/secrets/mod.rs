@@ -1,7 +1,7 @@
-//! The secrets of a cluster while one takes the place of another: what the file of a secret holds, and that of a worker's credential.
+//! The contents of a secret file or worker credential file, which can hold two secrets during a rotation.
 //!
-//! Each line is one text, the present secret first. What is derived from the first secret of a cluster, such as its id, outlives that secret:
-//! a line of its own keeps the key for it.
+//! Each line holds one encoded key, with the current secret first. Values derived from the cluster's first
+//! secret, such as the cluster ID, outlive that secret, so a separate *cluster line* keeps the key they need.
 
 use std::fmt;
 use std::str::FromStr;
@@ -13,21 +13,22 @@ use super::credential::{Credential, Keys};
 use super::secret::{KEY_BYTES, Secret, WorkerCredential, pair, public_key, reset_seed};
 use super::text::{self, SecretTextError};
 
-/// How the line starts that outlives the first secret.
+/// The prefix of the cluster line, which outlives the first secret.
 const FIRST_PREFIX: &str = "phalanx-cluster-";
-/// Of that line: what follows is the seed of the control key.
+/// The tag of a cluster line that holds the seed of the first control key.
 const SEED: u8 = 1;
-/// Of that line: what follows is the public key, for workers.
+/// The tag of a cluster line that holds only the first control public key, for workers.
 const PUBLIC: u8 = 2;
 
-/// The secrets of a cluster: the present one, and an older one that still counts while the cluster changes its secret.
+/// The secrets of a cluster: the current one and, during a rotation, an older one that is still valid.
 ///
-/// Its text form ([`expose`](Self::expose), parsed by [`FromStr`]) has a line for each. A [`Secret`] alone is one too.
+/// The text form ([`expose`](Self::expose), parsed by [`FromStr`]) has one line per secret. The text of a
+/// single [`Secret`] is also valid.
 ///
 /// ```
 /// # use phalanx_transport::{Credential, Secret, Secrets};
 /// let first = Secrets::from(Secret::random());
-/// let both = first.with_new(Secret::random())?; // all control nodes take these, then those:
+/// let both = first.with_new(Secret::random())?; // Give `both` to all control nodes, then `second`.
 /// let second = both.without_older();
 /// assert!(Credential::from(&first).is_of_cluster(&Credential::from(&second)));
 /// # Ok::<(), phalanx_transport::SecretsError>(())
@@ -35,7 +36,8 @@ const PUBLIC: u8 = 2;
 #[derive(Clone)]
 pub struct Secrets(Lines<Secret>);
 
-/// What a worker is given of [`Secrets`]: the present credential, and an older one that still counts.
+/// The worker credentials derived from [`Secrets`]: the current one and, during a rotation, an older one that
+/// is still valid.
 #[derive(Clone)]
 pub struct WorkerCredentials(Lines<WorkerCredential>);
 
@@ -43,54 +45,56 @@ pub struct WorkerCredentials(Lines<WorkerCredential>);
 struct Lines<T> {
     present: T,
     older: Option<T>,
-    /// `None` while the first secret is one of them.
+    /// The first secret's control key, or `None` while the first secret is still the current or older one.
     first: Option<First>,
 }
 
-/// The control key of the first secret, once that counts no more: it proves nothing then.
+/// The control key of the cluster's retired first secret. It preserves the cluster's identity but no longer
+/// authenticates anything.
 #[derive(Clone)]
 enum First {
     Seed(Zeroizing<[u8; KEY_BYTES]>),
     Public([u8; KEY_BYTES]),
 }
 
-/// Why a text has no secrets, or they cannot be changed. Never holds any part of the text.
+/// The reason why secrets could not be parsed or rotated. Never contains any of the secret text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum SecretsError {
-    /// The only line is wrong.
+    /// The text has a single line, which is invalid.
     #[error(transparent)]
     Text(#[from] SecretTextError),
-    /// One of several lines is wrong.
+    /// One of several lines is invalid.
     #[error("line {line}: {error}")]
     #[non_exhaustive]
     Line {
-        /// Which, from 1.
+        /// The line number, starting at 1.
         line: usize,
-        /// What is wrong with it.
+        /// The reason why the line is invalid.
         error: SecretTextError,
     },
-    /// There is a line too many of its kind, or one twice.
+    /// A line is a duplicate, or there are too many lines of its kind.
     #[error(
-        "line {line}: it is there twice, or one too many: give the present secret, one older one, and the cluster's line"
+        "line {line}: duplicate or extra line; the text may hold the current secret, one older secret \
+         and the cluster line"
     )]
     #[non_exhaustive]
     TooMany {
-        /// Which, from 1.
+        /// The line number, starting at 1.
         line: usize,
     },
-    /// The line of the cluster is that of a worker's file.
-    #[error("line {line}: this is the cluster's line for workers: take that of a control node's file")]
+    /// The cluster line comes from a worker's credential file rather than a secret file.
+    #[error("line {line}: this cluster line is for workers; use the one from a control node's secret file")]
     #[non_exhaustive]
     ForWorkers {
-        /// Which, from 1.
+        /// The line number, starting at 1.
         line: usize,
     },
-    /// There is no secret.
-    #[error("there is no secret in it")]
+    /// The text contains no secret.
+    #[error("the text contains no secret")]
     None,
-    /// An older secret still counts.
-    #[error("an older secret still counts: retire it before the next one comes")]
+    /// A rotation cannot start because the older secret of the previous one is still valid.
+    #[error("an older secret is still valid; retire it before adding a new one")]
     StillChanging,
 }
 
@@ -139,14 +143,15 @@ impl FromStr for First {
         match bytes[0] {
             SEED => Ok(Self::Seed(key)),
             PUBLIC => Ok(Self::Public(*key)),
-            // A later form, or none: no typing error gets as far as this.
+            // An unknown tag, perhaps from a newer version. A typo would have failed the checksum.
             _ => Err(SecretTextError::Checksum),
         }
     }
 }
 
 impl<T: FromStr<Err = SecretTextError>> Lines<T> {
-    /// Reads lines as people save them: with blank ones between, spaces and quotes around, and a mark at the beginning.
+    /// Parses the lines of a secret file, ignoring blank lines, surrounding whitespace and quotes, and a byte
+    /// order mark.
     fn parse(text: &str, expose: impl Fn(&T) -> String, for_workers: bool) -> Result<Self, SecretsError> {
         let is_added = |c: char| c.is_whitespace() || matches!(c, '"' | '\'' | '`' | '\u{feff}' | '\0');
         let lines = text.lines().enumerate().map(|(at, line)| (at + 1, line.trim_matches(is_added)));
@@ -201,28 +206,30 @@ impl<T> Lines<T> {
 }
 
 impl Secrets {
-    /// The text form, a line for each, to be kept where only the cluster's control nodes can read it.
+    /// Returns the text form, with one line per secret. Store it where only the cluster's control nodes can
+    /// read it.
     #[must_use]
     pub fn expose(&self) -> String {
         self.0.expose(Secret::expose)
     }
 
-    /// The present secret, by which control nodes sign.
+    /// Returns the current secret, with which control nodes sign.
     #[must_use]
     pub fn present(&self) -> &Secret {
         &self.0.present
     }
 
-    /// An older secret that still counts.
+    /// Returns the older secret if it is still valid.
     #[must_use]
     pub fn older(&self) -> Option<&Secret> {
         self.0.older.as_ref()
     }
 
-    /// These with a new secret before the present one, which counts until [`without_older`](Self::without_older).
+    /// Returns a copy in which `secret` is the current secret. The previous one stays valid until
+    /// [`without_older`](Self::without_older) is called.
     ///
     /// # Errors
-    /// [`SecretsError::StillChanging`].
+    /// Returns [`SecretsError::StillChanging`] if there already is an older secret.
     pub fn with_new(&self, secret: Secret) -> Result<Self, SecretsError> {
         if self.0.older.is_some() {
             return Err(SecretsError::StillChanging);
@@ -231,7 +238,7 @@ impl Secrets {
         Ok(Self(Lines { present: secret, older, first }))
     }
 
-    /// The present secret alone, and what keeps the cluster's id.
+    /// Returns a copy without the older secret. The cluster ID is preserved.
     #[must_use]
     pub fn without_older(&self) -> Self {
         let Lines { present, older, first } = self.0.clone();
@@ -239,7 +246,7 @@ impl Secrets {
         Self(Lines { present, older: None, first: first.or(oldest) })
     }
 
-    /// What a node may be given that must never be a control node.
+    /// Derives the credentials for a worker, which cannot be used to run a control node.
     #[must_use]
     pub fn worker_credentials(&self) -> WorkerCredentials {
         let Lines { present, older, first } = &self.0;
@@ -252,7 +259,7 @@ impl Secrets {
 }
 
 impl WorkerCredentials {
-    /// The text form, a line for each, to be kept where only the worker can read it.
+    /// Returns the text form, with one line per credential. Store it where only the worker can read it.
     #[must_use]
     pub fn expose(&self) -> String {
         self.0.expose(WorkerCredential::expose)

@@ -1,4 +1,4 @@
-//! What files of secrets may hold, and what outlives a change.
+//! Tests of the secret file format, and of the values that survive a rotation.
 
 use phalanx_base::Role;
 use proptest::prelude::*;
@@ -30,10 +30,10 @@ fn the_clusters_id_outlives_its_secrets() {
         assert!(!Credential::from(&workers).may_be(Role::Control));
         assert_eq!(Credential::from(secrets).secrets(), 1 + usize::from(secrets.older().is_some()));
     }
-    assert_ne!(id(last.present()), first, "a secret without its cluster's line founds another one");
+    assert_ne!(id(last.present()), first, "a secret without the cluster line yields a different cluster");
     assert_eq!(next.with_new(Secret::random()).err(), Some(SecretsError::StillChanging));
     assert_eq!(last.without_older().expose(), last.expose());
-    assert_eq!(old.without_older().expose(), old.expose(), "nothing to take away");
+    assert_eq!(old.without_older().expose(), old.expose(), "there is no older secret to remove");
 }
 
 #[test]
@@ -55,11 +55,14 @@ fn seals_and_what_follows_from_them_go_on_through_the_change() {
     for (from, to) in [(0, 1), (1, 0), (1, 2), (2, 1), (0, 0), (1, 1), (2, 2)] {
         assert!(hears(from, to), "{from} to {to}");
     }
-    assert!(!hears(0, 2), "a retired secret seals nothing");
+    assert!(!hears(0, 2), "a retired secret's seal is rejected");
     let lasting = seals.iter().map(|seal| seal.lasting(b"m").unwrap()).collect::<Vec<_>>();
     assert_eq!([lasting[0], seals[0].seal(b"m").unwrap()], [lasting[1], lasting[2]]);
-    assert!(!seals[2].is_sealed(b"m", &lasting[2]), "it proves nothing then");
-    // A node that runs goes the same way.
+    assert!(
+        !seals[2].is_sealed(b"m", &lasting[2]),
+        "the first key no longer authenticates after it is retired"
+    );
+    // A running node that replaces its keys ends up with the same seals.
     let running = steps[0].clone();
     let seal = running.seal("media").unwrap();
     running.replace(&steps[1]);
