@@ -1,8 +1,8 @@
-//! Looking into a future without waiting for it.
+//! Polling a future without waiting for it.
 
-/// What a future gives without waiting.
+/// Polls `future` once, and returns its output if it is ready.
 pub(crate) async fn at_once<F: Future>(future: F) -> Option<F::Output> {
-    // A task that has done much is told to wait by tokio; that there is nothing must not be concluded from it.
+    // Tokio's cooperative budget makes a busy task yield, which would look as if no output were ready.
     let future = tokio::task::unconstrained(future);
     tokio::select! {
         biased;

@@ -1,4 +1,4 @@
-//! Who asks, and whether they may: decided here for each question and each call.
+//! The identity of an operator, and the authorization of each request and call.
 
 use std::sync::Arc;
 
@@ -12,16 +12,16 @@ use crate::denied::Denied;
 use crate::needs::{Asked, Needs, is_optional, of_use, passed_on};
 use crate::{Failure, FailureKind, Operated, Reply, Request, Visitor};
 
-/// The name of each operator who has proved the cluster's secret.
+/// The audit name of every operator who authenticated with the cluster's secret.
 const SECRET: &str = "secret";
 
-/// Who asks.
+/// The authenticated operator behind a request.
 #[derive(Debug, Clone)]
 pub(crate) struct Caller {
     who: String,
     from: String,
     passport: Option<Arc<Passport>>,
-    /// What they may do; `None` for everything.
+    /// The operator's permissions, or `None` if they are unrestricted.
     rights: Option<Rights>,
 }
 
@@ -43,23 +43,24 @@ impl Caller {
         }
     }
 
-    /// An operator whom the program of the node has signed in.
-    pub(crate) fn visitor(visitor: &Visitor) -> Self {
-        let Visitor { name, rights, from } = visitor.clone();
+    /// Returns the caller for a user that the embedding application has authenticated.
+    pub(crate) fn visitor(user: &Visitor) -> Self {
+        let Visitor { name, rights, from } = user.clone();
         Self { who: name, from, passport: None, rights: Some(rights) }
     }
 
-    /// The passport, if the caller has one.
+    /// Returns the certificate or invitation that the caller authenticated with, if any.
     pub(crate) fn passport(&self) -> Option<&Passport> {
         self.passport.as_deref()
     }
 
-    /// Their name, as the audit log has it.
+    /// Returns the caller's name as it appears in the audit log.
     pub(crate) fn who(&self) -> &str {
         &self.who
     }
 
-    /// What they may do; a caller who has proved the secret, or uses the socket, may do anything.
+    /// Returns the caller's permissions, or `None` for an unrestricted caller, who used the secret or the
+    /// local socket.
     pub(crate) fn rights(&self) -> Option<&Rights> {
         self.rights.as_ref()
     }
@@ -79,18 +80,19 @@ impl Caller {
         Failure::new(FailureKind::Refused, Denied::new(&self.who, needs, class).to_string())
     }
 
-    /// Whether they have what a question needs, as far as that is known without the jobs of the cluster.
+    /// Checks that the caller meets `required`, except for checks that need to look up a job's class.
     fn check(&self, needs: &Needs) -> Result<(), Failure> {
         let is_invited = self.passport().is_some_and(|passport| passport.kind != PassportKind::Passport);
         match needs {
             Needs::Invitation if is_invited => Ok(()),
             Needs::Invitation => {
                 let words =
-                    "only the holder of an invitation gets a passport: see `phalanx invite operator NAME`";
+                    "cannot log in without an invitation: create one with `phalanx invite operator NAME`";
                 Err(Failure::new(FailureKind::Refused, words))
             }
             _ if is_invited => {
-                let words = "an invitation is good for a passport only: give its file to `phalanx login`";
+                let words =
+                    "an invitation can only be exchanged for a certificate: pass its file to `phalanx login`";
                 Err(Failure::new(FailureKind::Refused, words))
             }
             Needs::Right(right) => match self.rights() {
@@ -102,10 +104,10 @@ impl Caller {
         }
     }
 
-    /// Whether they may ask this.
+    /// Checks that the caller is permitted to make `request`.
     ///
     /// # Errors
-    /// [`Failure`]; its words are those of [`Denied`] where a right is missing.
+    /// Returns a [`Failure`] if not. If a permission is missing, its message is that of [`Denied`].
     pub(crate) async fn admit(&self, node: &Operated, asked: &Asked) -> Result<(), Failure> {
         let needs = asked.needs();
         self.check(&needs)?;
@@ -113,13 +115,14 @@ impl Caller {
             return Ok(());
         };
         match self.rights().and_then(Rights::classes) {
-            // An operator who changes a job stops the tasks that it has.
+            // Changing a job stops its current tasks, so the caller also needs the job's current class.
             Some(_) => class_of_job(control, name).await.map_or(Ok(()), |class| self.may_run(&class)),
             None => Ok(()),
         }
     }
 
-    /// Takes out of an answer what this caller may not see: the bodies of jobs may hold passwords.
+    /// Removes a job's body from `reply` unless the caller may run the job's class. A body may contain
+    /// passwords.
     pub(crate) fn hide(&self, mut reply: Reply) -> Reply {
         if let Reply::Job(job) = &mut reply
             && self.rights().is_some_and(|rights| !rights.may_run(&job.spec.class.name))
@@ -135,7 +138,8 @@ async fn class_of_job(control: &Control, name: &JobName) -> Option<String> {
 }
 
 impl Asked {
-    /// What it changes, and on what; `None` of a question that only shows something, and of calls, which are noted one by one.
+    /// Returns the action and object for the audit log. Returns `None` for a read-only request, and for
+    /// `Calls`, whose calls are audited individually.
     pub(crate) fn deed(&self) -> Option<(&'static str, String)> {
         match self {
             Self::First(request) => {
@@ -159,7 +163,7 @@ impl Asked {
     }
 }
 
-/// Looks at each call of an operator, and writes it down.
+/// Authorizes and audits each call that an operator makes through the gateway.
 pub(crate) struct CallGuard {
     pub(crate) caller: Caller,
     pub(crate) audit: AuditLog,
@@ -177,7 +181,7 @@ impl GatewayGuard for CallGuard {
             return Err(failure.message.clone());
         }
         let passed_on = passed_on(asked).map(|question| question.deed());
-        // What only shows something is not written down.
+        // Read-only calls are not audited.
         let only_shows = needs == Needs::Right(Right::Read) || passed_on == Some(None) || is_optional(asked);
         if admitted.is_ok() && only_shows {
             return Ok(Box::new(|_| {}));
@@ -193,7 +197,7 @@ impl GatewayGuard for CallGuard {
     }
 }
 
-/// What a call does, and on what.
+/// Returns the action and object of a call for the audit log.
 fn told(worker: &NodeId, asked: &GatewayUse<'_>) -> (&'static str, String) {
     match asked {
         GatewayUse::Request { class, .. } => ("call", format!("{worker} {class}")),

@@ -1,4 +1,4 @@
-//! A connection between an operator and a node: whole messages, over a socket of the same machine or over the network.
+//! A message-oriented connection between an operator and a node, over a Unix socket or the network.
 
 use std::io;
 use std::time::Duration;
@@ -16,24 +16,24 @@ use crate::frames;
 use crate::limits::{REPLY_BYTES_MAX, REQUEST_BYTES_MAX};
 use crate::wire::WireError;
 
-/// How long an operator may take to read a message.
+/// How long the node waits for an operator to accept a message.
 const SEND_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// One end of a connection.
+/// One end of a connection between an operator and a node.
 pub(crate) enum Channel {
-    /// A socket of this machine.
+    /// A Unix socket with length-prefixed messages.
     Socket(Box<Framed<UnixStream, Messages>>),
-    /// The network has frames of its own.
+    /// A stream on a network link, which does its own framing.
     Network(Box<OperatorStream>),
 }
 
 impl Channel {
-    /// The operator's end of a socket. A message above its cap ends the connection, here and at the other end.
+    /// Wraps the operator's end of a Unix socket. An oversized message ends the connection, at either end.
     pub(crate) fn of_operator(socket: UnixStream) -> Self {
         Self::over(socket, Messages::new(REPLY_BYTES_MAX, REQUEST_BYTES_MAX))
     }
 
-    /// The node's end of it.
+    /// Wraps the node's end of a Unix socket.
     pub(crate) fn of_node(socket: UnixStream) -> Self {
         Self::over(socket, Messages::new(REQUEST_BYTES_MAX, REPLY_BYTES_MAX))
     }
@@ -44,7 +44,7 @@ impl Channel {
         Self::Socket(Box::new(framed))
     }
 
-    /// Sends a message. Not cancellation safe: drop the connection after a send that was dropped.
+    /// Sends a message. Not cancellation safe: if the future is dropped, drop the connection too.
     pub(crate) async fn send(&mut self, message: Bytes) -> io::Result<()> {
         match self {
             Self::Socket(framed) => framed.send(message).await,
@@ -52,13 +52,13 @@ impl Channel {
         }
     }
 
-    /// Sends an operator a message, if it takes it in time.
+    /// Sends an encoded reply to the operator. Fails if encoding failed, or after `SEND_TIMEOUT`.
     pub(crate) async fn deliver(&mut self, message: Result<Bytes, WireError>) -> io::Result<()> {
         let message = message.map_err(io::Error::other)?;
         timeout(SEND_TIMEOUT, self.send(message)).await.map_err(io::Error::other)?
     }
 
-    /// From here on frames: both ends have agreed on that.
+    /// Switches the connection to gateway frames. Both ends must have agreed to the switch.
     pub(crate) fn into_frames(self) -> Stream {
         match self {
             Self::Socket(framed) => frames::over_socket(*framed),
@@ -66,7 +66,7 @@ impl Channel {
         }
     }
 
-    /// The next message; `None` when the other end has ended the connection. Cancellation safe.
+    /// Receives the next message, or `None` once the peer has closed the connection. Cancellation safe.
     pub(crate) async fn receive(&mut self) -> io::Result<Option<Bytes>> {
         match self {
             Self::Socket(framed) => framed.next().await.transpose().map(|frame| frame.map(BytesMut::freeze)),

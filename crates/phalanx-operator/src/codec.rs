@@ -1,12 +1,12 @@
-//! Where one message ends over a socket, and how long it may be.
+//! Message framing and size limits on the Unix socket.
 
 use std::io;
 
 use bytes::{Bytes, BytesMut};
 use tokio_util::codec::{Decoder, Encoder, LengthDelimitedCodec};
 
-/// Messages over a socket, each with a length of four bytes in front. Each way has a cap of its own, since answers are longer than
-/// questions.
+/// A codec for messages with a four-byte length prefix. Each direction has its own size limit, because
+/// replies can be longer than requests.
 pub(crate) struct Messages {
     incoming: LengthDelimitedCodec,
     outgoing: LengthDelimitedCodec,
@@ -18,7 +18,7 @@ impl Messages {
         Self { incoming: codec(incoming_bytes_max), outgoing: codec(outgoing_bytes_max) }
     }
 
-    /// From now on messages either way may be so long.
+    /// Sets the size limit for both directions.
     pub(crate) fn set_bytes_max(&mut self, bytes_max: usize) {
         self.incoming.set_max_frame_length(bytes_max);
         self.outgoing.set_max_frame_length(bytes_max);

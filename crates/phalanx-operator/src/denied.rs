@@ -1,29 +1,30 @@
-//! An operator lacks a right: which one, and who can give it.
+//! The error for an operator who lacks a permission.
 
 use std::str::FromStr;
 
 use phalanx::Right;
 
-/// What stands in each of these texts, and in no other one.
+/// The phrase that identifies a [`Denied`] message. Released versions parse these fragments, so they must not
+/// change.
 const LACKS: &str = " lacks the right ";
 const FOR_CLASS: &str = " for the class ";
 const WHO_GIVES_IT: &str = "; an operator who may admin can give it: `phalanx invite operator ";
 
-/// How everybody gets in whose passport does not count.
+/// The command that every permission or certificate refusal suggests, and by which clients recognize one.
 const INVITATION: &str = "`phalanx invite operator ";
 
-/// An operator may not do what was asked. Nothing was done.
+/// An error that means that an operator lacks the permission for a request. Nothing was done.
 ///
-/// It travels as its text, which programs read by [`of`](Self::of) and people as it is.
+/// The error is transmitted as its message. Use [`of`](Self::of) to parse it.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{who}{LACKS}{needs}{}{WHO_GIVES_IT}{who} --may {needs}`", .class.as_ref().map_or(String::new(), |class| format!("{FOR_CLASS}{class}")))]
+#[error("{who}{LACKS}{needs}{}{WHO_GIVES_IT}{who} --role {needs}`", .class.as_ref().map_or(String::new(), |class| format!("{FOR_CLASS}{class}")))]
 #[non_exhaustive]
 pub struct Denied {
-    /// Who.
+    /// The name of the operator.
     pub who: String,
-    /// The right that is missing.
+    /// The role that the request requires.
     pub needs: Right,
-    /// For which job class, where it is one of work.
+    /// The job class that the operator may not run, if the refusal concerns a class.
     pub class: Option<String>,
 }
 
@@ -32,8 +33,8 @@ impl Denied {
         Self { who: who.to_owned(), needs, class: class.map(str::to_owned) }
     }
 
-    /// Which right is missing, where this is the text of a refusal: the message of a [`Failure`](crate::Failure), or what
-    /// `Reason::gateway_refusal` returns.
+    /// Parses the message of a [`Failure`](crate::Failure), or the text from `Reason::gateway_refusal`.
+    /// Returns `None` if it does not report a missing permission.
     #[must_use]
     pub fn of(text: &str) -> Option<Self> {
         let (who, rest) = text.split_once(LACKS)?;
@@ -45,7 +46,7 @@ impl Denied {
         Some(Self::new(who, Right::from_str(needs).ok()?, class))
     }
 
-    /// Whether a text says that an operator lacks a right, or has no passport that counts.
+    /// Returns whether an error text reports a missing permission, or a missing or invalid certificate.
     #[must_use]
     pub fn is_told_by(text: &str) -> bool {
         text.contains(INVITATION)
@@ -68,7 +69,7 @@ mod tests {
         assert_eq!(
             Denied::new("night", Right::Run, Some("process")).to_string(),
             "night lacks the right run for the class process; an operator who may admin can give it: \
-             `phalanx invite operator night --may run`"
+             `phalanx invite operator night --role run`"
         );
         assert_eq!(Denied::of("there is no job web"), None);
     }

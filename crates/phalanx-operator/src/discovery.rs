@@ -1,19 +1,19 @@
-//! What a control node has found and dialled, as people want to know it.
+//! A control node's discovery results, in the form that operators see.
 
 use phalanx::Control;
 
 use crate::{SocketStatus, StrategyStatus};
 
-/// How many sockets are told: a person's list, and a part of a frame.
+/// The maximum number of sockets in a status: enough for a person to read, and well below the frame size.
 const SOCKETS_MAX: usize = 256;
 
-/// How many things that went wrong are told at once.
+/// The maximum number of discovery errors in a readiness explanation.
 const COMPLAINTS_MAX: usize = 3;
 
-/// The longest words of others that are passed on, in characters: an error may quote what a server has sent.
+/// The maximum length of an external text, in characters. An error may quote a server's response.
 const WORDS_MAX: usize = 256;
 
-/// What the strategies have found, and what the dials came to.
+/// Returns the latest result of each discovery strategy, and of each dialed socket.
 pub(crate) fn status(control: &Control) -> (Vec<StrategyStatus>, Vec<SocketStatus>) {
     let view = control.discovery().borrow().clone();
     let strategies = view.strategies.iter().map(|strategy| StrategyStatus {
@@ -29,7 +29,8 @@ pub(crate) fn status(control: &Control) -> (Vec<StrategyStatus>, Vec<SocketStatu
     (strategies.collect(), sockets.collect())
 }
 
-/// What goes wrong, most telling first: few, since they are for one line.
+/// Returns a few discovery errors for a one-line summary. Dial errors come first, because they are the most
+/// informative.
 pub(crate) fn complaints(control: &Control) -> Vec<String> {
     let (strategies, sockets) = status(control);
     let of_sockets = sockets.iter().filter_map(|socket| {
@@ -43,7 +44,7 @@ pub(crate) fn complaints(control: &Control) -> Vec<String> {
     of_sockets.chain(of_strategies).take(COMPLAINTS_MAX).collect()
 }
 
-/// Others' words, cut where they are too long.
+/// Truncates `text` to `TEXT_CHARS_MAX` characters.
 fn words(text: &str) -> String {
     text.chars().take(WORDS_MAX).collect()
 }

@@ -1,5 +1,5 @@
-//! Lets operators in whom the program that runs a node has signed in itself, such as over HTTP. They have the same rights, and the same
-//! lines in the audit log, as all others.
+//! In-process access for operators that the embedding application has authenticated, for example over HTTP.
+//! Their requests are authorized and audited like all others.
 
 use phalanx::Control;
 use tokio::net::UnixStream;
@@ -12,13 +12,14 @@ use crate::client::Target;
 use crate::server::Service;
 use crate::{AskError, Client, ConnectError, Nodes, Operated, Request, Visitor};
 
-/// A way to the node of this process for operators whom the program has signed in. Cheap to clone; the node runs as long as one of
-/// the clones is there.
+/// An entry point to this process's node, for operators that the application has authenticated itself. Cheap
+/// to clone. The node keeps running while any clone exists.
 #[derive(Clone)]
 pub struct Door(Service);
 
 impl Door {
-    /// A way to this node. Who asks it to leave is refused: [`Server::door`](crate::Server::door) has one that lets them.
+    /// Creates an entry point to `node` that refuses requests to leave the cluster. Use
+    /// [`Server::door`](crate::Server::door) for one that allows them.
     #[must_use]
     pub fn new(node: impl Into<Operated>) -> Self {
         Self(Service::new(node.into(), AuditLog::default(), None))
@@ -28,32 +29,32 @@ impl Door {
         Self(service)
     }
 
-    /// The node.
+    /// Returns the node that this entry point serves.
     #[must_use]
     pub fn node(&self) -> &Operated {
         self.0.node()
     }
 
-    /// Connects an operator. Must be called within a tokio runtime.
+    /// Returns a client that acts as the given user. Must be called within a tokio runtime.
     ///
     /// # Errors
-    /// [`ConnectError`]: the system has no more sockets.
+    /// Returns a [`ConnectError`] if the operating system cannot create another socket.
     pub async fn client(&self, visitor: Visitor) -> Result<Client, ConnectError> {
         Client::connect(Target::Here(self.clone(), visitor)).await
     }
 
-    /// Every worker of the cluster, as an operator may see them.
+    /// Authorizes the user, and returns all workers of the cluster without encoding them.
     pub(crate) async fn nodes(&self, visitor: &Visitor) -> Result<Nodes, AskError> {
         let question = Request::Nodes.encode()?;
         self.0.admit(&Caller::visitor(visitor), &question).await?;
         Ok(all_nodes(self.node()).await?)
     }
 
-    /// The operator's end of a connection, whose other end is served from now on.
+    /// Creates a socket pair, spawns a task that serves one end, and returns the operator's end.
     pub(crate) fn open(&self, visitor: &Visitor) -> Result<Channel, ConnectError> {
         let (near, far) = UnixStream::pair().map_err(ConnectError::Lost)?;
         let serving = self.0.clone().serve_as(Caller::visitor(visitor), Channel::of_node(far));
-        // It ends with the connection.
+        // The task ends when the connection closes.
         drop(tokio::spawn(serving));
         Ok(Channel::of_operator(near))
     }

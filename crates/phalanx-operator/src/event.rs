@@ -1,142 +1,147 @@
-//! What happens in a cluster, as one control node tells it to operators.
+//! Cluster events in the form in which a node sends them to operators.
 
 use bytes::Bytes;
 use phalanx::{Address, Boot, Fence, Instance, NodeId, NodeStatus, TaskState};
 use serde::{Deserialize, Serialize};
 
-/// Something that has happened, with its number. The numbers of one boot of a node grow by one; what is missing has been
-/// forgotten, and an [`EventKind::Missed`] stands in its place.
+/// A numbered cluster event, as a node reports it to operators.
+///
+/// Numbers are consecutive within one boot of a node. An [`EventKind::Missed`] replaces events that the node
+/// no longer retains.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ToldEvent {
-    /// Its number.
+    /// The event's sequence number on the reporting node.
     pub number: u64,
-    /// When it happened, in milliseconds since the Unix epoch, by the clock of the node that tells.
+    /// The time of the event, in milliseconds since the Unix epoch by the reporting node's clock.
     pub unix_ms: u64,
-    /// What has happened.
+    /// The type of the event, with its details.
     pub kind: EventKind,
 }
 
-/// What has happened. The order of the variants is the wire form: add at the end, take none away.
+/// The type and details of a cluster event. The variant order is the wire format: only append variants, and
+/// never remove one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum EventKind {
-    /// A control node is new, or has restarted.
+    /// A control node joined the cluster, or restarted.
     Joined {
-        /// Which.
+        /// The name and generation of the control node.
         node: Boot,
-        /// Where it is called, where that is known.
+        /// The control node's advertised address, if known.
         address: Option<Address>,
     },
-    /// A control node that was suspect or down is alive.
+    /// A control node that was suspect or down is alive again.
     Up(Boot),
-    /// A control node did not answer.
+    /// A control node stopped responding, and is suspected of having failed.
     Suspect(Boot),
-    /// A control node did not answer for too long.
+    /// A control node has been unreachable for so long that it is considered down.
     Down(Boot),
-    /// A control node has left.
+    /// A control node left the cluster gracefully.
     Left(Boot),
-    /// A control node was removed, or forgotten.
+    /// A control node was removed from the cluster, or forgotten.
     Removed(Boot),
-    /// The node that tells was removed by an operator.
+    /// An operator removed the reporting node from the cluster.
     Expelled,
-    /// The node that tells sees no more than half of the control nodes.
+    /// The reporting node can no longer reach a majority of the control nodes.
     PartitionOccurred,
-    /// It sees more than half of them again.
+    /// The reporting node can reach a majority of the control nodes again.
     PartitionHealed,
-    /// The roster of the control nodes has changed.
+    /// The roster of control nodes changed.
     RosterUpdated {
-        /// The version of the roster.
+        /// The new version of the roster.
         version: u64,
     },
-    /// A worker that the node hosts or hosted is another way.
+    /// The status of a worker that the reporting node hosts, or used to host, changed.
     Worker {
-        /// Which.
+        /// The name of the worker.
         node: NodeId,
-        /// How it is.
+        /// The worker's new status.
         status: NodeStatus,
-        /// Under which fence the node hosts it, if it does.
+        /// The fence under which the reporting node hosts the worker, or `None` if it does not host it.
         hosted: Option<Fence>,
     },
-    /// A worker has new labels.
+    /// A worker's labels changed.
     Labelled {
-        /// Which.
+        /// The name of the worker.
         node: NodeId,
     },
-    /// Events of tasks came twice, and were dropped.
+    /// Duplicate task events were received and dropped.
     Redelivered {
-        /// How many.
+        /// The number of duplicate events.
         count: u64,
     },
-    /// Most of the workers of the node were lost at once.
+    /// The reporting node lost most of its workers in a short time.
     MassFailure {
-        /// How many were lost.
+        /// The number of workers that were lost.
         lost: u32,
-        /// Of how many.
+        /// The number of workers that the node knew.
         known: u32,
     },
-    /// Most of them are back, or forgotten.
+    /// A mass failure is over: most of the lost workers have returned or were forgotten.
     MassFailureEnded,
-    /// A node told all nodes something.
+    /// A node broadcast an application-defined message to all nodes.
     User {
-        /// Which node told it.
+        /// The node that sent the message.
         from: NodeId,
-        /// What it is called.
+        /// The name of the message.
         name: String,
-        /// What it is.
+        /// The body of the message.
         payload: Bytes,
     },
-    /// So many events were forgotten before this reader came to them.
+    /// The node discarded events before this reader received them.
     Missed {
-        /// How many.
+        /// The number of events that the reader missed.
         count: u64,
     },
-    /// The reader asked for what came after a number that is of another boot or another node: what happened between it and
-    /// the next event is not known here.
+    /// The reader resumed from an event number of another boot or node, so the events between that number and
+    /// the next event are unknown.
     Gap {
-        /// The number that the reader gave.
+        /// The event number that the reader tried to resume from.
         after: u64,
     },
-    /// Two or more other control nodes went down together: rather the way to them is lost.
+    /// Two or more other control nodes went down together, which suggests a network partition.
     PartitionSuspected {
-        /// Which.
+        /// The control nodes that became unreachable.
         away: Vec<NodeId>,
     },
-    /// All of those are back, or were removed.
+    /// All control nodes of a suspected network partition have returned or were removed.
     PartitionEnded,
-    /// A worker that the node hosts has a task.
+    /// A task started on a worker that the reporting node hosts.
     TaskStarted(TaskTold),
-    /// A task has ended on a worker that the node hosts.
+    /// A task ended on a worker that the reporting node hosts.
     TaskStopped {
-        /// Which.
+        /// The task that ended.
         task: TaskTold,
-        /// How it has ended, in a word.
+        /// The task's final state.
         state: TaskState,
-        /// How, in words.
+        /// A human-readable description of how the task ended.
         reason: String,
     },
-    /// Something has happened to a job that the node supervises.
+    /// A job that the reporting node supervises, or one of its instances, changed.
     Job {
-        /// Which job.
+        /// The name of the job.
         job: String,
-        /// Which attempt of which instance, as `job[instance]#attempt`, where it is about one.
+        /// The attempt that the event concerns, as `job[instance]#attempt`. `None` if it concerns the whole
+        /// job.
         attempt: Option<String>,
-        /// Where that is.
+        /// The worker of the attempt, if it has one.
         node: Option<NodeId>,
-        /// What has happened, in a word: the state of the instance or of the job, or how a rollout is.
+        /// A keyword for the change: the new state of the instance or job, or a rollout stage such as
+        /// `rollout-started`.
         what: String,
-        /// More words, for people.
+        /// Human-readable details of the change. May be empty.
         reason: String,
     },
 }
 
-/// A task, as events name it.
+/// The identity of a task in an event.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TaskTold {
-    /// Which worker has it.
+    /// The worker that runs the task.
     pub node: NodeId,
-    /// Its id.
+    /// The task's ID.
     pub task: String,
-    /// Its class and the version of that.
+    /// The task's job class, as `name/version`.
     pub class: String,
-    /// Which attempt of which instance of a job it is, if it is one.
+    /// The job, instance and attempt that the task belongs to, or `None` if it is not part of a job.
     pub instance: Option<Instance>,
 }

@@ -1,33 +1,34 @@
-//! Events in pages, for operators who ask several nodes: each question says from where on, and the answer how far it goes.
+//! Paginated event queries, for operators who read from several nodes. Each query has a cursor, and each page
+//! has the next one.
 
 use phalanx::Boot;
 use serde::{Deserialize, Serialize};
 
 use crate::ToldEvent;
 
-/// Which events are wanted. The default is all that the node remembers.
+/// A query for a node's events. The default selects all events that the node retains.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EventsAsked {
-    /// Those after the one of this number; 0 for all.
+    /// The cursor: only events with a higher number are returned. Use 0 for all.
     pub after: u64,
-    /// Only what happened within so many milliseconds before the question, by the node's own clock.
+    /// If set, only events of at most this age in milliseconds are returned, by the node's clock.
     pub within_ms: Option<u64>,
-    /// Only the last so many of them.
+    /// If set, only this many of the newest matching events are returned.
     pub newest: Option<u32>,
-    /// For how many milliseconds to wait where there is none: half a minute at most.
+    /// How long to wait for a new event if none matches, in milliseconds. Capped at 30 seconds.
     pub wait_ms: u32,
 }
 
-/// Some of the events of a node, in their order.
+/// One page of a node's events.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct EventPage {
-    /// Which node tells them.
+    /// The node that reported the events.
     pub node: Boot,
-    /// The events.
+    /// The events, oldest first.
     pub events: Vec<ToldEvent>,
-    /// What comes after the event of this number was not looked at.
+    /// The number of the last event that was scanned. Pass it as [`EventsAsked::after`] to get the next page.
     pub through: u64,
-    /// Whether there is more already.
+    /// Whether the page is full, so that more events may be available without waiting.
     pub more: bool,
 }

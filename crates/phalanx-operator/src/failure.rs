@@ -1,34 +1,34 @@
-//! Why a node did not do what an operator asked.
+//! The error that a node returns for an operator's request.
 
 use serde::{Deserialize, Serialize};
 
-/// Why a node did not do what it was asked to.
+/// A node's report that it did not carry out a request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[error("{message}")]
 pub struct Failure {
-    /// Of which kind.
+    /// The machine-readable category of the failure.
     pub kind: FailureKind,
-    /// What is wrong, and what to do, for people.
+    /// A human-readable description of the problem and its remedy.
     pub message: String,
 }
 
-/// The kinds of [`Failure`], for programs. The order is the wire form.
+/// The category of a [`Failure`]. The variant order is the wire format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FailureKind {
-    /// There is no such node.
+    /// The requested node, job or data set does not exist.
     NotFound,
-    /// The node cannot do that now. Nothing has changed, unless the message says so.
+    /// The node refused the request. Nothing has changed, unless the message states otherwise.
     Refused,
-    /// Only a control node can do that, and this one is a worker.
+    /// The request needs a control node, but was sent to a worker.
     ControlOnly,
-    /// The question was not understood.
+    /// The node cannot decode the request, or is too old to support it.
     NotUnderstood,
-    /// The node has as many operators as it takes.
+    /// The node has reached its limit of operator connections.
     Busy,
 }
 
 impl Failure {
-    /// A failure in words.
+    /// Creates a failure from its kind and message.
     pub fn new(kind: FailureKind, message: impl Into<String>) -> Self {
         Self { kind, message: message.into() }
     }

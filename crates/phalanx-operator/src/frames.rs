@@ -1,5 +1,5 @@
-//! Frames of calls and transfers over a socket of the machine: in each of the socket's messages the byte of the frame's kind,
-//! then its body.
+//! Gateway frames over a Unix socket. Each socket message holds one byte for the frame's kind, followed by
+//! its body.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use futures_util::future::BoxFuture;
@@ -14,7 +14,7 @@ use crate::codec::Messages;
 
 type Connection = Framed<UnixStream, Messages>;
 
-/// A connection whose ends have agreed that frames follow.
+/// Converts a socket connection into a frame stream, after both ends have agreed to switch.
 pub(crate) fn over_socket(mut connection: Connection) -> Stream {
     let longest = FRAME_RULES.iter().map(|rule| rule.bytes_max).max().unwrap_or_default();
     connection.codec_mut().set_bytes_max(1 + longest);
@@ -22,7 +22,7 @@ pub(crate) fn over_socket(mut connection: Connection) -> Stream {
     Stream { sink: Box::new(Sink(Some(sink))), source: Box::new(Source(source)) }
 }
 
-/// Nothing once it has finished.
+/// The sending half of the socket, or `None` after `finish`.
 struct Sink(Option<SplitSink<Connection, Bytes>>);
 
 impl FrameSink for Sink {
@@ -40,7 +40,7 @@ impl FrameSink for Sink {
         .boxed()
     }
 
-    /// The other end learns of it by what it reads: a transfer says itself where it ends.
+    /// Sends no end-of-stream signal: a transfer marks its own end in its frames.
     fn finish(&mut self) {
         self.0 = None;
     }

@@ -1,4 +1,4 @@
-//! Jobs, as lists and details show them.
+//! The protocol types for job lists and job details.
 
 use phalanx::{
     Attempt, InstanceName, InstanceRecord, InstanceState, Job as Known, JobName, JobSpec, JobState,
@@ -7,33 +7,33 @@ use serde::{Deserialize, Serialize};
 
 use crate::limits::PAGE_BYTES_MAX;
 
-/// One job, in a list.
+/// The summary of a job in a job list.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JobLine {
-    /// Its name.
+    /// The job's name.
     pub name: JobName,
-    /// How often it was changed.
+    /// The version of the job's spec, which increases with each change.
     pub version: u64,
-    /// The class of its tasks, as `name/version`.
+    /// The job class of the job's tasks, as `name/version`.
     pub class: String,
-    /// How many tasks it is to have; `None` for one on each node that matches.
+    /// The desired number of instances, or `None` for one on each matching node.
     pub desired: Option<u32>,
-    /// How many run.
+    /// The number of running instances.
     pub running: u32,
-    /// How it is, in a word.
+    /// The job's state as a keyword, such as `placed`.
     pub status: String,
 }
 
-/// Everything that is known of a job.
+/// The spec, state and instances of a job.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JobDetails {
-    /// What was asked for.
+    /// The job's current spec.
     pub spec: JobSpec,
-    /// How it is, in a word.
+    /// The job's state as a keyword, such as `placed`.
     pub status: String,
-    /// Its instances, in the order of their names, as far as they fit.
+    /// The job's instances, sorted by name and truncated to fit in one reply.
     pub instances: Vec<InstanceRecord>,
-    /// How many more there are.
+    /// The number of instances that did not fit in `instances`.
     pub more: u32,
 }
 
@@ -49,7 +49,8 @@ pub(crate) enum JobRequest {
     Restart,
 }
 
-/// The state that the job's records alone show. A node replaces it with one that includes the update.
+/// Returns the job's state according to its records alone. The request handler replaces it with one that
+/// accounts for a rolling update.
 fn status(job: &Known) -> String {
     let state =
         if job.is_being_removed { JobState::Removing } else { JobState::of(&job.spec, &job.instances, None) };

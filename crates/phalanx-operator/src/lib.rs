@@ -49,8 +49,8 @@ pub use denied::Denied;
 pub use doctor::{Facts, Finding, JobFacts, examine};
 pub use door::Door;
 pub use event::{EventKind, TaskTold, ToldEvent};
-/// The former name.
-#[deprecated(since = "0.1.3", note = "it is called `ToldEvent`")]
+/// The former name of [`ToldEvent`].
+#[deprecated(since = "0.1.3", note = "renamed to `ToldEvent`")]
 pub type Event = ToldEvent;
 pub use event_page::{EventPage, EventsAsked};
 pub use failure::{Failure, FailureKind};

@@ -1,10 +1,12 @@
-//! How long messages may be.
+//! Size limits of protocol messages.
 
-/// The longest question in bytes: an event of a user with its payload, and room for its name; or a list of addresses.
+/// The maximum size of a request in bytes. It fits a user event with its payload and name, or a list of
+/// addresses.
 pub const REQUEST_BYTES_MAX: usize = 65 * 1024;
 
-/// The longest answer in bytes: what one frame over the network holds. Lists that are longer come in pages.
+/// The maximum size of a reply in bytes, which is that of one network frame. Longer lists are paginated.
 pub const REPLY_BYTES_MAX: usize = 1024 * 1024;
 
-/// The most bytes of a page of a list, but for the item that goes over it: half of what a frame holds.
+/// The size at which a page of a list is complete, in bytes. It is half a frame, because the last item may
+/// exceed it.
 pub(crate) const PAGE_BYTES_MAX: usize = REPLY_BYTES_MAX / 2;

@@ -1,7 +1,7 @@
-//! What an operator asks a node, and what the node answers.
+//! The requests that an operator sends to a node, and the node's replies.
 //!
-//! One question at a time on a connection; each has one answer, but for lists, which come in pages, and events, which come
-//! for as long as the operator listens. An operator that sends anything meanwhile ends the stream of events.
+//! A connection carries one request at a time. Each has one reply, except that lists come in pages and events
+//! are streamed. Any message from the operator ends an event stream.
 
 use bytes::Bytes;
 use phalanx::{Address, Boot, JobName, JobSpec, Labels, NodeId, UpdateState};
@@ -18,58 +18,59 @@ use crate::{
     NodeNotice, Status, ToldEvent,
 };
 
-/// What an operator asks. The order of the variants is the wire form: add at the end, take none away.
+/// A request from an operator to a node. The variant order is the wire format: only append variants, and
+/// never remove one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Request {
-    /// How the node is, and how it sees the cluster.
+    /// Get the node's status and its view of the cluster.
     Status,
-    /// Every worker of the cluster, the control nodes' own ones among them.
+    /// List all workers of the cluster, including the control nodes' built-in workers.
     Nodes,
-    /// One node of the cluster, wherever it is.
+    /// Get the details of any node of the cluster.
     Node(NodeId),
-    /// What has happened since an event, and what happens from now on.
+    /// Stream the node's events, optionally starting with past ones.
     Events {
-        /// The number of the last event that the operator has seen: what is remembered after it comes first. `None`: only
-        /// what happens from now on.
+        /// The number of the last event that the operator has seen. Retained events after it are sent first.
+        /// `None` requests only new events.
         since: Option<u64>,
     },
-    /// Link the node to those at these addresses.
+    /// Make the node connect to the nodes at these addresses.
     Join(Vec<Address>),
-    /// Leave the cluster in order, and end.
+    /// Make the node leave the cluster gracefully and exit.
     Leave,
-    /// Remove another control node, such as one that will not come back.
+    /// Remove another control node from the cluster, for example one that has failed permanently.
     Remove(NodeId),
-    /// Forget a worker that will not come back.
+    /// Forget a disconnected worker that will not return.
     Forget(NodeId),
-    /// Tell all nodes of the cluster something.
+    /// Broadcast a named message to all nodes of the cluster.
     Publish {
-        /// What it is called.
+        /// The name of the message.
         name: String,
-        /// What it is.
+        /// The body of the message.
         payload: Bytes,
     },
-    /// From here on this connection carries the frames of a gateway: calls to any worker, or a transfer. See
+    /// Switch this connection to gateway frames, which carry calls to any worker, or one transfer. See
     /// [`Calls`](crate::Calls).
     Calls,
-    /// Every job.
+    /// List all jobs.
     Jobs,
-    /// One job.
+    /// Get the details of a job.
     Job(JobName),
-    /// Make a job, or change the one of that name to this. The node sets its versions.
+    /// Create a job, or update the job of the same name. The node assigns the spec's version numbers.
     ApplyJob(Box<JobSpec>),
-    /// Stop a job's tasks, and forget it.
+    /// Stop a job's tasks and remove the job.
     RemoveJob(JobName),
-    /// Label a worker for good, or take that back.
+    /// Set a worker's labels permanently, or remove that override.
     SetLabels {
-        /// Which worker; it need not be there.
+        /// The worker, which need not be connected.
         node: NodeId,
-        /// What with. `None`: from its next start on, with what its own configuration says.
+        /// The new labels. With `None`, the worker uses its configured labels from its next start.
         labels: Option<Labels>,
     },
 }
 
 impl Request {
-    /// What it changes, in a word for those who count; `None` of a question that only shows something.
+    /// Returns the action's name for metrics and the audit log, or `None` if the request is read-only.
     pub(crate) fn changes(&self) -> Option<&'static str> {
         match self {
             Self::Join(_) => Some("join"),
@@ -91,46 +92,49 @@ impl Request {
     }
 }
 
-/// What a node answers. The order of the variants is the wire form: add at the end, take none away.
+/// A node's reply to a [`Request`]. The variant order is the wire format: only append variants, and never
+/// remove one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Reply {
-    /// It was done.
+    /// The request succeeded, and has no result.
     Done,
-    /// It was not done, or not wholly.
+    /// The request failed, entirely or in part.
     Failed(Failure),
-    /// To [`Request::Status`].
+    /// The reply to [`Request::Status`].
     Status(Box<Status>),
-    /// To [`Request::Nodes`]: one page of the list.
+    /// One page of the reply to [`Request::Nodes`].
     Nodes {
-        /// Some of the workers, in the order of their names.
+        /// The workers on this page, sorted by name.
         nodes: Vec<Node>,
-        /// The control nodes that did not answer, on the last page: what they host is missing.
+        /// The control nodes that did not respond, so that their workers are absent from the list. Set only
+        /// on the last page.
         silent: Vec<NodeId>,
         /// Whether another page follows.
         more: bool,
     },
-    /// To [`Request::Node`].
+    /// The reply to [`Request::Node`].
     Node(Box<NodeDetails>),
-    /// To [`Request::Events`]: one event.
+    /// One event of the stream that [`Request::Events`] starts.
     Event(ToldEvent),
-    /// To [`Request::Events`]: everything that is remembered has been sent; what follows is new. Comes once.
+    /// Marks the end of the past events in the reply to [`Request::Events`]. Sent once, and followed by live
+    /// events.
     CaughtUp,
-    /// To [`Request::Join`]: who answered, in the order of the addresses.
+    /// The reply to [`Request::Join`]: one outcome per address, in request order.
     Joined(Vec<Joined>),
-    /// To [`Request::Leave`]: the node is about to leave. The connection ends when it has.
+    /// The reply to [`Request::Leave`]: the node is about to leave, and closes the connection when it has.
     Leaving,
-    /// To [`Request::Calls`]: what follows are frames. By which node they go.
+    /// The reply to [`Request::Calls`], with the identity of the gateway node. Gateway frames follow.
     Calls(Boot),
-    /// To [`Request::Jobs`]: one page of the list.
+    /// One page of the reply to [`Request::Jobs`].
     Jobs {
-        /// Some of the jobs, in the order of their names.
+        /// The jobs on this page, sorted by name.
         jobs: Vec<JobLine>,
         /// Whether another page follows.
         more: bool,
     },
-    /// To [`Request::Job`].
+    /// The reply to [`Request::Job`].
     Job(Box<JobDetails>),
-    /// To [`Request::ApplyJob`]: what it is now.
+    /// The reply to [`Request::ApplyJob`]: the spec as it was stored.
     Applied(Box<JobSpec>),
 }
 
@@ -140,43 +144,46 @@ impl Reply {
     }
 }
 
-/// What an operator asks since version 2 of the protocol, beside each [`Request`]. The order of the variants is the wire form:
-/// add at the end, and nothing to those that are there. A node that does not know a question refuses it as
-/// [`FailureKind::NotUnderstood`] and ends the connection: ask anew, in an older way.
+/// A request that version 2 of the protocol adds to [`Request`].
+///
+/// The variant order is the wire format: only append variants, and never change an existing one. The variant
+/// names appear in the audit log. A node rejects a request that it does not know with
+/// [`FailureKind::NotUnderstood`] and closes the connection, so a fallback needs a new one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum LaterRequest {
-    /// As [`Request::Calls`], from an operator that knows the frames up to this version of the nodes' wire.
+    /// Like [`Request::Calls`], but negotiates the wire version of the frames.
     Calls {
-        /// The version.
+        /// The highest wire version that the operator supports.
         wire: u16,
     },
-    /// What the node wants its people to know now.
+    /// Get the node's current notices.
     Notices,
-    /// What has happened, a page of it. It may come through another control node, as a call of the class `phalanx.operator`.
+    /// Get one page of events. Another control node may forward this request as a call of the class
+    /// `phalanx.operator`.
     Events(EventsAsked),
-    /// The workers that are missing.
+    /// List the missing workers.
     Missing {
-        /// Only this one.
+        /// If set, only this worker is listed.
         worker: Option<NodeId>,
-        /// Those after this one, in the order of their names.
+        /// The pagination cursor: only workers whose names sort after this one are listed.
         after: Option<NodeId>,
     },
-    /// Something about topics.
+    /// A request about topics.
     Topics(TopicsAsked),
-    /// Something about MQTT clients.
+    /// A request about MQTT clients or their access rules.
     Mqtt(MqttAsked),
-    /// Something about passports.
+    /// A request about certificates.
     Passports(PassportsAsked),
-    /// What operators have done.
+    /// Read one page of the audit log.
     Audit(AuditAsked),
-    /// Something about tokens for HTTP.
+    /// Create a token for the HTTP API.
     Tokens(TokensAsked),
     /// A request about one job.
     Job(JobName, JobRequest),
 }
 
 impl LaterRequest {
-    /// What it changes, in a word, and on what; `None` of a question that only shows something.
+    /// Returns the action and object for the audit log, or `None` if the request is read-only.
     pub(crate) fn changes(&self) -> Option<(&'static str, String)> {
         let (action, object) = match self {
             Self::Calls { .. }
@@ -217,58 +224,61 @@ impl LaterRequest {
     }
 }
 
-/// What a node answers to a [`LaterRequest`], unless by [`Reply::Failed`]. The order of the variants is the wire form.
+/// A node's successful reply to a [`RequestV2`]. Failures are sent as [`Reply::Failed`]. The variant order is
+/// the wire format.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum LaterReply {
-    /// To [`LaterRequest::Calls`]: what follows are frames.
+    /// The reply to [`RequestV2::Calls`]. Gateway frames follow.
     Calls {
-        /// By which node they go.
+        /// The identity of the gateway node.
         node: Boot,
-        /// Up to which version of the nodes' wire both ends know them.
+        /// The highest wire version that both ends support.
         wire: u16,
     },
-    /// To [`LaterRequest::Notices`].
+    /// The reply to [`RequestV2::Notices`].
     Notices(Vec<NodeNotice>),
-    /// To [`LaterRequest::Events`].
+    /// The reply to [`RequestV2::Events`].
     Events(EventPage),
-    /// To [`LaterRequest::Missing`].
+    /// One page of the reply to [`RequestV2::Missing`].
     Missing {
-        /// Some of them, in the order of their names.
+        /// The missing workers on this page, sorted by name.
         workers: Vec<MissingNode>,
-        /// Whether there are more after the last one.
+        /// Whether another page follows.
         more: bool,
     },
-    /// To [`LaterRequest::Topics`].
+    /// The reply to [`RequestV2::Topics`].
     Topics(TopicsTold),
-    /// To [`LaterRequest::Mqtt`].
+    /// The reply to [`RequestV2::Mqtt`].
     Mqtt(MqttTold),
-    /// To [`LaterRequest::Passports`].
+    /// The reply to [`RequestV2::Passports`].
     Passports(PassportsTold),
-    /// To [`LaterRequest::Audit`].
+    /// The reply to [`RequestV2::Audit`].
     Audit(AuditTold),
-    /// To [`LaterRequest::Tokens`].
+    /// The reply to [`RequestV2::Tokens`].
     Tokens(TokensTold),
-    /// To [`JobRequest::UpdateState`].
+    /// The reply to [`JobRequest::UpdateState`].
     UpdateState(Option<UpdateState>),
-    /// To [`JobRequest::Retry`] and [`JobRequest::Restart`]: the job's new spec.
+    /// The reply to [`JobRequest::Retry`] and [`JobRequest::Restart`]: the job's new spec.
     JobChanged(Box<JobSpec>),
 }
 
-/// What came of one address of [`Request::Join`].
+/// The outcome of [`Request::Join`] for one address.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Joined {
-    /// The address.
+    /// The address that the node dialed.
     pub address: Address,
-    /// Who answered there, or why there is no link.
+    /// The name of the node that was reached, or the connection error.
     pub outcome: Result<NodeId, String>,
 }
-/// A question of the second version as this one writes it, if it is one that fits: for the fuzz target.
+/// Decodes a version 2 request and encodes it again, for the fuzz target. Returns `None` if the bytes are not
+/// a valid request.
 #[must_use]
 pub fn rewritten_request(bytes: &[u8]) -> Option<Vec<u8>> {
     Some(LaterRequest::decode(bytes).ok()?.encode().ok()?.to_vec())
 }
 
-/// The same for an answer.
+/// Decodes a version 2 reply and encodes it again, for the fuzz target. Returns `None` if the bytes are not a
+/// valid reply.
 #[must_use]
 pub fn rewritten_reply(bytes: &[u8]) -> Option<Vec<u8>> {
     Some(LaterReply::decode(bytes).ok()?.encode().ok()?.to_vec())

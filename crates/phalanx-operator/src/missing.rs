@@ -1,48 +1,49 @@
-//! The workers that went without a word, as lists and details show them.
+//! The protocol types for missing workers.
 
 use phalanx::{Fence, Generation, Instance, Labels, MissingWorker, NodeId};
 use serde::{Deserialize, Serialize};
 
 use crate::tell::class;
 
-/// A worker that was connected, went without having said that it would stop, and is not back.
+/// A worker that disconnected without leaving gracefully and has not returned.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct MissingNode {
-    /// Its name.
+    /// The worker's name.
     pub node: NodeId,
-    /// Since when, in milliseconds since the Unix epoch, by the clock of the control node that noticed.
+    /// The time when the worker went missing, in milliseconds since the Unix epoch by the clock of the
+    /// control node that noticed.
     pub since_unix_ms: u64,
-    /// Its last boot that is known.
+    /// The generation of the worker's last known boot.
     pub generation: Generation,
-    /// The control node that hosted it last.
+    /// The control node that last hosted the worker.
     pub owner: NodeId,
-    /// Under which fence.
+    /// The fence under which the worker was last hosted.
     pub fence: Fence,
-    /// How many tasks ran there, where that is known.
+    /// The number of tasks that the worker was running, if known.
     pub tasks: Option<u32>,
-    /// What it was labelled with, as far as that is known.
+    /// The worker's last known labels.
     pub labels: Labels,
-    /// The job classes that it ran, as `name/version`, as far as they are known.
+    /// The worker's last known job classes, as `name/version`.
     pub classes: Vec<String>,
-    /// Some of the tasks that ran there, as far as they are known.
+    /// The tasks that the worker is known to have been running. The list may be incomplete.
     pub running: Vec<MissingTask>,
 }
 
-/// A task that ran on a worker that is missing.
+/// A task that was running on a worker when the worker went missing.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct MissingTask {
-    /// Its id, where it is known.
+    /// The task's ID, if known.
     pub task: Option<String>,
-    /// Its job class, as `name/version`.
+    /// The task's job class, as `name/version`.
     pub class: String,
-    /// Which attempt of which instance of a job it is, if it is one.
+    /// The job, instance and attempt that the task belongs to, if any.
     pub instance: Option<Instance>,
 }
 
 impl MissingNode {
-    /// One of which only this is known.
+    /// Creates a record that has only the worker's name, the time it went missing, and its last owner.
     #[must_use]
     pub fn new(node: NodeId, since_unix_ms: u64, owner: NodeId) -> Self {
         Self {
@@ -60,7 +61,7 @@ impl MissingNode {
 }
 
 impl MissingTask {
-    /// A task of a class.
+    /// Creates a record from a task's ID, job class and job instance.
     #[must_use]
     pub fn new(task: Option<String>, class: String, instance: Option<Instance>) -> Self {
         Self { task, class, instance }

@@ -1,4 +1,4 @@
-//! What operators ask about MQTT clients and their rules, and what a node answers: a part of the second version of the protocol.
+//! The version 2 protocol messages for MQTT clients and their access rules.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -7,81 +7,83 @@ use phalanx_mqtt::{Action, ClientInfo, Rule, Version, Who};
 use phalanx_topics::TopicError;
 use serde::{Deserialize, Serialize};
 
-/// A question about MQTT clients. The order of the variants is the wire form: add at the end, and nothing to those that are there.
+/// A request about MQTT clients. The variant order is the wire format: only append variants, and never change
+/// an existing one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum MqttAsked {
-    /// The clients of this node.
+    /// List this node's MQTT clients.
     Clients {
-        /// Only this one.
+        /// If set, only the client with this ID is listed.
         only: Option<String>,
-        /// Only those after this one, in the order of their ids.
+        /// The pagination cursor: only clients whose IDs sort after this one are listed.
         after: Option<String>,
     },
-    /// Close the connection of a client. One that is away loses what is kept for it.
+    /// Disconnect a client. If it is already disconnected, discard its persistent session.
     Kick(String),
-    /// The password of a client.
+    /// Get the password for a client ID.
     Password(String),
-    /// The rules.
+    /// List the topic access rules.
     Rules {
-        /// Only those after this one, in the order of rules.
+        /// The pagination cursor: only rules that sort after this one are listed.
         after: Option<ToldRule>,
     },
-    /// Add a rule.
+    /// Add a topic access rule.
     Allow(ToldRule),
-    /// Take a rule back.
+    /// Remove a topic access rule.
     Revoke(ToldRule),
-    /// The password of a user.
+    /// Get the password for a user name.
     UserPassword(String),
 }
 
-/// An answer about MQTT clients. The order of the variants is the wire form.
+/// A reply to an [`MqttRequest`]. The variant order is the wire format.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum MqttTold {
-    /// It was done.
+    /// The reply to [`MqttRequest::Allow`]: the rule was added.
     Done,
-    /// To [`MqttAsked::Kick`] and [`MqttAsked::Revoke`]: whether there was such a one.
+    /// The reply to [`MqttRequest::Kick`] and [`MqttRequest::Revoke`]: whether the client or rule existed.
     Removed(bool),
-    /// To [`MqttAsked::Clients`]: some of them, in the order of their ids. None: that was all.
+    /// One page of the reply to [`MqttRequest::Clients`], sorted by ID. An empty page marks the end.
     Clients(Vec<MqttClient>),
-    /// To [`MqttAsked::Password`] and [`MqttAsked::UserPassword`].
+    /// The reply to [`MqttRequest::Password`] and [`MqttRequest::UserPassword`].
     Password(MqttPassword),
-    /// To [`MqttAsked::Rules`].
+    /// One page of the reply to [`MqttRequest::Rules`].
     Rules {
-        /// Some of them, in their order.
+        /// The rules on this page, sorted.
         rules: Vec<ToldRule>,
-        /// Whether there are more after the last one.
+        /// Whether another page follows.
         more: bool,
     },
 }
 
 impl MqttAsked {
-    /// Whether it may come through another control node: clients are asked for, and sent away, where they are.
+    /// Returns whether another control node may forward this request. Listing and kicking must run on the
+    /// node that has the client.
     pub(crate) fn may_be_passed_on(&self) -> bool {
         matches!(self, Self::Clients { .. } | Self::Kick(_))
     }
 }
 
-/// An MQTT client of a control node, connected or away.
+/// An MQTT client of a control node. It is either connected, or has a persistent session.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct MqttClient {
-    /// Its id.
+    /// The MQTT client ID.
     pub id: String,
-    /// Its user name.
+    /// The user name that the client connected with, if any.
     pub user: Option<String>,
-    /// `None` while it is away.
+    /// The client's current connection, or `None` while it is disconnected.
     pub connection: Option<MqttConnection>,
-    /// For how many seconds it is kept without a connection.
+    /// How long the session is kept after the client disconnects, in seconds.
     pub session_expiry_seconds: u32,
-    /// How many subscriptions it has.
+    /// The number of the client's subscriptions.
     pub subscriptions: u64,
-    /// How many messages wait for it.
+    /// The number of messages that are queued for the client.
     pub queued: u64,
-    /// How many bytes they take.
+    /// The total size of the queued messages, in bytes.
     pub queued_bytes: u64,
-    /// How many messages it has been sent, and not acknowledged.
+    /// The number of messages that were sent to the client and not yet acknowledged.
     pub in_flight: u64,
-    /// How many messages it has lost because its queue was full.
+    /// The number of messages that were dropped because the client's queue was full.
     pub lost: u64,
 }
 
@@ -89,16 +91,16 @@ pub struct MqttClient {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct MqttConnection {
-    /// Where it comes from.
+    /// The client's remote address.
     pub address: SocketAddr,
-    /// Which MQTT it speaks: `3.1.1` or `5`.
+    /// The MQTT protocol version: `3.1.1` or `5`.
     pub version: String,
-    /// Since when, in milliseconds since the Unix epoch, by the clock of its control node.
+    /// The time when the client connected, in milliseconds since the Unix epoch by its control node's clock.
     pub since_unix_ms: u64,
 }
 
 impl MqttClient {
-    /// One that is away, and has nothing.
+    /// Creates a disconnected client with no subscriptions or messages.
     #[must_use]
     pub fn new(id: String) -> Self {
         Self {
@@ -116,7 +118,7 @@ impl MqttClient {
 }
 
 impl MqttConnection {
-    /// A connection.
+    /// Creates a connection record from its remote address, MQTT version and start time.
     #[must_use]
     pub fn new(address: SocketAddr, version: String, since_unix_ms: u64) -> Self {
         Self { address, version, since_unix_ms }
@@ -146,7 +148,7 @@ impl From<ClientInfo> for MqttClient {
     }
 }
 
-/// The password of an MQTT client. It is never logged.
+/// An MQTT password. Its `Debug` output omits the value, so that it is never logged.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct MqttPassword(pub(crate) String);
 
@@ -156,7 +158,7 @@ impl fmt::Debug for MqttPassword {
     }
 }
 
-/// A rule on its way.
+/// The wire format of a topic access rule.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct ToldRule {
     who: ToldWho,
@@ -165,7 +167,7 @@ pub(crate) struct ToldRule {
     filter: String,
 }
 
-/// Whom it is for. The order of the variants is the wire form.
+/// The clients that a [`WireRule`] applies to. The variant order is the wire format.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 enum ToldWho {
     Anyone,
@@ -189,7 +191,7 @@ impl fmt::Display for ToldRule {
 }
 
 impl ToldRule {
-    /// `None`: it is for a kind of clients that this version cannot name.
+    /// Converts a rule to its wire format. Returns `None` if the format cannot express the rule's subject.
     pub(crate) fn of(rule: &Rule) -> Option<Self> {
         let who = match rule.who() {
             Who::Anyone => ToldWho::Anyone,
@@ -232,7 +234,7 @@ mod tests {
         told
     }
 
-    /// What is added comes behind these, and these never change.
+    /// These encodings must never change. New variants are appended.
     #[test]
     fn the_bytes_of_questions_and_answers_are_pinned() {
         let [any_worker, worker, all, one, user] = [

@@ -1,66 +1,66 @@
-//! The nodes of a cluster, as lists and details show them.
+//! The protocol types for node lists and node details.
 
 use phalanx::{Fence, Generation, Labels, NodeId, NodeStatus, Usage};
 use serde::{Deserialize, Serialize};
 
 use crate::Member;
 
-/// The workers of a cluster.
+/// The worker list of a cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Nodes {
-    /// Those that a control node hosts, in the order of their names.
+    /// The workers that a control node hosts, sorted by name.
     pub nodes: Vec<Node>,
-    /// The control nodes that did not answer: what they host is missing.
+    /// The control nodes that did not respond. The workers that they host are absent from the list.
     pub silent: Vec<NodeId>,
 }
 
-/// One worker of the cluster, as the control node that hosts it knows it. A control node works too.
+/// A worker, as reported by the control node that hosts it. Every control node also has a built-in worker.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Node {
-    /// Its name.
+    /// The worker's name.
     pub node: NodeId,
-    /// Its boot.
+    /// The generation of the worker's current boot.
     pub generation: Generation,
-    /// The control node that hosts its proxy.
+    /// The control node that hosts the worker.
     pub owner: NodeId,
-    /// Under which fence.
+    /// The fence under which the worker is hosted.
     pub fence: Fence,
-    /// How it is.
+    /// The worker's status.
     pub status: NodeStatus,
-    /// How many tasks it runs, as it said last.
+    /// The number of running tasks that the worker last reported.
     pub tasks: u32,
-    /// What it is labelled with.
+    /// The worker's labels.
     pub labels: Labels,
-    /// The job classes that it runs, as `name/version`.
+    /// The job classes that the worker runs, as `name/version`.
     pub classes: Vec<String>,
-    /// How full it is, as it said last.
+    /// The resource usage that the worker last reported.
     pub usage: Usage,
 }
 
-/// Everything that is known of one node.
+/// The details of one worker or control node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeDetails {
-    /// Its name.
+    /// The node's name.
     pub node: NodeId,
-    /// How it works; `None` where no control node hosts it.
+    /// The node's worker record, or `None` if no control node hosts it.
     pub worker: Option<Node>,
-    /// How it controls, if it is a control node.
+    /// The node's membership record, if it is a control node.
     pub member: Option<Member>,
-    /// How it was last, where this control node has lately lost it.
+    /// The node's last status, if the queried control node knows it as a worker that is no longer hosted.
     pub lost: Option<NodeStatus>,
-    /// The tasks that it runs, the first 256 of them.
+    /// The node's running tasks, limited to the first 256.
     pub tasks: Vec<Task>,
-    /// Why it could not be asked for its tasks, if it could not.
+    /// The error from querying the node for its tasks, if that failed.
     pub error: Option<String>,
-    /// The version of the library that it was built with, where it answered.
+    /// The node's Phalanx version, if it responded.
     pub version: Option<String>,
 }
 
-/// One task that runs.
+/// A running task in a node's details.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Task {
-    /// Its id.
+    /// The task's ID.
     pub task: String,
-    /// Its job class, as `name/version`.
+    /// The task's job class, as `name/version`.
     pub class: String,
 }

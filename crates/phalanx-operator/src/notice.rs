@@ -1,17 +1,17 @@
-//! What a node wants its people to know, in a form that outlives versions.
+//! A node's notices for operators, in a form that is stable across versions.
 
 use phalanx::Notice;
 use serde::{Deserialize, Serialize};
 
-/// Something about a node that its people should know now.
+/// A current condition of a node that operators should know about.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct NodeNotice {
-    /// What it is about, in a word for programs, such as `store-behind`. Later versions have further words.
+    /// The machine-readable name of the condition, such as `store-behind`. Future versions may add names.
     pub kind: String,
-    /// Since when it is so, in milliseconds since the Unix epoch by the node's clock.
+    /// The time when the condition began, in milliseconds since the Unix epoch by the node's clock.
     pub since_unix_ms: u64,
-    /// What is so, and what to do, for people.
+    /// A human-readable description of the condition and its remedy.
     pub text: String,
 }
 
@@ -26,7 +26,7 @@ impl From<&Notice> for NodeNotice {
             Notice::SecretChanges { since_unix_ms, .. } => ("secret-changes", *since_unix_ms),
             Notice::SecretsUnread { since_unix_ms, .. } => ("secrets-unread", *since_unix_ms),
             Notice::Provisioning { since_unix_ms, .. } => ("provisioning", *since_unix_ms),
-            // The library and this protocol have one version.
+            // `Notice` is non-exhaustive, but the library is always at the same version as this crate.
             _ => ("other", 0),
         };
         Self { kind: kind.to_owned(), since_unix_ms, text: notice.to_string() }

@@ -1,4 +1,4 @@
-//! The node that operators ask: a control node or a worker.
+//! A common handle for the control node or worker that serves operators.
 
 use std::sync::Arc;
 
@@ -9,16 +9,17 @@ use tokio::sync::watch;
 
 use crate::NodeNotice;
 
-/// A node that operators may ask. Cheap to clone; the node runs as long as one of the clones is there.
+/// The control node or worker that serves operators' requests. Cheap to clone. The node keeps running while
+/// any clone exists.
 #[derive(Clone)]
 pub enum Operated {
-    /// A control node, which answers everything.
+    /// A control node, which handles all requests.
     Control(Control),
-    /// A worker, which knows itself.
+    /// A worker, which handles only requests about itself.
     Worker {
-        /// The worker.
+        /// The handle of the worker.
         worker: Worker,
-        /// The name of its cluster.
+        /// The name of the worker's cluster.
         cluster: String,
     },
 }
@@ -36,13 +37,13 @@ impl From<&Control> for Operated {
 }
 
 impl Operated {
-    /// What the node wants its people to know now; mostly nothing.
+    /// Returns the node's current notices for operators. Usually there are none.
     #[must_use]
     pub fn notices(&self) -> Vec<NodeNotice> {
         self.watch_notices().borrow().iter().map(NodeNotice::from).collect()
     }
 
-    /// What servers of metrics such as Prometheus want to know of the node.
+    /// Returns the node's metrics, for a monitoring system such as Prometheus.
     #[must_use]
     pub fn metrics(&self) -> NodeMetrics {
         match self {
@@ -51,7 +52,7 @@ impl Operated {
         }
     }
 
-    /// How many operators are connected, and what they have changed.
+    /// Returns the counters of connected operators and of their changes.
     pub(crate) fn operator_counts(&self) -> Arc<OperatorCounts> {
         match self {
             Self::Control(control) => control.operator_counts(),
@@ -73,7 +74,7 @@ impl Operated {
         }
     }
 
-    /// The operators who come over the network.
+    /// Returns the listener for operators who connect over the network. Only control nodes have one.
     pub(crate) fn operators(&self) -> Option<OperatorListener> {
         match self {
             Self::Control(control) => Some(control.operators()),
@@ -81,7 +82,7 @@ impl Operated {
         }
     }
 
-    /// Up to which version of the nodes' wire it speaks.
+    /// Returns the highest wire version that the node supports.
     pub(crate) fn wire_max(&self) -> u16 {
         match self {
             Self::Control(control) => control.wire_range().max,
@@ -89,7 +90,7 @@ impl Operated {
         }
     }
 
-    /// What has happened after the event of this number, and what happens from now on. `None`: only what happens from now on.
+    /// Subscribes to the node's events. With `since`, the retained events after that number come first.
     pub(crate) fn subscribe(&self, since: Option<u64>) -> ClusterEvents {
         match (self, since) {
             (Self::Control(control), Some(number)) => control.subscribe_since(number),

@@ -1,4 +1,4 @@
-//! Lists in pages: what one message holds of a list.
+//! Pagination of lists that may not fit in one message.
 
 use std::iter::Peekable;
 
@@ -7,14 +7,14 @@ use serde::Serialize;
 
 use crate::limits::PAGE_BYTES_MAX;
 
-/// Some of the items of a list, in their order.
+/// One page of a list.
 pub(crate) struct Page<T> {
     pub(crate) items: Vec<T>,
-    /// Whether there are more after them.
+    /// Whether more items follow this page.
     pub(crate) more: bool,
 }
 
-/// Takes from a list what fits on its next page.
+/// Takes items from `list` until the page reaches `PAGE_BYTES_MAX` or the list ends.
 pub(crate) fn next_page<T: Serialize>(list: &mut Peekable<impl Iterator<Item = T>>) -> Page<T> {
     let (mut items, mut bytes) = (Vec::new(), 0);
     while bytes < PAGE_BYTES_MAX
@@ -26,7 +26,7 @@ pub(crate) fn next_page<T: Serialize>(list: &mut Peekable<impl Iterator<Item = T
     Page { items, more: list.peek().is_some() }
 }
 
-/// How many bytes a value takes in a message. They are counted, not written.
+/// Returns the encoded size of a value in bytes, without allocating a buffer.
 pub(crate) fn encoded_bytes(value: &impl Serialize) -> usize {
     postcard::serialize_with_flavor(value, Size::default()).unwrap_or_default()
 }

@@ -1,89 +1,89 @@
-//! What operators ask about passports, and what a node answers: a part of the second version of the protocol.
+//! The version 2 protocol messages for invitations and certificates.
 
 use phalanx::{Address, NodeId, PassportStatus, Rights};
 use serde::{Deserialize, Serialize};
 
-/// The order of the variants is the wire form: add at the end.
+/// A request about certificates. The variant order is the wire format: only append variants.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum PassportsAsked {
-    /// Sign an invitation.
+    /// Sign an invitation for an operator.
     Invite {
-        /// For an operator of this name.
+        /// The name of the invited operator.
         name: NodeId,
-        /// What they may do.
+        /// The permissions that the operator's certificate will grant.
         rights: Rights,
-        /// The public half of the key that goes with the invitation.
+        /// The invitation's public key.
         key: [u8; 32],
-        /// For how long it is good, in milliseconds.
+        /// How long the invitation is valid, in milliseconds.
         life_ms: u64,
     },
-    /// Give the holder of an invitation, who asks this, a passport for this key.
+    /// Exchange the invitation that the caller authenticated with for a certificate.
     Enrol {
-        /// The public half.
+        /// The public key to certify.
         key: [u8; 32],
     },
-    /// Whose passports there are.
+    /// List the certificates and the revoked names.
     List {
-        /// Those after this one, in the order of their names.
+        /// The pagination cursor: only names that sort after this one are listed.
         after: Option<NodeId>,
     },
-    /// Take back everything that was issued to a name.
+    /// Revoke everything that was issued to a name.
     Revoke(NodeId),
-    /// Sign an invitation for a worker. Nodes of version 0.1.7 and before do not know it.
+    /// Sign an invitation for a worker. Nodes older than 0.1.8 do not support this.
     InviteWorker {
-        /// Its name.
+        /// The name of the invited worker.
         name: NodeId,
-        /// The public half of the key that goes with the invitation.
+        /// The invitation's public key.
         key: [u8; 32],
-        /// For how long it is good, in milliseconds.
+        /// How long the invitation is valid, in milliseconds.
         life_ms: u64,
     },
 }
 
-/// The order of the variants is the wire form: add at the end.
+/// A reply to a [`CertificateRequest`]. The variant order is the wire format: only append variants.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum PassportsTold {
-    /// To [`PassportsAsked::Revoke`].
+    /// The reply to [`CertificateRequest::Revoke`].
     Done,
-    /// To [`PassportsAsked::Invite`].
+    /// The reply to [`CertificateRequest::Invite`] and [`CertificateRequest::InviteWorker`].
     Invited(Invited),
-    /// To [`PassportsAsked::Enrol`]: the passport as it was signed.
+    /// The reply to [`CertificateRequest::Enrol`]: the bytes of the signed certificate.
     Enrolled(Vec<u8>),
-    /// To [`PassportsAsked::List`].
+    /// One page of the reply to [`CertificateRequest::List`].
     List {
-        /// Some of them.
+        /// The certificates on this page, sorted by name.
         passports: Vec<OperatorPassport>,
-        /// Whether there are more after the last one.
+        /// Whether another page follows.
         more: bool,
     },
 }
 
-/// What an invitation is made of, beside its key.
+/// The contents of an invitation, except for its private key, which stays with the client.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Invited {
-    /// The invitation as it was signed.
+    /// The bytes of the signed invitation.
     pub(crate) signed: Vec<u8>,
-    /// For which cluster.
+    /// The name of the cluster.
     pub(crate) cluster: String,
-    /// By which key its control nodes are known.
+    /// The public key that authenticates the cluster's control nodes.
     pub(crate) control_public: [u8; 32],
-    /// Where they are.
+    /// The addresses of the control nodes.
     pub(crate) addresses: Vec<Address>,
 }
 
-/// The passport of an operator or a worker, as others see it.
+/// The public details of an operator's or worker's certificate, as shown in a list.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct OperatorPassport {
-    /// Whose.
+    /// The name of the certificate's holder.
     pub name: NodeId,
-    /// What an operator may do; `None` of a worker, and of a name that was revoked without ever having had a passport.
+    /// The operator's permissions. `None` for a worker, and for a revoked name that never had a certificate.
     pub rights: Option<Rights>,
-    /// When it was issued, in milliseconds since the Unix epoch.
+    /// The time when the certificate was issued, in milliseconds since the Unix epoch.
     pub issued_unix_ms: u64,
-    /// Until when it is good.
+    /// The time when the certificate expires, in milliseconds since the Unix epoch.
     pub until_unix_ms: u64,
-    /// Whether it was revoked.
+    /// Whether the certificate has been revoked.
     pub is_revoked: bool,
 }
 

@@ -1,4 +1,4 @@
-//! Questions of operators who are connected to another control node: what only shows something is answered to them too.
+//! Serves the requests that another control node forwards on behalf of its operators.
 
 use bytes::Bytes;
 use phalanx::{OperatorListener, OperatorQuestion};
@@ -9,10 +9,10 @@ use crate::audit::AuditLog;
 use crate::server::answer_anybody;
 use crate::{FailureKind, Operated, Reply};
 
-/// How many are answered at one time: most of them wait for something to happen.
+/// The maximum number of forwarded requests in flight. Most of them are long polls for events.
 const ANSWERED_MAX: usize = 256;
 
-/// Answers until the node stops.
+/// Serves forwarded requests until the node stops.
 pub(crate) async fn serve(node: Operated, audit: AuditLog, operators: OperatorListener) {
     let mut answers = JoinSet::new();
     loop {
@@ -43,6 +43,6 @@ async fn encoded(node: &Operated, audit: &AuditLog, message: &[u8]) -> Option<By
     if let Some(answer) = answer_anybody(node, audit, message, Asker::Elsewhere).await {
         return answer.ok();
     }
-    let words = format!("{} does not know this question", node.boot());
+    let words = format!("{} does not support this request", node.boot());
     Reply::failed(FailureKind::NotUnderstood, words).encode().ok()
 }

@@ -1,4 +1,4 @@
-//! Whether a node serves, and if not, why: in words for people, from one place for all who tell them.
+//! A node's readiness and its explanation, shared by everything that reports them.
 
 use std::fmt::Write;
 use std::sync::Arc;
@@ -12,27 +12,29 @@ use tokio::time::sleep;
 use crate::Operated;
 use crate::discovery::complaints;
 
-/// Whether a node serves.
+/// Whether a node is ready to serve, with an explanation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Readiness {
-    /// Whether it does.
+    /// Whether the node is ready to serve.
     pub ready: bool,
-    /// What it does, or why it does not serve and what to do.
+    /// A human-readable description of the node's state. If it is not ready, this has the reason and the
+    /// remedy.
     pub explanation: String,
-    /// Whether it has given up waiting for the control nodes that it was told to expect.
+    /// Whether the node has given up waiting for the expected number of control nodes.
     pub gave_up: bool,
 }
 
 impl Operated {
-    /// Whether the node serves now: a control node when its cluster has formed and it knows what the others know of jobs and labels, a
-    /// worker when a control node hosts it.
+    /// Returns the node's current readiness. A control node is ready once its cluster has formed and it has
+    /// synchronized jobs and labels with its peers. A worker is ready while a control node hosts it.
     #[must_use]
     pub fn readiness(&self) -> Readiness {
         let mut readiness = match self {
             Self::Control(control) => of_control(control),
             Self::Worker { worker, .. } => of_worker(worker),
         };
-        // A node that cannot store serves: others can, and what it hosts and supervises needs it.
+        // Notices do not affect readiness. A node whose store fails must keep serving its workers and jobs,
+        // and its peers can still persist changes.
         for notice in self.notices() {
             readiness.explanation.push_str("; ");
             readiness.explanation.push_str(&notice.text);
@@ -41,10 +43,10 @@ impl Operated {
     }
 }
 
-/// How often a worker's owner is looked at: a worker that changes hands tells no event of it.
+/// The interval for polling a worker's owner, because a change of owner emits no event on the worker.
 const OWNER_PAUSE: Duration = Duration::from_secs(1);
 
-/// Follows the readiness of a node.
+/// A stream of the changes in a node's readiness.
 pub struct ReadinessWatch {
     node: Operated,
     notices: watch::Receiver<Arc<[Notice]>>,
@@ -52,7 +54,7 @@ pub struct ReadinessWatch {
     told: Option<Readiness>,
 }
 
-/// What to wait for.
+/// The signals that can change a node's readiness.
 enum Source {
     Control {
         formation: watch::Receiver<phalanx::Formation>,
@@ -64,7 +66,7 @@ enum Source {
 }
 
 impl Operated {
-    /// Follows the readiness of the node.
+    /// Returns a watcher for changes in the node's readiness.
     #[must_use]
     pub fn watch_readiness(&self) -> ReadinessWatch {
         let source = match self {
@@ -81,7 +83,8 @@ impl Operated {
 }
 
 impl ReadinessWatch {
-    /// How the node is now, and then whenever that is another way; `None` once the node has stopped. Cancellation safe.
+    /// Returns the current readiness on the first call, and then waits for each change. Returns `None` once
+    /// the node has stopped. Cancellation safe.
     pub async fn next(&mut self) -> Option<Readiness> {
         loop {
             let readiness = self.node.readiness();
@@ -99,12 +102,13 @@ impl ReadinessWatch {
 }
 
 impl Source {
-    /// Returns when the node may be another way; `None` once it has stopped.
+    /// Waits until the readiness may have changed. Returns `None` once the node has stopped.
     async fn changed(&mut self) -> Option<()> {
         match self {
             Self::Control { formation, knowledge, cluster, discovery } => tokio::select! {
                 biased;
-                // A cluster that has formed tells no more of how it forms, and a node that has stopped of nothing.
+                // The formation channel closes once the cluster has formed, so only the cluster channel
+                // signals that the node has stopped.
                 Ok(()) = formation.changed() => Some(()),
                 Ok(()) = knowledge.changed() => Some(()),
                 Ok(()) = discovery.changed() => Some(()),
@@ -125,7 +129,7 @@ fn of_control(control: &Control) -> Readiness {
     if !formation.is_formed() {
         let mut explanation = formation.to_string();
         for complaint in complaints(control) {
-            // Writing to a string does not fail.
+            // Writing to a `String` cannot fail.
             let _ = write!(explanation, "; {complaint}");
         }
         return Readiness { ready: false, explanation, gave_up };
@@ -133,15 +137,15 @@ fn of_control(control: &Control) -> Readiness {
     let view = control.cluster().borrow().clone();
     let own = view.roster.entries().iter().find(|entry| entry.node == *control.id());
     if own.is_some_and(|own| matches!(own.state, RosterState::Draining | RosterState::Gone)) {
-        let explanation = "leaving: gives its workers to other control nodes".to_owned();
+        let explanation = "leaving: handing over its workers to other control nodes".to_owned();
         return Readiness { ready: false, explanation, gave_up };
     }
     let knowledge = *control.knowledge().borrow();
     if !knowledge.is_whole {
         let mut explanation =
-            "starting: asks the other control nodes what they know of jobs and labels".to_owned();
+            "starting: synchronizing jobs and labels with the other control nodes".to_owned();
         if let Some(complaint) = knowledge.complaint() {
-            // Writing to a string does not fail.
+            // Writing to a `String` cannot fail.
             let _ = write!(explanation, "; {complaint}");
         }
         return Readiness { ready: false, explanation, gave_up };
@@ -150,10 +154,10 @@ fn of_control(control: &Control) -> Readiness {
     let known = view.members.iter().filter(|member| is_counted(member.liveness)).count();
     let mut explanation = format!("serving: {alive} of {known} control nodes are alive");
     if !view.majority {
-        explanation.push_str("; that is no majority: workers stay where they are until it is");
+        explanation.push_str("; no majority: workers do not move until it is restored");
     }
     if let Some(complaint) = knowledge.complaint() {
-        // Writing to a string does not fail.
+        // Writing to a `String` cannot fail.
         let _ = write!(explanation, "; {complaint}");
     }
     Readiness { ready: true, explanation, gave_up }
@@ -165,13 +169,13 @@ fn of_worker(worker: &Worker) -> Readiness {
     let explanation = match owner {
         Some(owner) => format!("{status}: hosted by {owner}"),
         None => format!(
-            "{status}: looking for a control node that hosts this worker; check that discovery finds one"
+            "{status}: looking for a control node to host this worker; check that discovery finds one"
         ),
     };
     Readiness { ready, explanation, gave_up: false }
 }
 
-/// Whether a member is one that a majority is counted of.
+/// Returns whether a member with this liveness counts toward the total from which a majority is computed.
 fn is_counted(liveness: Liveness) -> bool {
     liveness != Liveness::Left
 }

@@ -1,4 +1,4 @@
-//! The node's end: takes operators in and answers them, a task for each.
+//! The node's side of the protocol: accepts operators' connections, and serves each in its own task.
 
 use std::io;
 use std::panic::AssertUnwindSafe;
@@ -25,22 +25,23 @@ use crate::subscription::Subscription;
 use crate::wire::{VERSION, WireError};
 use crate::{Door, Failure, FailureKind, Operated, Reply, Request, Socket};
 
-/// How many connections of operators are served at one time: people and their scripts, each with some transfers under way.
+/// The maximum number of concurrent operator connections: enough for people and scripts with a few transfers
+/// each.
 const CONNECTIONS_MAX: usize = 128;
 
-/// How long an operator may say nothing before its place is given to another.
+/// How long an operator's connection may be idle before it is closed.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How long one that is refused may take: it holds up the others.
+/// The timeout for sending a busy reply. It is short because the send blocks the accept loop.
 const REFUSAL_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// How long no connection is taken after the system had none to give.
+/// The delay before accepting again after an accept error.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// Serves operators of one node. When an operator asks the node to leave, the server says so by
-/// [`leave_asked`](Self::leave_asked), and the program that runs the node stops it.
+/// The server for one node's operators. When an operator asks the node to leave,
+/// [`leave_asked`](Self::leave_asked) returns, and the application must then stop the node.
 ///
-/// Dropping it ends every connection, and removes the socket.
+/// Dropping the server closes every connection and removes the socket.
 pub struct Server {
     stop: DropGuard,
     leave: CancellationToken,
@@ -50,16 +51,15 @@ pub struct Server {
 }
 
 impl Server {
-    /// Serves the operators of a node: those that come over the network where it is a control node, and those that come
-    /// over a socket of this machine where one is given. The server holds the node, so that it runs at least as long.
-    /// Must be called within a tokio runtime.
-    #[must_use = "dropping the server ends it"]
+    /// Starts serving a node's operators: over the network if it is a control node, and on `socket` if one is
+    /// given. The server keeps the node running. Must be called within a tokio runtime.
+    #[must_use = "dropping the server stops it"]
     pub fn start(node: impl Into<Operated>, socket: Option<Socket>) -> Self {
         Self::start_audited(node, socket, AuditLog::default())
     }
 
-    /// As [`start`](Self::start), and writes down what operators change and call.
-    #[must_use = "dropping the server ends it"]
+    /// Like [`start`](Self::start), but also records operators' changes and calls in `audit`.
+    #[must_use = "dropping the server stops it"]
     pub fn start_audited(node: impl Into<Operated>, socket: Option<Socket>, audit: AuditLog) -> Self {
         let (stop, leave) = (CancellationToken::new(), CancellationToken::new());
         let service = Service::new(node.into(), audit, Some(leave.clone()));
@@ -75,38 +75,40 @@ impl Server {
         Self { stop: stop.drop_guard(), leave, broken, listening, service }
     }
 
-    /// A way to the node for operators whom this program has signed in itself. What they do is written down with the rest.
+    /// Returns an in-process entry point for operators that the application has authenticated itself. Their
+    /// requests go to the server's audit log.
     #[must_use]
     pub fn door(&self) -> Door {
         Door::of(self.service.clone())
     }
 
-    /// Returns when an operator has asked the node to leave. Its connection stays until the server is closed, which tells
-    /// it that the node has left. Cancellation safe.
+    /// Waits until an operator has asked the node to leave. That operator's connection stays open until the
+    /// server is closed, which signals that the node has left. Cancellation safe.
     pub async fn leave_asked(&self) {
         self.leave.cancelled().await;
     }
 
-    /// Returns when the server has panicked: from then on no operator is answered. Start the node anew.
+    /// Waits until the server has panicked. It then serves no more operators, so restart the node.
     /// Cancellation safe.
     pub async fn has_panicked(&self) {
         self.broken.cancelled().await;
     }
 
-    /// Ends every connection, and removes the socket. Returns when that is done.
+    /// Closes every connection and removes the socket. Returns when both are done.
     pub async fn close(self) {
         drop(self.stop);
-        // It was cancelled, or has panicked: the socket is gone either way.
+        // Whether the task was cancelled or panicked, it has dropped the socket.
         let _ = self.listening.await;
     }
 }
 
-/// What a connection needs.
+/// The state that all operator connections share.
 #[derive(Clone)]
 pub(crate) struct Service {
     node: Operated,
     audit: AuditLog,
-    /// Hears that the node is to leave; `None` where operators cannot ask for that.
+    /// The token to cancel when an operator asks the node to leave, or `None` if operators may not ask for
+    /// that.
     leave: Option<CancellationToken>,
 }
 
@@ -120,10 +122,10 @@ impl Service {
     }
 
     async fn listen(self, socket: Option<Socket>) {
-        // What each of them may do is looked at below.
+        // Accept certificate holders too, because `admit` checks the permissions for each request.
         let mut network = self.node.operators().map(OperatorListener::with_passports);
         let mut connections = JoinSet::new();
-        // Ends with this.
+        // Dropping the set aborts the task when this function ends.
         let mut questions = JoinSet::new();
         if let Some(operators) = network.clone() {
             questions.spawn(questions::serve(self.node.clone(), self.audit.clone(), operators));
@@ -137,7 +139,7 @@ impl Service {
                         self.take(Channel::of_node(stream), &mut connections).await;
                     }
                     Err(error) => {
-                        tracing::warn!(%error, "cannot accept an operator now");
+                        tracing::warn!(%error, "cannot accept an operator's connection");
                         sleep(ACCEPT_PAUSE).await;
                     }
                 },
@@ -146,28 +148,29 @@ impl Service {
                         tracing::info!(peer = %stream.peer(), "an operator connected over the network");
                         self.take(Channel::Network(Box::new(stream)), &mut connections).await;
                     }
-                    // The node has stopped; operators at the socket still get answers.
+                    // The node has stopped. Operators on the local socket are still served.
                     None => network = None,
                 },
             }
         }
     }
 
-    /// Serves an operator, or says that there are too many.
+    /// Spawns a task for the connection, or sends a busy reply if the connection limit is reached.
     async fn take(&self, mut channel: Channel, connections: &mut JoinSet<()>) {
         if connections.len() < CONNECTIONS_MAX {
             connections.spawn(self.clone().serve_as(Caller::of(&channel), channel));
             return;
         }
-        let words =
-            format!("{CONNECTIONS_MAX} operators are connected already: end one of them, or wait a minute");
+        let words = format!(
+            "too many operator connections (the limit is {CONNECTIONS_MAX}): close one, or wait a minute"
+        );
         if let Ok(bytes) = Reply::failed(FailureKind::Busy, words).encode() {
-            // An operator that does not even take this is gone.
+            // The connection is dropped whether or not the reply is delivered.
             let _ = timeout(REFUSAL_TIMEOUT, channel.send(bytes)).await;
         }
     }
 
-    /// Serves an operator until one of the two ends the connection.
+    /// Serves an operator until either end closes the connection.
     pub(crate) async fn serve_as(self, caller: Caller, mut channel: Channel) {
         let _connected = self.node.operator_counts().connect();
         match self.converse(&caller, &mut channel).await {
@@ -176,12 +179,12 @@ impl Service {
                 control.serve_gateway_guarded(channel.into_frames(), guard).await;
             }
             Ok(None) => {}
-            Err(reason) => tracing::debug!(%reason, "the connection of an operator has ended"),
+            Err(reason) => tracing::debug!(%reason, "operator connection ended"),
         }
     }
 
-    /// What is asked; of a question for frames of calls also the version of the nodes' wire that both ends know, where the operator
-    /// has told its own.
+    /// Decodes a request. For a version 2 `Calls` request, also returns the highest wire version that both
+    /// ends support.
     fn understand(&self, bytes: &[u8]) -> Result<(Request, Option<u16>), WireError> {
         let ours = self.node.wire_max();
         match LaterRequest::decode(bytes) {
@@ -190,9 +193,10 @@ impl Service {
         }
     }
 
-    /// Whether this may be asked by who asks it. What changes something is written down before it is done.
+    /// Authorizes a request. If it changes anything, records it in the audit log first, and returns the
+    /// pending entry.
     pub(crate) async fn admit(&self, caller: &Caller, message: &[u8]) -> Result<Option<Begun>, Failure> {
-        // What cannot be read is refused below, by what would answer it.
+        // The handler rejects a request that cannot be decoded.
         let Ok(asked) = Asked::read(message) else { return Ok(None) };
         let deed = asked.deed().map(|(action, object)| caller.deed(action, object, false));
         if let Err(failure) = caller.admit(&self.node, &asked).await {
@@ -232,12 +236,12 @@ impl Service {
                 let words = "this node ends with its program, which does not let operators end it";
                 Answer::Replies(vec![Reply::failed(FailureKind::Refused, words)])
             }
-            answer => answer,
+            response => response,
         }
     }
 
-    /// Answers one question after another, until the operator goes, says nothing, or says what is no question; or until
-    /// frames of a gateway follow, for this node.
+    /// Handles requests one at a time until the operator disconnects, is idle for too long, or sends an
+    /// invalid message. Returns the control node if the connection switches to gateway frames.
     async fn converse(&self, caller: &Caller, channel: &mut Channel) -> io::Result<Option<Box<Control>>> {
         loop {
             let received = timeout(IDLE_TIMEOUT, channel.receive()).await;
@@ -290,7 +294,7 @@ impl Service {
                 Answer::Leave => {
                     send(channel, &Reply::Leaving).await?;
                     self.leave.iter().for_each(CancellationToken::cancel);
-                    // The end of the connection says that the node has left.
+                    // Keep the connection open: closing it signals that the node has left.
                     channel.receive().await?;
                     return Ok(None);
                 }
@@ -299,19 +303,21 @@ impl Service {
     }
 }
 
-/// Says how something has ended that was written down before.
+/// Records the result of a request in its audit log entry, if it has one.
 fn end(noted: Option<Begun>, is_done: bool) {
     if let Some(noted) = noted {
         noted.end(is_done);
     }
 }
 
-/// Whether an answer of the second version is none: failures are told in the first.
+/// Returns whether an encoded reply to a version 2 request is a failure. Failures are always encoded in
+/// version 1.
 fn is_failure(answer: &[u8]) -> bool {
     answer.first() == Some(&VERSION)
 }
 
-/// The answer to what may be asked through another control node too, which has looked at who asks.
+/// Handles a version 2 request that does not depend on the caller's identity. It has already been authorized,
+/// by this node or by the one that forwarded it.
 pub(crate) async fn answer_anybody(
     node: &Operated,
     audit: &AuditLog,
@@ -329,7 +335,7 @@ pub(crate) async fn answer_anybody(
     Some(match read.map_err(io::Error::other).flatten() {
         Ok(told) => LaterReply::Audit(told).encode(),
         Err(error) => {
-            let words = format!("the audit log of {} cannot be read: {error}", node.boot().node);
+            let words = format!("cannot read the audit log of {}: {error}", node.boot().node);
             Reply::failed(FailureKind::Refused, words).encode()
         }
     })
@@ -349,7 +355,7 @@ async fn accept_remote(network: Option<&OperatorListener>) -> Option<phalanx::Op
     }
 }
 
-/// Tells events until the operator goes or says anything, or until the node has stopped.
+/// Streams events until the operator disconnects or sends a message, or the node stops.
 async fn tell(
     channel: &mut Channel,
     node: &Operated,
@@ -385,9 +391,9 @@ async fn tell(
 async fn send(channel: &mut Channel, reply: &Reply) -> io::Result<()> {
     let bytes = match reply.encode() {
         Ok(bytes) => bytes,
-        // A status of this size has names of absurd length in it.
+        // Only a status with absurdly long names exceeds the size limit.
         Err(error) => {
-            let words = format!("the answer does not fit: {error}");
+            let words = format!("the reply is too large: {error}");
             Reply::failed(FailureKind::Refused, words).encode().map_err(io::Error::other)?
         }
     };

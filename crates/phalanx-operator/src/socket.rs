@@ -1,6 +1,6 @@
-//! The socket in the file system by which operators of the same machine reach a node.
+//! The Unix socket through which local operators reach a node.
 //!
-//! Who may open the file may operate the node: the file's mode is the guard, and the kernel keeps it.
+//! The socket's file mode is the only access control: anyone who can open it can operate the node.
 
 use std::fs::{self, File};
 use std::io;
@@ -10,52 +10,52 @@ use std::path::{Path, PathBuf};
 
 use tokio::net::{UnixListener, UnixSocket, UnixStream};
 
-/// Only the owner may go through the folder, and only the owner may open the socket.
+/// Only the owner may enter the directory and open the socket.
 const FOLDER_MODE: u32 = 0o700;
 const SOCKET_MODE: u32 = 0o600;
 
-/// How many operators may wait to be taken in.
+/// The maximum number of connections that may wait to be accepted.
 const BACKLOG: u32 = 1_024;
 
-/// Where the sockets of a system's services are, unless the user has a place of his own.
+/// The runtime directory for sockets when the user has none.
 const SYSTEM_FOLDER: &str = "/run";
 
-/// Why there is no socket. Whatever was at that path is still there.
+/// An error from binding the operator socket. Any existing file at the path is left in place.
 #[derive(Debug, thiserror::Error)]
 pub enum SocketError {
-    /// Another node listens there.
-    #[error("{}: another node listens on this socket: stop it, or give this one another path", path.display())]
+    /// Another node is listening on the socket.
+    #[error("another node is listening on {}: stop it, or give this node another socket path", path.display())]
     InUse {
-        /// The path.
+        /// The path of the socket.
         path: PathBuf,
     },
-    /// Something else is there.
-    #[error("{}: a file that is no socket is in the way: remove it, or give another path", path.display())]
+    /// The path exists, but is not a socket.
+    #[error("{} exists and is not a socket: remove it, or give another path", path.display())]
     NoSocket {
-        /// The path.
+        /// The path that is occupied.
         path: PathBuf,
     },
-    /// The system refused.
-    #[error("{}: {error}: give a path that this user may write to", path.display())]
+    /// Creating the socket or its directory failed with an I/O error.
+    #[error("cannot listen on {}: {error}; give a path that this user can write to", path.display())]
     System {
-        /// The path.
+        /// The path of the socket.
         path: PathBuf,
-        /// What it said.
+        /// The underlying I/O error.
         #[source]
         error: io::Error,
     },
 }
 
-/// Where the socket of a node is by default: `phalanx/NAME.sock` in `$XDG_RUNTIME_DIR`, or in `/run`
-/// where that is not set. The name is the cluster's.
+/// Returns a node's default socket path: `phalanx/NAME.sock` in the given runtime directory
+/// (`$XDG_RUNTIME_DIR`), or in `/run` if there is none. `name` is the cluster's name.
 #[must_use]
 pub fn default_socket(runtime_folder: Option<&Path>, name: &str) -> PathBuf {
     let folder = runtime_folder.unwrap_or(Path::new(SYSTEM_FOLDER));
     folder.join("phalanx").join(format!("{name}.sock"))
 }
 
-/// A listening socket, whose file is removed with it: only its owner may open it. Operators that connect wait until a
-/// [`Server`](crate::Server) takes them in.
+/// A listening Unix socket that only its owner may open. Dropping it removes the file. Connections wait until
+/// a [`Server`](crate::Server) accepts them.
 #[derive(Debug)]
 pub struct Socket {
     listener: UnixListener,
@@ -63,22 +63,25 @@ pub struct Socket {
 }
 
 impl Socket {
-    /// Listens at a path, whose folder is made if need be. The socket that a dead node has left there is replaced, that of
-    /// one that lives is not. Must be called within a tokio runtime.
+    /// Listens at `path`, and creates its directory if needed. Replaces a stale socket left by a dead node,
+    /// but not that of a running one. Must be called within a tokio runtime.
     ///
     /// # Errors
-    /// [`SocketError`]; whatever was at that path is still there.
+    /// Returns a [`SocketError`] if the path is in use or cannot be bound. Any existing file is left in
+    /// place.
     pub async fn bind(path: impl AsRef<Path>) -> Result<Self, SocketError> {
         let path = path.as_ref();
         let system = |error| SocketError::System { path: path.to_owned(), error };
         let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
         fs::DirBuilder::new().recursive(true).mode(FOLDER_MODE).create(folder).map_err(system)?;
-        // Nodes that start at once go one by one: else one would take the new socket of another for that of a dead one.
+        // Lock the directory, so that a node cannot mistake the new socket of one that starts concurrently
+        // for a stale one.
         let turn = File::open(folder).map_err(system)?;
         turn.lock().map_err(system)?;
         make_room(path).await?;
         let unbound = UnixSocket::new_stream().map_err(system)?;
-        // On Linux the file has the mode of the socket that is bound to it, so that no other user can open it even for a moment.
+        // On Linux the file inherits the mode of the unbound socket, so no other user can open it even
+        // briefly.
         let only_owner = || fs::Permissions::from_mode(SOCKET_MODE);
         let opened = File::from(unbound.as_fd().try_clone_to_owned().map_err(system)?);
         let _ = opened.set_permissions(only_owner());
@@ -88,7 +91,7 @@ impl Socket {
         Ok(socket)
     }
 
-    /// The next operator.
+    /// Accepts the next connection.
     pub(crate) async fn accept(&self) -> io::Result<UnixStream> {
         self.listener.accept().await.map(|(stream, _)| stream)
     }
@@ -96,12 +99,12 @@ impl Socket {
 
 impl Drop for Socket {
     fn drop(&mut self) {
-        // What cannot be removed is replaced by the next node.
+        // If removal fails, the next node replaces the stale socket.
         let _ = fs::remove_file(&self.path);
     }
 }
 
-/// Removes the socket of a node that is dead.
+/// Removes a stale socket at `path`. Fails if the socket is live, or if the file is not a socket.
 async fn make_room(path: &Path) -> Result<(), SocketError> {
     let system = |error| SocketError::System { path: path.to_owned(), error };
     let there = match fs::symlink_metadata(path) {
@@ -149,7 +152,7 @@ mod tests {
         let path = folder.path().join("media.sock");
         let live = Socket::bind(&path).await.unwrap();
         assert!(matches!(Socket::bind(&path).await, Err(SocketError::InUse { .. })));
-        UnixStream::connect(&path).await.expect("the live one is still there");
+        UnixStream::connect(&path).await.expect("the live socket still accepts connections");
         drop(live);
 
         drop(std::os::unix::net::UnixListener::bind(&path).unwrap());

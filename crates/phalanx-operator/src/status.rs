@@ -1,154 +1,156 @@
-//! How a node is, in a form that outlives versions: values of the protocol, not of the library.
+//! The protocol types for a node's status. They are separate from the library's types, so that they stay
+//! stable across versions.
 
 use std::net::SocketAddr;
 
 use phalanx::{Address, Boot, NodeId, NodeStatus};
 use serde::{Deserialize, Serialize};
 
-/// How a node is, and how it sees its cluster.
+/// A node's status, including its view of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Status {
     /// The name of the cluster.
     pub cluster: String,
-    /// The node's name and boot.
+    /// The node's name and generation.
     pub node: Boot,
-    /// Where its socket is bound.
+    /// The network address that the node listens on.
     pub listen: SocketAddr,
-    /// The version of the library that it was built with.
+    /// The node's Phalanx version.
     pub version: String,
-    /// Whether it serves.
+    /// Whether the node is ready to serve.
     pub ready: bool,
-    /// Why it does not serve, and what to do; or what it does.
+    /// A human-readable description of the node's state. If it is not ready, this has the reason and the
+    /// remedy.
     pub explanation: String,
-    /// What only nodes of its role have.
+    /// The status that is specific to the node's role.
     pub part: Part,
 }
 
-/// What only nodes of one role have.
+/// The role-specific part of a node's [`Status`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Part {
-    /// A control node.
+    /// The status of a control node.
     Control(ControlStatus),
-    /// A worker.
+    /// The status of a worker.
     Worker(WorkerStatus),
 }
 
-/// What a control node knows.
+/// A control node's view of its cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ControlStatus {
-    /// The id of the cluster: all nodes of the cluster have the same one, and no other cluster has it.
+    /// The cluster's unique ID, which all its nodes share.
     pub cluster_id: String,
-    /// How far the cluster has formed.
+    /// Whether the expected number of control nodes has joined.
     pub formation: Formation,
-    /// Whether the node sees more than half of the control nodes.
+    /// Whether the node can reach more than half of the control nodes.
     pub majority: bool,
-    /// Every control node that it knows, this one among them, in the order of their names.
+    /// All control nodes that this node knows, including itself, sorted by name.
     pub members: Vec<Member>,
-    /// How many workers it hosts, its own one among them.
+    /// The number of workers that the node hosts, including its built-in worker.
     pub hosted: u32,
-    /// What each way to find control nodes has found last, in the order of the configuration.
+    /// The latest result of each discovery strategy, in configuration order.
     pub discovery: Vec<StrategyStatus>,
-    /// The sockets that it dials, the first 256 of them.
+    /// The socket addresses that the node dials, limited to the first 256.
     pub sockets: Vec<SocketStatus>,
 }
 
-/// What a worker knows.
+/// A worker's own status, and its owner.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WorkerStatus {
-    /// How it is.
+    /// The worker's current status, such as ready or standby.
     pub status: NodeStatus,
-    /// The control node that hosts its proxy, if one does.
+    /// The control node that hosts the worker, if any.
     pub owner: Option<NodeId>,
 }
 
-/// How far a cluster has formed, as one control node sees it.
+/// The progress of a cluster's formation, as one control node sees it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Formation {
-    /// It waits for others.
+    /// The node is waiting for more control nodes.
     Forming {
-        /// How many control nodes it sees, itself among them.
+        /// The number of control nodes that the node sees, including itself.
         seen: u32,
-        /// How many it waits for.
+        /// The number of control nodes that the node expects.
         expected: u32,
     },
-    /// It serves, or has served.
+    /// The cluster has formed. It stays formed even if control nodes fail later.
     Formed,
-    /// Too few came in time.
+    /// Too few control nodes joined before the timeout.
     GaveUp {
-        /// How many control nodes it sees, itself among them.
+        /// The number of control nodes that the node sees, including itself.
         seen: u32,
-        /// How many it waited for.
+        /// The number of control nodes that the node expected.
         expected: u32,
     },
 }
 
-/// A control node, as another one sees it.
+/// A control node's membership record, as another control node sees it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {
-    /// Its name and the newest boot of it that is known.
+    /// The member's name and latest known generation.
     pub node: Boot,
-    /// How it is.
+    /// Whether the member is reachable.
     pub liveness: Liveness,
-    /// How far it is in its life, if the roster names it.
+    /// The member's lifecycle state, or `None` if it is not in the roster.
     pub state: Option<MemberState>,
-    /// Where it is reached, best first.
+    /// The member's advertised addresses, the preferred one first.
     pub addresses: Vec<Address>,
-    /// How many shares of the workers it takes.
+    /// The member's relative share of the workers.
     pub weight: u16,
-    /// Its failure zone; empty when it has none.
+    /// The member's failure zone, or empty if it has none.
     pub zone: String,
 }
 
-/// Whether a control node answers.
+/// The failure detector's verdict on a control node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Liveness {
-    /// It does.
+    /// The control node is responding.
     Alive,
-    /// It did not lately, and still counts as alive.
+    /// The control node has recently failed to respond, but still counts as alive.
     Suspect,
-    /// It did not for too long.
+    /// The control node has been unreachable for so long that it is considered failed.
     Down,
-    /// It said that it leaves.
+    /// The control node left the cluster gracefully.
     Left,
 }
 
-/// How far a control node is in its life.
+/// The lifecycle state of a control node in the roster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MemberState {
-    /// It owns nothing yet.
+    /// The control node is joining, and owns no partitions yet.
     Joining,
-    /// It owns its share.
+    /// The control node owns its share of the partitions.
     Active,
-    /// It gives away what it owns.
+    /// The control node is handing over its workers.
     Draining,
-    /// It has left, or was down for too long.
+    /// The control node has left, or was down for too long.
     Gone,
 }
 
-/// What one way to find control nodes has found last.
+/// The latest result of one discovery strategy.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StrategyStatus {
-    /// What it is called.
+    /// The name of the strategy.
     pub name: String,
-    /// How many sockets it found.
+    /// The number of socket addresses that the strategy found.
     pub found: u32,
-    /// Why it failed last, if it did.
+    /// The strategy's latest error, if it failed.
     pub error: Option<String>,
 }
 
-/// One socket that a node dials.
+/// The state of a socket address that a control node dials.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SocketStatus {
-    /// The socket.
+    /// The address that is dialed.
     pub socket: SocketAddr,
-    /// Who answered there last.
+    /// The node that last responded at the address, if any.
     pub node: Option<NodeId>,
-    /// Why the last dial failed, if it did.
+    /// The error of the last dial, if it failed.
     pub error: Option<String>,
 }
 
 impl Liveness {
-    /// The word for it.
+    /// Returns the liveness as a lowercase keyword, such as `suspect`.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -161,7 +163,7 @@ impl Liveness {
 }
 
 impl MemberState {
-    /// The word for it.
+    /// Returns the state as a lowercase keyword, such as `draining`.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {

@@ -1,4 +1,5 @@
-//! Tells an operator what is said on topics, until the operator says anything or goes, or the node stops.
+//! Streams topic messages to an operator until the operator sends a message or disconnects, or the node
+//! stops.
 
 use std::io;
 
@@ -14,20 +15,21 @@ use crate::message::{LaterReply, LaterRequest};
 use crate::topics::{ToldMessage, TopicsAsked, TopicsTold};
 use crate::{FailureKind, Operated, Reply};
 
-/// The most filters of one question: for each the node keeps what the operator has not read yet, up to 16 MiB.
+/// The maximum number of filters in one subscription. The node buffers up to 16 MiB of unread messages for
+/// each.
 const FILTERS_MAX: usize = 16;
 
-/// What an operator wants to hear.
+/// An operator's subscription to the topics that match a list of filters.
 pub(crate) struct Subscription {
     control: Control,
     filters: Vec<Filter>,
 }
 
-/// A message, and the place of the filter by which it has come.
+/// A message, with the index of the filter that delivered it.
 type Found = (usize, TopicMessage<Bytes>);
 
 impl Subscription {
-    /// The question for one, if this is it and the node is one that knows topics.
+    /// Returns the subscription if `message` is a subscribe request and the node supports topics.
     pub(crate) fn asked(node: &Operated, message: &[u8]) -> Option<Self> {
         let Operated::Control(control) = node else { return None };
         match LaterRequest::decode(message) {
@@ -40,8 +42,11 @@ impl Subscription {
 
     pub(crate) async fn tell(self, channel: &mut Channel) -> io::Result<()> {
         if self.filters.len() > FILTERS_MAX {
-            let words =
-                format!("{} filters are more than {FILTERS_MAX}: ask several times", self.filters.len());
+            let words = format!(
+                "too many filters: got {}, and the limit is {FILTERS_MAX}; split them over several \
+                 subscriptions",
+                self.filters.len()
+            );
             return channel.deliver(Reply::failed(FailureKind::Refused, words).encode()).await;
         }
         let subscribed =
@@ -63,7 +68,7 @@ impl Subscription {
             };
             let Some((at, message)) = next else { return Ok(()) };
             missed += message.missed();
-            // It has come by the earlier filter too.
+            // An earlier filter delivers this message too.
             if self.filters[..at].iter().any(|filter| filter.matches(message.topic())) {
                 continue;
             }
@@ -87,16 +92,16 @@ impl Subscription {
     }
 }
 
-/// The filters without those that another one covers.
+/// Removes each filter that another filter covers.
 fn needed(filters: Vec<Filter>) -> Vec<Filter> {
-    let mut needed: Vec<Filter> = Vec::new();
+    let mut kept: Vec<Filter> = Vec::new();
     for filter in filters {
-        if !needed.iter().any(|other| other.covers(&filter)) {
-            needed.retain(|other| !filter.covers(other));
-            needed.push(filter);
+        if !kept.iter().any(|other| other.covers(&filter)) {
+            kept.retain(|other| !filter.covers(other));
+            kept.push(filter);
         }
     }
-    needed
+    kept
 }
 
 #[cfg(test)]
@@ -110,6 +115,6 @@ mod tests {
             needed(filters).iter().map(Filter::to_string).collect::<Vec<_>>()
         };
         assert_eq!(needed(&["a/b", "a/+", "b", "a/b", "a/c"]), ["a/+", "b"]);
-        assert_eq!(needed(&["a/+", "+/b"]), ["a/+", "+/b"], "each has topics of its own");
+        assert_eq!(needed(&["a/+", "+/b"]), ["a/+", "+/b"], "neither filter covers the other");
     }
 }

@@ -1,4 +1,4 @@
-//! The library's words in the protocol's.
+//! Conversions from the library's types to the protocol's types.
 
 use phalanx::{
     ClassId, ClusterEvent, JobEvent, JobName, JobStatus, Liveness as Lived, MemberEvent, NumberedEvent,
@@ -30,7 +30,8 @@ pub(crate) fn member_state(state: RosterState) -> MemberState {
     }
 }
 
-/// An event; of the end of a task also what its worker has said of that, where it has.
+/// Converts a cluster event. For a stopped task, `exit_status` from its worker takes precedence over the
+/// event's own summary.
 pub(crate) fn event(event: NumberedEvent, ending: Option<TaskEnding>) -> ToldEvent {
     let NumberedEvent { number, unix_ms, event } = event;
     let count = |number: usize| u32::try_from(number).unwrap_or(u32::MAX);
@@ -98,13 +99,13 @@ fn job_event(event: JobEvent) -> EventKind {
         },
         JobEvent::JobChanged { job, status } => of(&job, job_status(status), String::new()),
         JobEvent::Waiting { job, instances, reason, .. } => {
-            of(&job, "waiting", format!("{instances} instances wait: {reason}"))
+            of(&job, "waiting", format!("instances waiting: {instances}; {reason}"))
         }
         JobEvent::RolloutStarted { job, task_version } => {
             of(&job, "rollout-started", format!("version {task_version}"))
         }
         JobEvent::RolloutProgressed { job, outdated } => {
-            of(&job, "rollout-progressed", format!("{outdated} instances are of an older version"))
+            of(&job, "rollout-progressed", format!("instances still on an older version: {outdated}"))
         }
         JobEvent::RolloutPaused { job, reason } => of(&job, "rollout-paused", reason),
         JobEvent::RolloutComplete { job, task_version } => {
@@ -115,7 +116,7 @@ fn job_event(event: JobEvent) -> EventKind {
     }
 }
 
-/// The name of a job's status in events.
+/// Returns the name of a job status in events.
 fn job_status(status: JobStatus) -> &'static str {
     match status {
         JobStatus::Placing => "placing",

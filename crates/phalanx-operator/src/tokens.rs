@@ -1,37 +1,37 @@
-//! What operators ask about tokens for HTTP, and what a node answers: a part of the second version of the protocol.
+//! The version 2 protocol messages for HTTP API tokens.
 
 use phalanx::{NodeId, OperatorToken, Rights};
 use serde::{Deserialize, Serialize};
 
-/// The order of the variants is the wire form: add at the end.
+/// A request to create a token. The variant order is the wire format: only append variants.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum TokensAsked {
-    /// Make one for the operator who asks.
+    /// Create a token for the caller.
     Own {
-        /// What it allows; `None` for all that the operator may do.
+        /// The token's permissions, or `None` for all of the caller's.
         rights: Option<Rights>,
-        /// For how long it is good, in milliseconds.
+        /// How long the token is valid, in milliseconds.
         life_ms: u64,
     },
-    /// Make one for an operator of this name.
+    /// Create a token for the named operator.
     Of {
-        /// The name.
+        /// The name of the operator.
         name: NodeId,
-        /// What it allows.
+        /// The token's permissions.
         rights: Rights,
-        /// For how long it is good, in milliseconds.
+        /// How long the token is valid, in milliseconds.
         life_ms: u64,
     },
 }
 
-/// The order of the variants is the wire form: add at the end.
+/// The reply to a [`TokenRequest`]. The variant order is the wire format: only append variants.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum TokensTold {
-    /// The token.
+    /// The token was created.
     Made {
-        /// What the operator shows.
+        /// The secret bearer token that the operator presents.
         text: String,
-        /// What it says.
+        /// The claims that the token contains.
         token: OperatorToken,
     },
 }

@@ -1,4 +1,4 @@
-//! What operators ask about topics, and what a node answers: a part of the second version of the protocol.
+//! The version 2 protocol messages for topics.
 
 use std::collections::BTreeMap;
 
@@ -7,50 +7,53 @@ use phalanx::TopicMessage;
 use phalanx_topics::{Filter, Qos, TopicName};
 use serde::{Deserialize, Serialize};
 
-/// A question about topics. The order of the variants is the wire form: add at the end, and nothing to those that are there.
+/// A request about topics. The variant order is the wire format: only append variants, and never change an
+/// existing one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum TopicsAsked {
     /// Publish a message.
     Publish(Publication),
-    /// What is said on the topics of any of these filters from now on, and what is retained of them. The answer goes on until the
-    /// operator says anything, or goes.
+    /// Stream the retained and new messages that match any of these filters, until the operator sends a
+    /// message or disconnects.
     Subscribe(Vec<Filter>),
-    /// Who subscribes at this node.
+    /// List this node's subscriptions and topic counters.
     Status {
-        /// Only the filters after this one.
+        /// The pagination cursor: only filters that sort after this one are listed.
         after: Option<Filter>,
     },
-    /// The retained messages of some topics.
+    /// List the retained messages that match a filter.
     Retained {
-        /// Which topics.
+        /// The filter that the topics must match.
         filter: Filter,
-        /// Only those after this one.
+        /// The pagination cursor: only topics that sort after this one are listed.
         after: Option<TopicName>,
     },
 }
 
-/// An answer about topics. The order of the variants is the wire form.
+/// A reply to a [`TopicRequest`]. The variant order is the wire format.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum TopicsTold {
-    /// It was done. To [`TopicsAsked::Subscribe`]: what is published anywhere from now on comes.
+    /// The request succeeded. After [`TopicRequest::Subscribe`], every matching message that is published
+    /// from now on, at any node, is delivered.
     Done,
-    /// To [`TopicsAsked::Subscribe`]: one message.
+    /// One message of the stream that [`TopicRequest::Subscribe`] starts.
     Message(ToldMessage),
-    /// To [`TopicsAsked::Status`].
+    /// One page of the reply to [`TopicRequest::Status`].
     Status {
-        /// Some of the filters, in their order, with their subscribers.
+        /// The filters on this page, sorted, each with its number of subscribers.
         filters: Vec<(Filter, u64)>,
-        /// Whether there are more after the last one.
+        /// Whether another page follows.
         more: bool,
-        /// What the node has counted, by name.
+        /// The node's topic counters, by name.
         figures: BTreeMap<String, u64>,
     },
-    /// To [`TopicsAsked::Retained`]: some of them, in the order of their topics. None: that was all.
+    /// One page of the reply to [`TopicRequest::Retained`], sorted by topic. An empty page marks the end.
     Retained(Vec<ToldMessage>),
 }
 
 impl TopicsAsked {
-    /// Whether it may come through another control node: it changes nothing, and has one answer.
+    /// Returns whether another control node may forward this request, which must be read-only and have a
+    /// single reply.
     pub(crate) fn may_be_passed_on(&self) -> bool {
         matches!(self, Self::Status { .. } | Self::Retained { .. })
     }
@@ -60,44 +63,44 @@ impl TopicsAsked {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Publication {
-    /// Where.
+    /// The topic to publish on.
     pub topic: TopicName,
-    /// What.
+    /// The body of the message.
     pub payload: Bytes,
-    /// How hard the cluster tries.
+    /// The delivery guarantee.
     pub qos: Qos,
-    /// Whether it is the topic's last word, for subscribers that come later.
+    /// Whether to store the message as the topic's retained message, for later subscribers.
     pub is_retained: bool,
-    /// After how many milliseconds it is of no use any more.
+    /// The time after which the message expires, in milliseconds. `None` means never.
     pub expires_after_ms: Option<u64>,
 }
 
 impl Publication {
-    /// One that is delivered at least once, and not retained.
+    /// Creates a publication that is delivered at least once, is not retained, and does not expire.
     pub fn new(topic: TopicName, payload: impl Into<Bytes>) -> Self {
         let payload = payload.into();
         Self { topic, payload, qos: Qos::AtLeastOnce, is_retained: false, expires_after_ms: None }
     }
 }
 
-/// A message of a topic, as an operator hears it.
+/// A topic message that is delivered to an operator.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct ToldMessage {
-    /// Where it was published.
+    /// The topic that the message was published on.
     pub topic: TopicName,
-    /// What it says.
+    /// The body of the message.
     pub payload: Bytes,
-    /// How hard the cluster tried.
+    /// The delivery guarantee of the message.
     pub qos: Qos,
-    /// Whether it was there before the question: the last word of its topic.
+    /// Whether this is the topic's retained message, which was published before the request.
     pub is_retained: bool,
-    /// How many messages the operator has lost right before this one since it reads too slowly.
+    /// The number of messages that were dropped just before this one because the operator read too slowly.
     pub missed: u64,
 }
 
 impl ToldMessage {
-    /// One that has come in order.
+    /// Creates a message that is delivered at least once, is not retained, and follows no dropped messages.
     pub fn new(topic: TopicName, payload: impl Into<Bytes>) -> Self {
         Self { topic, payload: payload.into(), qos: Qos::AtLeastOnce, is_retained: false, missed: 0 }
     }
@@ -115,13 +118,14 @@ impl From<&TopicMessage<Bytes>> for ToldMessage {
     }
 }
 
-/// Who subscribes at a control node, and what that has counted.
+/// The subscriptions and topic counters of one control node.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct NodeTopics {
-    /// The filters, and how many subscribers each has.
+    /// The subscribed filters, each with its number of subscribers.
     pub filters: BTreeMap<Filter, u64>,
-    /// What the node has counted, by name: `published`, `retained` and others. Later versions have more of them.
+    /// The node's topic counters by name, such as `published` and `retained`. Future versions may add
+    /// counters.
     pub figures: BTreeMap<String, u64>,
 }
 
@@ -134,7 +138,7 @@ mod tests {
         Filter::new(text).unwrap()
     }
 
-    /// What is added comes behind these, and these never change.
+    /// These encodings must never change. New variants are appended.
     #[test]
     fn the_bytes_of_questions_and_answers_are_pinned() {
         let topic = TopicName::new("a").unwrap();

@@ -1,11 +1,11 @@
-//! An operator whom the program that runs a node has signed in itself.
+//! The identity of an operator that the embedding application has authenticated.
 
 use phalanx::Rights;
 
-/// How long a name may be: as long as those of nodes, and mail addresses.
+/// The maximum length of a user's name in bytes: enough for node names and email addresses.
 const NAME_BYTES_MAX: usize = 128;
 
-/// An operator, as the program knows them.
+/// A user that the application has authenticated, with a name and permissions.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Visitor {
     pub(crate) name: String,
@@ -14,27 +14,28 @@ pub struct Visitor {
 }
 
 impl Visitor {
-    /// An operator of this name, who may do this. A name that is longer than 128 bytes is cut.
+    /// Creates a user with this name and these permissions. A name longer than 128 bytes is truncated.
     pub fn new(name: impl Into<String>, rights: Rights) -> Self {
         let mut name = name.into();
         name.truncate(name.floor_char_boundary(NAME_BYTES_MAX));
         Self { name, rights, from: "program".to_owned() }
     }
 
-    /// The same, with the place where they come from, such as an address: for the audit log.
+    /// Sets the origin of the user's requests for the audit log, such as an address. The default is
+    /// `program`.
     #[must_use]
     pub fn from(mut self, place: impl Into<String>) -> Self {
         self.from = place.into();
         self
     }
 
-    /// Who it is.
+    /// Returns the user's name.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// What they may do.
+    /// Returns the user's permissions.
     #[must_use]
     pub fn rights(&self) -> &Rights {
         &self.rights

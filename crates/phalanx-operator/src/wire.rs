@@ -1,7 +1,7 @@
-//! Messages as bytes: the version of the protocol, then postcard.
+//! The encoding of messages: one byte for the protocol version, followed by the postcard encoding.
 //!
-//! The first byte says which version the rest is of, so that what does not fit is told apart from what is broken. A version adds
-//! messages to those before it, which stay as they are: a node answers each in its own version.
+//! The version byte distinguishes an unsupported message from a corrupt one. A new version only adds
+//! messages, and a node replies to each request in the request's version.
 
 use bytes::Bytes;
 use serde::Serialize;
@@ -11,70 +11,72 @@ use crate::limits::{REPLY_BYTES_MAX, REQUEST_BYTES_MAX};
 use crate::message::{LaterReply, LaterRequest};
 use crate::{Reply, Request};
 
-/// The version of each [`Request`] and [`Reply`]. Later versions have messages of their own, which only this crate knows.
+/// The protocol version of [`Request`] and [`Reply`]. The messages of later versions are private to this
+/// crate.
 pub const VERSION: u8 = 1;
 
-/// The version of [`LaterRequest`] and [`LaterReply`].
+/// The protocol version of [`RequestV2`] and [`ReplyV2`].
 const VERSION_2: u8 = 2;
 
-/// Why bytes are no message.
+/// An error from encoding or decoding a protocol message.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum WireError {
-    /// There are none.
-    #[error("an empty message")]
+    /// The message has no bytes.
+    #[error("the message is empty")]
     Empty,
-    /// There are too many. Nothing was decoded, or sent.
-    #[error("a message of {bytes} bytes is longer than {max}")]
+    /// The message exceeds the size limit, so it was not decoded or sent.
+    #[error("the message has {bytes} bytes, and the limit is {max}")]
     TooLong {
-        /// How many.
+        /// The size of the message in bytes.
         bytes: usize,
-        /// How many there may be.
+        /// The size limit in bytes.
         max: usize,
     },
-    /// The other end speaks another version.
+    /// The message is of another protocol version.
     #[error(
-        "the other end speaks version {theirs} of the operators' protocol, this one {VERSION}: upgrade the older one"
+        "the peer uses version {theirs} of the operator protocol, and this end uses version {VERSION}: \
+         upgrade the older one"
     )]
     Version {
-        /// Its version.
+        /// The version byte of the message.
         theirs: u8,
     },
-    /// They are of this version, and no message.
-    #[error("a message that does not decode")]
+    /// The message has the expected version, but cannot be decoded.
+    #[error("cannot decode the message")]
     Malformed,
 }
 
 impl Request {
-    /// As bytes.
+    /// Encodes the request, including its version byte.
     ///
     /// # Errors
-    /// [`WireError::TooLong`].
+    /// Returns [`WireError::TooLong`] if the request exceeds the size limit.
     pub fn encode(&self) -> Result<Bytes, WireError> {
         encode(VERSION, self, REQUEST_BYTES_MAX)
     }
 
-    /// From bytes.
+    /// Decodes a version 1 request.
     ///
     /// # Errors
-    /// [`WireError`].
+    /// Returns a [`WireError`] if the bytes are empty, too long, of another version, or malformed.
     pub fn decode(bytes: &[u8]) -> Result<Self, WireError> {
         decode(VERSION, bytes, REQUEST_BYTES_MAX)
     }
 }
 
 impl Reply {
-    /// As bytes.
+    /// Encodes the reply, including its version byte.
     ///
     /// # Errors
-    /// [`WireError::TooLong`].
+    /// Returns [`WireError::TooLong`] if the reply exceeds the size limit.
     pub fn encode(&self) -> Result<Bytes, WireError> {
         encode(VERSION, self, REPLY_BYTES_MAX)
     }
 
-    /// From bytes.
+    /// Decodes a version 1 reply.
     ///
     /// # Errors
-    /// [`WireError`].
+    /// Returns a [`WireError`] if the bytes are empty, too long, of another version, or malformed.
     pub fn decode(bytes: &[u8]) -> Result<Self, WireError> {
         decode(VERSION, bytes, REPLY_BYTES_MAX)
     }
@@ -85,7 +87,7 @@ impl LaterRequest {
         encode(VERSION_2, self, REQUEST_BYTES_MAX)
     }
 
-    /// [`WireError::Version`] where the bytes are a [`Request`].
+    /// Decodes a version 2 request. Returns [`WireError::Version`] if the bytes are a [`Request`].
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, WireError> {
         decode(VERSION_2, bytes, REQUEST_BYTES_MAX)
     }
@@ -96,14 +98,14 @@ impl LaterReply {
         encode(VERSION_2, self, REPLY_BYTES_MAX)
     }
 
-    /// [`WireError::Version`] where the bytes are a [`Reply`].
+    /// Decodes a version 2 reply. Returns [`WireError::Version`] if the bytes are a [`Reply`].
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, WireError> {
         decode(VERSION_2, bytes, REPLY_BYTES_MAX)
     }
 }
 
 fn encode<M: Serialize>(version: u8, message: &M, bytes_max: usize) -> Result<Bytes, WireError> {
-    // Serializing to a vector fails for types without a length only, and these have none.
+    // Serializing to a vector fails only for sequences of unknown length, which no message contains.
     let bytes = postcard::to_extend(message, vec![version]).map_err(|_| WireError::Malformed)?;
     check_length(bytes.len(), bytes_max)?;
     Ok(bytes.into())
@@ -132,7 +134,8 @@ mod tests {
     use super::*;
     use crate::{EventKind, EventPage, EventsAsked, MissingNode, MissingTask, NodeNotice, ToldEvent};
 
-    /// What is added comes behind these, and these never change. Those of version 1 are recorded in `tests/vectors.txt`.
+    /// These encodings must never change. New variants are appended. Version 1 is recorded in
+    /// `tests/vectors.txt`.
     #[test]
     fn the_messages_of_version_2_are_pinned() {
         let request = LaterRequest::Calls { wire: 2 };
@@ -159,7 +162,7 @@ mod tests {
         let reply = LaterReply::Missing { workers: vec![worker], more: false };
         let bytes = [2, 3, 1, 1, b'w', 0xac, 2, 0, 1, b'c', 0, 0, 0, 0, 1, 0, 3, b'k', b'/', b'1', 0, 0];
         assert_eq!(reply.encode().unwrap()[..], bytes);
-        // Each version refuses the other's, which is how an older node is known.
+        // Each version rejects the other's messages, which is how a client detects an older node.
         assert_eq!(Request::decode(&[2, 0, 2]), Err(WireError::Version { theirs: 2 }));
         assert_eq!(LaterRequest::decode(&[1, 9]), Err(WireError::Version { theirs: 1 }));
     }

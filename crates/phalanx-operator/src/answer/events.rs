@@ -1,4 +1,4 @@
-//! Events in pages: fills a page with what the node remembers, or with what happens next.
+//! Paginated event queries, which return past events or wait for the next one.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -11,11 +11,12 @@ use crate::limits::PAGE_BYTES_MAX;
 use crate::page::encoded_bytes;
 use crate::{EventKind, EventPage, EventsAsked, Operated, ToldEvent};
 
-/// The longest time that a question waits for something to happen.
+/// The longest time that a request waits for a new event.
 const WAIT_MAX: Duration = Duration::from_secs(30);
 
 impl Operated {
-    /// The node's clock is asked when the question comes, and `unix_ms` is what it showed.
+    /// Returns the page of events that the query selects. `unix_ms` is the node's time when the request
+    /// arrived.
     pub(crate) async fn event_page(&self, asked: EventsAsked, unix_ms: u64) -> EventPage {
         let mut page = Page::new(asked, unix_ms);
         let mut events = self.subscribe(Some(asked.after));
@@ -32,15 +33,15 @@ impl Operated {
     }
 }
 
-/// A page that is being filled.
+/// An event page under construction.
 struct Page {
     asked: EventsAsked,
-    /// What was before that is not wanted.
+    /// The start of the requested time window. Earlier events are skipped.
     from_unix_ms: u64,
     events: VecDeque<ToldEvent>,
     bytes: usize,
     through: u64,
-    /// That something is missing, which is told if what follows it is wanted.
+    /// A pending `Missed` or `Gap` marker, which is included only if the next event is.
     missed: Option<ToldEvent>,
 }
 
@@ -51,7 +52,8 @@ impl Page {
         Self { asked, from_unix_ms, events, bytes: 0, through, missed: None }
     }
 
-    /// Where only the last ones are wanted, it is full when all were seen.
+    /// Returns whether the page has reached its size limit. A query for the newest events never fills its
+    /// page, because it must scan to the end.
     fn is_full(&self) -> bool {
         self.asked.newest.is_none() && self.bytes >= PAGE_BYTES_MAX
     }
@@ -66,7 +68,8 @@ impl Page {
 
     fn add(&mut self, event: ToldEvent) {
         if matches!(event.kind, EventKind::Missed { .. } | EventKind::Gap { .. }) {
-            // It is told with what follows it: until then the next question comes to it again.
+            // Send the marker with the next event. `through` does not advance, so until then each query finds
+            // the marker again.
             self.missed = Some(event);
             return;
         }
@@ -75,7 +78,7 @@ impl Page {
         if self.events.is_empty() && event.unix_ms < self.from_unix_ms {
             return;
         }
-        // It has no time of its own, and must not seem to come later than what follows it.
+        // The marker has no time of its own, and must not sort after the event that follows it.
         let missed = missed.map(|missed| ToldEvent { unix_ms: event.unix_ms, ..missed });
         for event in missed.into_iter().chain([event]) {
             self.bytes += encoded_bytes(&event);
@@ -110,12 +113,20 @@ mod tests {
         let events = [missed, at(2, 100), at(3, 900), at(4, 850), at(5, 990)];
         assert_eq!(numbers(EventsAsked::default(), &events), (vec![1, 2, 3, 4, 5], 5));
         let within = EventsAsked { within_ms: Some(120), ..EventsAsked::default() };
-        assert_eq!(numbers(within, &events), (vec![3, 4, 5], 5), "a clock that went back hides nothing");
+        assert_eq!(
+            numbers(within, &events),
+            (vec![3, 4, 5], 5),
+            "a clock that jumps back must not hide events"
+        );
         let newest = EventsAsked { newest: Some(2), ..EventsAsked::default() };
         assert_eq!(numbers(newest, &events), (vec![4, 5], 5));
         let none = EventsAsked { newest: Some(0), after: 1, ..EventsAsked::default() };
-        assert_eq!(numbers(none, &events), (vec![], 5), "it is a place to go on from");
-        assert_eq!(numbers(EventsAsked::default(), &events[..1]), (vec![], 0), "a gap waits for its end");
+        assert_eq!(numbers(none, &events), (vec![], 5), "an empty page still returns a cursor");
+        assert_eq!(
+            numbers(EventsAsked::default(), &events[..1]),
+            (vec![], 0),
+            "a gap marker waits for the next event"
+        );
     }
 
     #[test]

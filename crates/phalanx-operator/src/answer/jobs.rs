@@ -1,4 +1,4 @@
-//! The jobs of the cluster: lists them, describes one, and changes which there are.
+//! Handlers that list, describe and change jobs.
 
 use phalanx::{Control, JobChangeError, JobName, JobSpec};
 
@@ -7,7 +7,7 @@ use crate::message::LaterReply;
 use crate::page::{Page, next_page};
 use crate::{FailureKind, JobDetails, JobLine, Reply};
 
-/// Every job, in pages.
+/// Lists all jobs, one reply per page.
 pub(super) async fn list(control: &Control) -> Vec<Reply> {
     let mut lines = Vec::new();
     for job in control.jobs().list().await {
@@ -53,7 +53,7 @@ pub(super) async fn answer(
     request: JobRequest,
 ) -> Result<LaterReply, Reply> {
     let (jobs, changed) = (control.jobs(), |spec| LaterReply::JobChanged(Box::new(spec)));
-    let answer = match request {
+    let result = match request {
         JobRequest::UpdateState => match jobs.job(name).await {
             Some(job) => Ok(LaterReply::UpdateState(jobs.update_state(&job).await)),
             None => Err(JobChangeError::NotFound(name.clone())),
@@ -61,15 +61,14 @@ pub(super) async fn answer(
         JobRequest::Retry => jobs.retry(name).await.map(changed),
         JobRequest::Restart => jobs.restart(name).await.map(changed),
     };
-    answer.map_err(|error| refused(&error))
+    result.map_err(|error| refused(&error))
 }
 
 fn refused(error: &JobChangeError) -> Reply {
     match error {
-        JobChangeError::NotFound(_) => Reply::failed(
-            FailureKind::NotFound,
-            format!("{error}: `phalanx job ls` lists those that there are"),
-        ),
+        JobChangeError::NotFound(_) => {
+            Reply::failed(FailureKind::NotFound, format!("{error}: list the jobs with `phalanx job ls`"))
+        }
         _ => Reply::failed(FailureKind::Refused, error.to_string()),
     }
 }

@@ -1,11 +1,12 @@
-//! The workers that went without a word, in pages.
+//! The handler that lists missing workers, which disconnected without leaving gracefully.
 
 use phalanx::{Control, NodeId};
 
 use crate::message::LaterReply;
 use crate::page::{Page, next_page};
 
-/// One page of the missing workers that a control node knows: only this one, or those after one.
+/// Returns one page of the missing workers. `only` selects a single worker, and `after` is the pagination
+/// cursor.
 pub(super) fn list(control: &Control, only: Option<&NodeId>, after: Option<&NodeId>) -> LaterReply {
     let missing = match only {
         Some(worker) => control.missing_worker(worker).into_iter().collect(),

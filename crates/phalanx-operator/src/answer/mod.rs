@@ -1,4 +1,4 @@
-//! What a node answers to each question: here, and nowhere else, the protocol meets the library.
+//! Handlers for operators' requests, which translate each request into calls to the `phalanx` library.
 
 mod events;
 mod jobs;
@@ -17,41 +17,42 @@ use crate::message::{LaterReply, LaterRequest};
 use crate::wire::WireError;
 use crate::{Failure, FailureKind, Nodes, Operated, Reply, Request, ToldEvent, tell};
 
-/// Who asks.
+/// The route by which an operator's request reached this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Asker {
-    /// An operator who is connected to this node.
+    /// The operator is connected to this node.
     Connected,
-    /// One who is connected to another control node, which passes on what shows something.
+    /// The operator is connected to another control node, which forwarded the request.
     Elsewhere,
 }
 
-/// What becomes of a question.
+/// The result of handling a request, which determines what the connection does next.
 pub(crate) enum Answer {
-    /// These are the answer.
+    /// Send these replies.
     Replies(Vec<Reply>),
-    /// These are told, one by one.
+    /// Stream cluster events to the operator.
     Events {
-        /// The events.
+        /// The subscription that yields the events.
         events: ClusterEvents,
-        /// Whether there is nothing that is remembered among them.
+        /// Whether the subscription starts now and replays no past events.
         from_now: bool,
     },
-    /// The node is to leave.
+    /// Make the node leave the cluster.
     Leave,
-    /// What follows are frames of a gateway.
+    /// Switch the connection to gateway frames.
     Calls(Box<Control>),
 }
 
 impl Answer {
-    /// Whether what was asked for is done, or on its way.
+    /// Returns whether the request has succeeded or is in progress.
     pub(crate) fn is_done(&self) -> bool {
         !matches!(self, Self::Replies(replies) if replies.iter().any(|reply| matches!(reply, Reply::Failed(_))))
     }
 }
 
 impl Operated {
-    /// The answer to a question of the second version, if it is one that has nothing but an answer, and this node knows it.
+    /// Handles a version 2 request that has a single reply. Returns `None` for any other message, and for a
+    /// request that this node does not support.
     pub(crate) async fn answer_later(
         &self,
         message: &[u8],
@@ -113,7 +114,8 @@ impl Operated {
         Answer::Replies(vec![Reply::Failed(control_only(worker))])
     }
 
-    /// An event as operators are told it; the end of a task as its worker has put it.
+    /// Converts an event to its protocol form. A task-stopped event includes the exit status that the worker
+    /// reported.
     pub(crate) fn tell(&self, event: NumberedEvent) -> ToldEvent {
         let ending = match (self, &event.event) {
             (Self::Control(control), ClusterEvent::TaskStopped { worker, task, .. }) => {
@@ -125,7 +127,7 @@ impl Operated {
     }
 }
 
-/// Every worker, for an operator in this process: there may be thousands, which are spared the way through messages.
+/// Lists all workers for an in-process operator, which avoids encoding and decoding thousands of entries.
 pub(crate) async fn all_nodes(node: &Operated) -> Result<Nodes, Failure> {
     match node {
         Operated::Control(control) => Ok(nodes::all(control).await),
@@ -134,7 +136,10 @@ pub(crate) async fn all_nodes(node: &Operated) -> Result<Nodes, Failure> {
 }
 
 fn control_only(worker: &Worker) -> Failure {
-    Failure::new(FailureKind::ControlOnly, format!("{} is a worker: ask a control node", worker.id()))
+    Failure::new(
+        FailureKind::ControlOnly,
+        format!("{} is a worker: connect to a control node for this request", worker.id()),
+    )
 }
 
 async fn of_control(control: &Control, request: Request) -> Answer {
@@ -153,9 +158,9 @@ async fn of_control(control: &Control, request: Request) -> Answer {
         Request::Job(name) => jobs::describe(control, name).await,
         Request::ApplyJob(spec) => jobs::apply(control, *spec).await,
         Request::RemoveJob(name) => jobs::remove(control, &name).await,
-        // Answered before, for every node.
+        // `Operated::handle` has already handled these, for both node roles.
         Request::Status | Request::Events { .. } | Request::Leave | Request::Calls => {
-            Reply::failed(FailureKind::NotUnderstood, "the answer is of another type than the question")
+            Reply::failed(FailureKind::NotUnderstood, "internal error: the request reached the wrong handler")
         }
     };
     Answer::Replies(vec![reply])

@@ -1,4 +1,4 @@
-//! MQTT clients: lists them, sends them away, and says and changes what they may do.
+//! Handlers that list and disconnect MQTT clients, and manage their passwords and topic rules.
 
 use super::control_only;
 use crate::mqtt::{MqttAsked, MqttPassword, MqttTold, ToldRule};

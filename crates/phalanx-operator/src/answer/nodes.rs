@@ -1,4 +1,4 @@
-//! The nodes of the cluster: lists them, describes one, and changes which there are.
+//! Handlers that list, describe, join, label and remove nodes.
 
 use std::time::Duration;
 
@@ -11,23 +11,23 @@ use crate::page::{Page, next_page};
 use crate::tell::class;
 use crate::{FailureKind, Joined, Node, NodeDetails, Nodes, Reply, Task};
 
-/// How many addresses are dialled for one question.
+/// The maximum number of addresses in a join request.
 const ADDRESSES_MAX: usize = 16;
 
-/// How many tasks of a node are told: a screen or some, not a list.
+/// The maximum number of tasks in a node's details: a few screens, not a complete list.
 const TASKS_MAX: usize = 256;
 
-/// How long a worker may take to answer what it runs.
+/// The timeout for querying a worker's info and tasks.
 const WORKER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Every worker.
+/// Lists all workers of the cluster.
 pub(crate) async fn all(control: &Control) -> Nodes {
     let phalanx::Nodes { nodes, silent } = control.nodes().await;
     let mut classes = Classes::default();
     Nodes { nodes: nodes.into_iter().map(|summary| node(summary, &mut classes)).collect(), silent }
 }
 
-/// Every worker, in pages.
+/// Lists all workers, one reply per page.
 pub(super) async fn list(control: &Control) -> Vec<Reply> {
     let Nodes { nodes, mut silent } = all(control).await;
     let (mut nodes, mut pages) = (nodes.into_iter().peekable(), Vec::new());
@@ -41,7 +41,8 @@ pub(super) async fn list(control: &Control) -> Vec<Reply> {
     }
 }
 
-/// The classes of the last worker, and their words: most workers have those of the one before.
+/// A cache of the previous worker's formatted job classes. Most workers have the same classes as the previous
+/// one.
 #[derive(Default)]
 struct Classes {
     last: Vec<ClassId>,
@@ -74,7 +75,7 @@ pub(super) async fn describe(control: &Control, wanted: NodeId) -> Reply {
     let missing = control.missing_worker(&wanted).map(|_| NodeStatus::NotConnected);
     let lost = known.map(|known| known.status).or(missing).filter(|_| worker.is_none());
     if worker.is_none() && member.is_none() && lost.is_none() {
-        let words = format!("the cluster has no node {wanted}: `phalanx node ls` lists all nodes");
+        let words = format!("the cluster has no node {wanted}: list the nodes with `phalanx node ls`");
         return Reply::failed(FailureKind::NotFound, words);
     }
     let mut details =
@@ -85,7 +86,7 @@ pub(super) async fn describe(control: &Control, wanted: NodeId) -> Reply {
     Reply::Node(Box::new(details))
 }
 
-/// Asks the worker itself.
+/// Queries the worker for its version and tasks, and adds them, or the error, to `details`.
 async fn ask_worker(control: &Control, details: &mut NodeDetails) {
     let options = CallOptions { deadline: WORKER_TIMEOUT, ..CallOptions::default() };
     let worker = control.worker(&details.node).with(options);
@@ -102,7 +103,7 @@ async fn ask_worker(control: &Control, details: &mut NodeDetails) {
 
 pub(super) async fn join(control: &Control, addresses: Vec<Address>) -> Reply {
     if addresses.is_empty() || addresses.len() > ADDRESSES_MAX {
-        let words = format!("{} addresses: give 1 to {ADDRESSES_MAX}", addresses.len());
+        let words = format!("cannot join {} addresses: give 1 to {ADDRESSES_MAX}", addresses.len());
         return Reply::failed(FailureKind::Refused, words);
     }
     let joined = addresses.into_iter().map(|address| async move {
@@ -117,11 +118,12 @@ pub(super) async fn forget(control: &Control, node: NodeId) -> Reply {
         Forgotten::Dropped => Reply::Done,
         Forgotten::Unknown => Reply::failed(
             FailureKind::NotFound,
-            format!("no control node that answered knows a worker {node}"),
+            format!("no reachable control node knows a worker named {node}"),
         ),
-        Forgotten::Connected => {
-            Reply::failed(FailureKind::Refused, format!("{node} is connected: stop it before you forget it"))
-        }
+        Forgotten::Connected => Reply::failed(
+            FailureKind::Refused,
+            format!("cannot forget {node} while it is connected: stop it first"),
+        ),
     }
 }
 
@@ -136,7 +138,7 @@ pub(super) async fn set_labels(control: &Control, node: &NodeId, labels: Option<
     }
 }
 
-/// Removes another control node.
+/// Removes another control node from the cluster.
 pub(super) async fn remove(control: &Control, node: NodeId) -> Reply {
     match control.remove(&node).await {
         Ok(()) => Reply::Done,

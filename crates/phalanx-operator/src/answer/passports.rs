@@ -1,4 +1,4 @@
-//! Passports: issues them, says who has one, and takes them back.
+//! Handlers that issue invitations and certificates, and list and revoke certificates.
 
 use std::time::Duration;
 
@@ -10,11 +10,12 @@ use crate::page::{Page, next_page};
 use crate::passports::{Invited, OperatorPassport, PassportsAsked, PassportsTold};
 use crate::{Failure, FailureKind, Liveness, Operated};
 
-/// How many addresses go with an invitation.
+/// The maximum number of control node addresses in an invitation.
 const ADDRESSES_MAX: usize = 16;
 
 impl Operated {
-    /// `shown`: the passport or invitation of who asks.
+    /// Handles a certificate request. `presented` is the certificate or invitation that the caller
+    /// authenticated with.
     pub(crate) async fn answer_about_passports(
         &self,
         asked: PassportsAsked,
@@ -35,7 +36,11 @@ impl Operated {
                 Ok(invited(control, &signed.map_err(|error| refused(&error))?))
             }
             PassportsAsked::Enrol { key } => {
-                let Some(invitation) = shown else { return Err(refused("there is no invitation")) };
+                let Some(invitation) = shown else {
+                    return Err(refused(
+                        "cannot issue a certificate: the caller did not present an invitation",
+                    ));
+                };
                 let signed = passports.enrol(invitation, key).await.map_err(|error| refused(&error))?;
                 Ok(PassportsTold::Enrolled(signed.as_bytes().to_vec()))
             }
@@ -66,7 +71,8 @@ fn refused(error: &(impl ToString + ?Sized)) -> Failure {
     Failure::new(FailureKind::Refused, error.to_string())
 }
 
-/// Where the control nodes are that live: one address of each first, so that the list has many nodes.
+/// Returns the addresses of the live control nodes. Takes one address from each node in turn, so that the
+/// truncated list covers as many nodes as possible.
 fn addresses(control: &Control) -> Vec<phalanx::Address> {
     let members = members(control);
     let alive = || members.iter().filter(|member| member.liveness == Liveness::Alive);

@@ -1,4 +1,4 @@
-//! How a node is, and how it sees its cluster.
+//! The handler that reports a node's status and its view of the cluster.
 
 use phalanx::Control;
 
@@ -6,7 +6,7 @@ use crate::tell::{liveness, member_state};
 use crate::{ControlStatus, Formation, Member, Operated, Part, Status, WorkerStatus, discovery};
 
 impl Operated {
-    /// How the node is, and how it sees its cluster.
+    /// Returns the node's status and its view of the cluster.
     pub async fn status(&self) -> Status {
         let readiness = self.readiness();
         let (cluster, node, listen, part) = match self {
@@ -59,7 +59,7 @@ async fn control_status(control: &Control) -> ControlStatus {
     }
 }
 
-/// The control nodes that a control node knows, in the order of their names.
+/// Returns the control nodes that `control` knows, sorted by name.
 pub(super) fn members(control: &Control) -> Vec<Member> {
     let view = control.cluster().borrow().clone();
     let member = |member: &phalanx::MemberView| {

@@ -1,4 +1,4 @@
-//! Tokens for HTTP: makes them.
+//! The handler that creates tokens for the HTTP API.
 
 use std::time::Duration;
 
@@ -35,25 +35,27 @@ fn refused(words: impl Into<String>) -> Failure {
     Failure::new(FailureKind::Refused, words)
 }
 
-/// The name and the rights of who asks.
+/// Returns the caller's name and permissions. Fails for a caller that has no login.
 fn known(caller: &Caller) -> Result<(NodeId, &Rights), Failure> {
     let known = NodeId::new(caller.who()).ok().zip(caller.rights());
     known.ok_or_else(|| {
-        refused("you have no login, and so no name: name an operator, and say what they may do")
+        refused("cannot create a token for you, because you have no login: name an operator and give a role")
     })
 }
 
-/// A token allows no more than its maker may do.
+/// Returns `requested` unless it exceeds `own`. A token cannot grant more than its creator's permissions.
 fn within(wanted: Rights, own: &Rights) -> Result<Rights, Failure> {
     let has_classes = match (wanted.classes(), own.classes()) {
         (_, None) => true,
         (Some(wanted), Some(own)) => wanted.is_subset(own),
-        // To see things no class is needed.
+        // The `read` role needs no class.
         (None, Some(_)) => wanted.right() < own.right(),
     };
     match wanted.right() <= own.right() && has_classes {
         true => Ok(wanted),
-        false => Err(refused(format!("you may {own}, and a token of yours cannot allow more: {wanted}"))),
+        false => Err(refused(format!(
+            "a token cannot exceed your own permissions: you have `{own}`, and requested `{wanted}`"
+        ))),
     }
 }
 
@@ -77,7 +79,7 @@ mod tests {
             (Rights::new(run), of(&["a"]), false),
             (Rights::new(read), of(&["a"]), true),
         ] {
-            assert_eq!(within(wanted.clone(), &own).is_ok(), may, "{wanted} of {own}");
+            assert_eq!(within(wanted.clone(), &own).is_ok(), may, "requested {wanted}, has {own}");
         }
     }
 }

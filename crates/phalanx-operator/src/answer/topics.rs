@@ -1,4 +1,4 @@
-//! Topics: publishes, and says who subscribes and what is retained.
+//! Handlers that publish on topics, and report subscribers and retained messages.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -29,8 +29,8 @@ impl Operated {
                     .map_err(|error| refused(&error))?;
                 Ok(TopicsTold::Retained(page.iter().map(ToldMessage::from).collect()))
             }
-            // Its answer goes on, and so it is no part of a conversation.
-            TopicsAsked::Subscribe(_) => Err(refused("a subscription has a connection of its own")),
+            // A subscription streams its replies, so `Subscription` serves it instead.
+            TopicsAsked::Subscribe(_) => Err(refused("a subscription needs a dedicated connection")),
         }
     }
 }
@@ -62,7 +62,8 @@ fn status(status: &TopicsStatus, after: Option<Filter>) -> TopicsTold {
     TopicsTold::Status { filters, more, figures: figures(status) }
 }
 
-/// What programs count on: a name stays, and means the same.
+/// Returns the node's topic counters by name. Scripts rely on the names, so neither a name nor its meaning
+/// may change.
 fn figures(status: &TopicsStatus) -> BTreeMap<String, u64> {
     let exchange = &status.exchange;
     let figures = [

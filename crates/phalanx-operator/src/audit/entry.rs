@@ -1,33 +1,34 @@
-//! One line of the audit log: who has done what, from where, on what, and how it has ended.
+//! One line of the audit log: who did what, from where, to which object, and with what result.
 //!
-//! The end of a line is written over once the outcome is known. So its length never changes, and a line stands there before anything
-//! is done.
+//! A line is written before the operation starts. Its tail has a fixed length, so that it can be overwritten
+//! in place once the result is known.
 
 use std::time::{Duration, UNIX_EPOCH};
 
 use phalanx::NodeId;
 use serde::{Deserialize, Serialize};
 
-/// The longest name of an object in a line, in bytes.
+/// The maximum length of the object name in a line, in bytes.
 const OBJECT_BYTES_MAX: usize = 256;
 
-/// How something has ended.
+/// The result of an audited operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
 pub enum AuditResult {
-    /// It was begun, and its outcome is not known: the node has ended meanwhile, or no caller has waited for it.
+    /// The operation started, but its outcome is unknown: the node stopped first, or the caller did not wait
+    /// for it.
     Unknown,
-    /// It was done.
+    /// The operation succeeded.
     Done,
-    /// It was not done.
+    /// The operation failed.
     Failed,
-    /// It was not allowed.
+    /// The operator was not permitted to perform the operation.
     Denied,
 }
 
 impl AuditResult {
-    /// In a word.
+    /// Returns the result's name as it appears in the log, such as `denied`.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -39,38 +40,40 @@ impl AuditResult {
     }
 }
 
-/// One line.
+/// An entry of the audit log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct AuditEntry {
-    /// When, in milliseconds since the Unix epoch by the node's clock.
+    /// The time of the operation, in milliseconds since the Unix epoch by the node's clock.
     pub unix_ms: u64,
-    /// Who: the name of a passport, `secret` for an operator who has proved that, or `uid:` and the number of a user of the machine.
+    /// The operator: the name in a certificate, `secret` for one who authenticated with the cluster's secret,
+    /// or `uid:` and the ID of a local user.
     pub who: String,
-    /// From where: an address, or `socket`.
+    /// The origin of the request: a network address, or `socket` for the local socket.
     pub from: String,
-    /// What.
+    /// The name of the operation, such as `remove_job`.
     pub action: String,
-    /// On what; nothing where the line stands for several.
+    /// The object of the operation, such as a job name. `None` if the entry aggregates several operations.
     pub object: Option<String>,
-    /// For how many of the same kind the line stands.
+    /// The number of operations that the entry aggregates.
     pub count: u32,
-    /// How it has ended; of several, the worst end.
+    /// The result of the operation, or the worst result if the entry aggregates several.
     pub result: AuditResult,
 }
 
-/// What is done, before it is.
+/// An operation to record in the audit log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Deed {
     pub(crate) who: String,
     pub(crate) from: String,
     pub(crate) action: &'static str,
     pub(crate) object: String,
-    /// Whether it is a call to a worker: most deeds are, and they are of interest to few.
+    /// Whether the operation is a call to a worker. Calls are frequent and rarely of interest, so the
+    /// application's log has them at debug level unless they are denied.
     pub(crate) is_call: bool,
 }
 
-/// The fields in a file, in their order.
+/// The JSON fields of a line, in file order.
 #[derive(Serialize, Deserialize)]
 struct Line {
     time: String,
@@ -87,9 +90,9 @@ fn one() -> u32 {
     1
 }
 
-/// The part of a line that does not change.
+/// Formats the start of a line, which never changes.
 pub(super) fn head(unix_ms: u64, deed: &Deed, stands_for_several: bool) -> String {
-    // A clock beyond the formatter's last year is wrong anyway.
+    // The formatter supports no later year, and such a clock is wrong anyway.
     const YEAR_9999_MS: u64 = 253_402_300_799_000;
     let moment = UNIX_EPOCH + Duration::from_millis(unix_ms.min(YEAR_9999_MS));
     let object = &deed.object[..deed.object.floor_char_boundary(OBJECT_BYTES_MAX)];
@@ -104,14 +107,14 @@ pub(super) fn head(unix_ms: u64, deed: &Deed, stands_for_several: bool) -> Strin
     )
 }
 
-/// The part that is written over. As long for each number and each result.
+/// Formats the end of a line, which is overwritten later. Its length is the same for every count and result.
 pub(super) fn tail(count: u32, result: AuditResult) -> String {
     let result = format!("\"{}\"}}", result.as_str());
     format!(",\"count\":{count:>10},\"result\":{result:<10}\n")
 }
 
 impl AuditEntry {
-    /// From a line of a file; `None` for one that was cut off, or is of a later form.
+    /// Parses a line of a log file. Returns `None` if the line is truncated or in a newer format.
     pub(super) fn read(line: &[u8]) -> Option<Self> {
         let Line { time, who, from, action, object, count, result } = serde_json::from_slice(line).ok()?;
         let moment = humantime::parse_rfc3339(&time).ok()?.duration_since(UNIX_EPOCH).ok()?;
@@ -120,23 +123,23 @@ impl AuditEntry {
     }
 }
 
-/// What is asked of the audit log of a node.
+/// A query for a node's audit log.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub(crate) struct AuditAsked {
-    /// Only what was done from then on.
+    /// The time of the earliest entry to return, in milliseconds since the Unix epoch.
     pub(crate) since_unix_ms: u64,
-    /// Only what this one has done.
+    /// The operator whose entries to return, or `None` for all operators.
     pub(crate) who: Option<String>,
-    /// Where the last answer ended: the number of a file, and a place in it.
+    /// The cursor from the previous page: a file number and a byte offset in that file.
     pub(crate) after: Option<(u64, u64)>,
 }
 
-/// A part of the audit log of a node.
+/// One page of a node's audit log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct AuditTold {
     pub(crate) node: NodeId,
     pub(crate) entries: Vec<AuditEntry>,
-    /// Where to go on; `None` at the end.
+    /// The cursor for the next page, or `None` at the end of the log.
     pub(crate) next: Option<(u64, u64)>,
 }
 

@@ -1,4 +1,4 @@
-//! The files of the audit log: lines go behind the last one, a full file is followed by another, and the oldest goes.
+//! The rotating files of the audit log. When a file is full, a new one is started and the oldest is deleted.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -9,21 +9,21 @@ use std::sync::Arc;
 use super::entry::{AuditAsked, AuditEntry};
 use crate::limits::PAGE_BYTES_MAX;
 
-/// How many files there are, and how long each gets.
+/// The maximum number of log files.
 const FILES_MAX: usize = 8;
 const FILE_BYTES_MAX: u64 = 8 << 20;
 
-/// Only the owner may read who does what.
+/// Only the owner may read the audit log.
 const FOLDER_MODE: u32 = 0o700;
 const FILE_MODE: u32 = 0o600;
 
-/// How much of a file is looked through for one answer.
+/// The maximum number of bytes that are scanned for one page.
 const READ_BYTES_MAX: u64 = 1 << 20;
 
-/// What the name of a file ends with; before it stands its number.
+/// The extension of a log file, whose stem is the file's number.
 const ENDING: &str = ".jsonl";
 
-/// A line that is there, and may be written over.
+/// The position of a written line's tail, which can be overwritten.
 #[derive(Clone)]
 pub(super) struct Written {
     file: Arc<File>,
@@ -31,13 +31,13 @@ pub(super) struct Written {
 }
 
 impl Written {
-    /// Puts this in the place of the end of the line, which is as long.
+    /// Overwrites the line's tail. `tail` must have the same length as the old one.
     pub(super) fn write_over(&self, tail: &str) -> io::Result<()> {
         self.file.write_all_at(tail.as_bytes(), self.at)
     }
 }
 
-/// The file that is written to.
+/// The log directory and the file that currently receives new lines.
 pub(super) struct Files {
     folder: PathBuf,
     number: u64,
@@ -49,7 +49,7 @@ fn path_of(folder: &Path, number: u64) -> PathBuf {
     folder.join(format!("{number:010}{ENDING}"))
 }
 
-/// The numbers of the files that are there, in their order.
+/// Returns the numbers of the log files in the directory, in ascending order.
 pub(super) fn numbers(folder: &Path) -> io::Result<Vec<u64>> {
     let mut numbers = Vec::new();
     for entry in fs::read_dir(folder)? {
@@ -61,14 +61,14 @@ pub(super) fn numbers(folder: &Path) -> io::Result<Vec<u64>> {
 }
 
 fn open(folder: &Path, number: u64) -> io::Result<File> {
-    // Not for appending: what is written over would be appended too.
+    // Not in append mode, which would also append the writes that overwrite a tail.
     let mut options = OpenOptions::new();
     options.read(true).write(true).create(true).truncate(false).mode(FILE_MODE);
     options.open(path_of(folder, number))
 }
 
 impl Files {
-    /// Goes on with the files of a folder, which is made if need be.
+    /// Opens the newest log file in the directory, and creates both if needed.
     pub(super) fn open(folder: &Path) -> io::Result<Self> {
         fs::DirBuilder::new().recursive(true).mode(FOLDER_MODE).create(folder)?;
         let number = numbers(folder)?.last().copied().unwrap_or(1);
@@ -79,17 +79,17 @@ impl Files {
             file.read_exact_at(&mut last, length - 1)?;
         }
         if last != *b"\n" {
-            // The machine has stopped in the middle of a line.
+            // The machine crashed in the middle of a line.
             file.write_all_at(b"\n", length)?;
             length += 1;
         }
         Ok(Self { folder: folder.to_owned(), number, file: Arc::new(file), length })
     }
 
-    /// Writes a line that is whole, or nothing. What is returned is its end.
+    /// Appends a complete line or nothing, and returns the position of its tail.
     pub(super) fn write(&mut self, head: &str, tail: &str) -> io::Result<Written> {
         if self.file.metadata()?.nlink() == 0 {
-            // An operator has removed it.
+            // The file was deleted while it was open.
             *self = Self::open(&self.folder)?;
         }
         if self.length >= FILE_BYTES_MAX {
@@ -97,7 +97,7 @@ impl Files {
         }
         let line = [head, tail].concat();
         if let Err(error) = self.file.write_all_at(line.as_bytes(), self.length) {
-            // The next line takes the place of what was written of this one, whether it can be cut off or not.
+            // Even if truncation fails, the next line overwrites the partial one.
             let _ = self.file.set_len(self.length);
             return Err(error);
         }
@@ -118,10 +118,10 @@ impl Files {
     }
 }
 
-/// Some entries that were asked for, and where to go on.
+/// The entries that match a query, and the cursor for the next page.
 type Found = (Vec<AuditEntry>, Option<(u64, u64)>);
 
-/// Looks through a part of the files.
+/// Scans up to `READ_BYTES_MAX` from the query's cursor, and returns the matching entries.
 pub(super) fn read(folder: &Path, asked: &AuditAsked) -> io::Result<Found> {
     let (number, mut at) = asked.after.unwrap_or_default();
     let numbers = numbers(folder)?;
@@ -133,7 +133,7 @@ pub(super) fn read(folder: &Path, asked: &AuditAsked) -> io::Result<Found> {
     }
     let file = match File::open(path_of(folder, present)) {
         Ok(file) => file,
-        // It was the oldest, and has just gone.
+        // Rotation has just deleted this file.
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             return Ok((Vec::new(), Some((present + 1, 0))));
         }
@@ -157,7 +157,7 @@ pub(super) fn read(folder: &Path, asked: &AuditAsked) -> io::Result<Found> {
         }
     }
     if length == READ_BYTES_MAX {
-        // A part without any end of a line is none of this log.
+        // A block without any newline is not log data, so skip it.
         let taken = if taken == 0 { length } else { taken };
         return Ok((entries, Some((present, at + taken))));
     }

@@ -1,7 +1,7 @@
-//! The audit log of a node: what operators change, and what they call, each in a line that stands there before it is done.
+//! A node's audit log, which records each change and call of an operator before it is carried out.
 //!
-//! `entry` is a line, `pace` decides which deeds share one, `files` keeps them. Each line also goes to the program's log, under the target
-//! `phalanx::audit`.
+//! `entry` defines the line format, `rate_limit` decides which events share a line, and `files` stores the
+//! lines. Each event also goes to the application's log, under the target `phalanx::audit`.
 
 mod entry;
 mod files;
@@ -20,10 +20,10 @@ use entry::{head, tail};
 use files::{Files, Written};
 use pace::{Kind, Pace, Paces, kind};
 
-/// How many lines that stand for several deeds are kept at hand.
+/// The maximum number of shared lines that are kept open for updates.
 const SHARED_MAX: usize = 1_024;
 
-/// Where a node writes down what operators do. Cheap to clone.
+/// The log in which a node records operators' changes and calls. Cheap to clone.
 #[derive(Clone)]
 pub struct AuditLog(Arc<Inner>);
 
@@ -39,25 +39,25 @@ struct State {
     files: Option<Files>,
     paces: Paces,
     shared: BTreeMap<Kind, Arc<Mutex<Line>>>,
-    /// Whether the last line could not be written, so that this is said once.
+    /// Whether the last write failed, so that the error is logged only once.
     is_broken: bool,
 }
 
-/// A line, and what its end says.
+/// A line of the log, with the count and result that are updated in place.
 struct Line {
     written: Option<Written>,
     count: u32,
     result: AuditResult,
 }
 
-/// Something that is under way. Dropped without a word its outcome is not known.
+/// An audited operation in progress. If it is dropped before `end` is called, its result stays `unknown`.
 pub(crate) struct Begun {
     deed: Deed,
     line: Arc<Mutex<Line>>,
 }
 
 impl Default for AuditLog {
-    /// Writes to the program's log only.
+    /// Returns an audit log that has no files, and writes only to the application's log.
     fn default() -> Self {
         Self::new(None, false)
     }
@@ -69,16 +69,17 @@ impl AuditLog {
         Self(Arc::new(Inner { folder, is_must, clock, state }))
     }
 
-    /// Keeps the last 64 MiB in a folder, which is made if need be. A line that cannot be written is missed.
+    /// Returns an audit log that keeps the last 64 MiB in a directory, which is created if needed. If an
+    /// entry cannot be written, it is lost and the operation proceeds.
     #[must_use]
     pub fn in_folder(folder: impl AsRef<Path>) -> Self {
         Self::new(Some(folder.as_ref().to_owned()), false)
     }
 
-    /// The same, and nothing is done that cannot be written down.
+    /// Like [`in_folder`](Self::in_folder), but an operation is refused if its entry cannot be written.
     ///
     /// # Errors
-    /// What the system says, where the folder cannot be written to now.
+    /// Returns the I/O error if the log cannot be opened for writing in the directory.
     pub fn required_in_folder(folder: impl AsRef<Path>) -> io::Result<Self> {
         let files = Files::open(folder.as_ref())?;
         let log = Self::new(Some(folder.as_ref().to_owned()), true);
@@ -86,20 +87,24 @@ impl AuditLog {
         Ok(log)
     }
 
-    /// Writes down what is about to be done.
+    /// Records an operation that is about to be carried out.
     ///
     /// # Errors
-    /// Why it must not be done: it cannot be written down.
+    /// Returns a message for the operator if the log is required and cannot be written. The operation must
+    /// then be refused.
     pub(crate) fn begin(&self, deed: Deed) -> Result<Begun, String> {
         let line = self.write(&deed, AuditResult::Unknown).map_err(|error| {
-            format!("nothing was done: the audit log of this node cannot be written ({error}), and must be; make room in its data folder")
+            format!(
+                "nothing was done: cannot write this node's required audit log: {error}; free space in \
+                 its data directory"
+            )
         })?;
         Ok(Begun { deed, line })
     }
 
-    /// Writes down what was not allowed.
+    /// Records an operation that was denied.
     pub(crate) fn note_denied(&self, deed: &Deed) {
-        // Nothing is done, so that nothing has to be refused.
+        // The operation is denied anyway, so a failed write changes nothing.
         let _ = self.write(deed, AuditResult::Denied);
         tell(deed, AuditResult::Denied);
     }
@@ -114,24 +119,26 @@ impl AuditLog {
                 Ok(line)
             }
             Err(error) => {
-                // It is opened anew: the folder may be another one by then.
+                // Reopen on the next write: the directory may have been replaced by then.
                 state.files = None;
                 if !std::mem::replace(&mut state.is_broken, true) {
-                    tracing::error!(folder = %folder.display(), %error, "what operators do cannot be written down");
+                    tracing::error!(folder = %folder.display(), %error, "cannot write the audit log");
                 }
                 if self.0.is_must { Err(error) } else { Ok(Arc::new(Mutex::new(Line::nowhere(result)))) }
             }
         }
     }
 
-    /// A part of what is written. Blocks for as long as the disk takes.
+    /// Reads one page of entries. Blocks on disk I/O.
     pub(crate) fn read(&self, node: NodeId, asked: &AuditAsked) -> io::Result<AuditTold> {
         let Some(folder) = &self.0.folder else {
-            return Err(io::Error::other("this node keeps no audit log: it has no data folder (data-dir)"));
+            return Err(io::Error::other(
+                "this node keeps no audit log, because it has no data directory (data-dir)",
+            ));
         };
         match files::read(folder, asked) {
             Ok((entries, next)) => Ok(AuditTold { node, entries, next }),
-            // Nothing was done yet.
+            // The directory does not exist until the first entry is written.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 Ok(AuditTold { node, entries: Vec::new(), next: None })
             }
@@ -177,7 +184,7 @@ impl Line {
         Self { written: None, count: 1, result }
     }
 
-    /// One more deed shares the line.
+    /// Counts one more event in this shared line, and keeps the worst result.
     fn add(&mut self, result: AuditResult) -> io::Result<()> {
         self.count = self.count.saturating_add(1);
         self.result = self.result.max(result);
@@ -190,13 +197,13 @@ impl Line {
 }
 
 impl Begun {
-    /// It has ended.
+    /// Records whether the operation succeeded.
     pub(crate) fn end(self, is_done: bool) {
         let result = if is_done { AuditResult::Done } else { AuditResult::Failed };
         let mut line = self.line.lock().unwrap_or_else(PoisonError::into_inner);
         line.result = line.result.max(result);
         if let Err(error) = line.write_over() {
-            tracing::error!(%error, "how something has ended cannot be written into the audit log");
+            tracing::error!(%error, "cannot record the result of an operation in the audit log");
         }
         tell(&self.deed, result);
     }
@@ -207,9 +214,9 @@ fn tell(deed: &Deed, result: AuditResult) {
     let is_quiet = *is_call && result != AuditResult::Denied;
     let result = result.as_str();
     if is_quiet {
-        tracing::debug!(target: "phalanx::audit", who, from, action, object, result, "an operator has called");
+        tracing::debug!(target: "phalanx::audit", who, from, action, object, result, "operator call");
     } else {
-        tracing::info!(target: "phalanx::audit", who, from, action, object, result, "an operator has asked");
+        tracing::info!(target: "phalanx::audit", who, from, action, object, result, "operator request");
     }
 }
 

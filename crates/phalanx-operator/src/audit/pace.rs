@@ -1,30 +1,31 @@
-//! What comes too fast has one line for all of a second: decides which deed gets a line of its own. Without a clock of its own.
+//! Rate limiting for the audit log: similar events beyond a limit share one line per second. The caller
+//! supplies the time.
 
 use std::collections::BTreeMap;
 
 use super::entry::Deed;
 
-/// How many lines of its own one kind of deed has in a second.
+/// How many events with the same key get their own line in one second.
 const OWN_LINES: u32 = 20;
 
-/// How many kinds are counted at one time. Beyond that the ones before are forgotten, and have lines of their own again.
+/// The maximum number of keys that are tracked. Beyond it, all counters are reset.
 const KINDS_MAX: usize = 1_024;
 
-/// Deeds that share a line.
+/// The operator, origin and action. Only events with the same key share a line.
 pub(super) type Kind = (String, String, &'static str);
 
-/// Whether a deed has a line of its own.
+/// Whether an audit event gets its own line or shares one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Pace {
-    /// It has.
+    /// The event gets its own line.
     Own,
-    /// It is the first one that shares a line.
+    /// The event is the first over the limit, and starts a shared line.
     First,
-    /// It shares the line that is there.
+    /// The event is counted in the existing shared line.
     Shared,
 }
 
-/// The seconds in which deeds of each kind have come last, and how many.
+/// For each key, the last second in which an event occurred and the number of events in that second.
 #[derive(Default)]
 pub(super) struct Paces(BTreeMap<Kind, (u64, u32)>);
 

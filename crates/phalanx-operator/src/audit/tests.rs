@@ -1,4 +1,4 @@
-//! The log on a disk: what was done stands there, also where the node ends in between, and there is an end to it.
+//! Tests of the audit log on disk: durability, aggregation, rotation and write failures.
 
 use std::fs;
 
@@ -41,7 +41,7 @@ fn what_was_done_stands_there_with_its_end() {
     };
     assert_eq!(ends(all(&log, None)), ["one done", "two failed", "three unknown", "four denied"]);
     assert_eq!(ends(all(&log, Some("b"))), ["two failed"]);
-    // After a restart it goes on, also behind a line that was cut off.
+    // After a restart the log continues, even after a truncated line.
     let file = fs::read_dir(folder.path().join("audit")).unwrap().next().unwrap().unwrap().path();
     let mut text = fs::read_to_string(&file).unwrap();
     text.truncate(text.len() - 30);
@@ -61,7 +61,7 @@ fn what_comes_too_fast_is_one_line_with_a_count() {
     let entries = all(&log, None);
     assert_eq!(entries.iter().map(|entry| entry.count).sum::<u32>(), 2_000);
     assert!(entries.len() < 1_000, "{}", entries.len());
-    assert_eq!(entries.last().unwrap().result, AuditResult::Failed, "the worst end is told");
+    assert_eq!(entries.last().unwrap().result, AuditResult::Failed, "a shared line has the worst result");
 }
 
 #[test]
@@ -76,7 +76,7 @@ fn the_oldest_file_goes() {
     assert_eq!((numbers.len(), numbers.first().copied()), (8, Some(6)));
     let log = AuditLog::in_folder(folder.path());
     log.begin(deed("a", "one")).unwrap().end(true);
-    assert_eq!(all(&log, None).len(), 1, "what is no line is passed over");
+    assert_eq!(all(&log, None).len(), 1, "malformed lines are skipped");
 }
 
 #[test]
@@ -85,13 +85,13 @@ fn what_must_be_written_is_refused_where_it_cannot_be() {
     let inside = folder.path().join("audit");
     let log = AuditLog::required_in_folder(&inside).unwrap();
     log.begin(deed("a", "one")).unwrap().end(true);
-    // A file where the folder should be is as good as a full disk.
+    // A file in place of the directory makes writes fail, as a full disk would.
     fs::remove_dir_all(&inside).unwrap();
     fs::write(&inside, "").unwrap();
     let refused = log.begin(deed("a", "two")).err().unwrap();
     assert!(refused.contains("audit log") && refused.contains("nothing was done"), "{refused}");
     assert!(AuditLog::required_in_folder(&inside).is_err());
-    assert!(AuditLog::in_folder(&inside).begin(deed("a", "two")).is_ok(), "a line is missed");
+    assert!(AuditLog::in_folder(&inside).begin(deed("a", "two")).is_ok(), "an optional log drops the entry");
     fs::remove_file(&inside).unwrap();
     log.begin(deed("a", "three")).unwrap().end(true);
     assert_eq!(all(&log, None).len(), 1);

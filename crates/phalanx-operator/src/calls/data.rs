@@ -1,4 +1,4 @@
-//! Sets of data, through the node that the calls go through.
+//! Operations on data sets through the gateway.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -17,14 +17,14 @@ use tokio::time::Instant;
 use super::{Calls, unexpected};
 use crate::{Failure, FailureKind};
 
-/// How long a control node may take: it asks the workers of a set.
+/// The timeout for a data request. It is long because the control node queries the set's workers.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How long it is remembered where the copies of a set are. Workers say so where that has changed.
+/// How long a set's replica placement is cached. Workers report it if a request uses an outdated placement.
 const KNOWN_FOR: Duration = Duration::from_secs(5);
 
 impl Calls {
-    /// The objects of a set. Their bytes go through the node that the calls go through.
+    /// Returns a handle to the objects of a set. Their bytes are relayed through the gateway node.
     #[must_use]
     pub fn data(&self, set: SetName) -> DataSet {
         let cluster =
@@ -32,10 +32,10 @@ impl Calls {
         DataSet::new(Arc::new(cluster), set)
     }
 
-    /// Every set with its policy, in the order of their names.
+    /// Returns all sets with their policies, sorted by name.
     ///
     /// # Errors
-    /// [`Failure`]; its kind is [`FailureKind::NotUnderstood`] where the node is of a version before 0.1.6.
+    /// Returns a [`Failure`]. Its kind is [`FailureKind::NotUnderstood`] if the node is older than 0.1.6.
     pub async fn data_sets(&self) -> Result<Vec<(SetName, Policy)>, Failure> {
         let mut sets: Vec<(SetName, Policy)> = Vec::new();
         loop {
@@ -48,10 +48,10 @@ impl Calls {
         }
     }
 
-    /// Makes a set. Where `may_change` says so, one that is there gets the policy.
+    /// Creates a set. If the set exists and `may_change` is true, replaces its policy.
     ///
     /// # Errors
-    /// As [`data_sets`](Self::data_sets).
+    /// See [`data_sets`](Self::data_sets).
     pub async fn create_data_set(
         &self,
         set: SetName,
@@ -63,26 +63,27 @@ impl Calls {
         done(&set, answer)
     }
 
-    /// Removes a set with all that is in it.
+    /// Removes a set and all its objects.
     ///
     /// # Errors
-    /// As [`data_sets`](Self::data_sets).
+    /// See [`data_sets`](Self::data_sets).
     pub async fn remove_data_set(&self, set: &SetName) -> Result<(), Failure> {
         done(set, self.ask_about_data(SetQuestion::Remove(set.clone())).await?)
     }
 
-    /// Keeps a set on a worker no longer, or allows it again. New copies come first.
+    /// Excludes a worker from storing a set, or allows it again if `avoid` is false. New replicas are created
+    /// before the worker's are removed.
     ///
     /// # Errors
-    /// As [`data_sets`](Self::data_sets).
+    /// See [`data_sets`](Self::data_sets).
     pub async fn avoid_data_worker(&self, set: &SetName, worker: NodeId, avoid: bool) -> Result<(), Failure> {
         done(set, self.ask_about_data(SetQuestion::Avoid { set: set.clone(), worker, avoid }).await?)
     }
 
-    /// How each part of a set is kept.
+    /// Returns the replication status of each shard of a set.
     ///
     /// # Errors
-    /// As [`data_sets`](Self::data_sets).
+    /// See [`data_sets`](Self::data_sets).
     pub async fn data_set_status(&self, set: &SetName) -> Result<Vec<PartStatus>, Failure> {
         match self.ask_about_data(SetQuestion::Status(set.clone())).await? {
             SetAnswer::Status(parts) => Ok(parts),
@@ -90,10 +91,10 @@ impl Calls {
         }
     }
 
-    /// The state of each replica of a set.
+    /// Returns the state of each replica of a set.
     ///
     /// # Errors
-    /// As [`data_sets`](Self::data_sets).
+    /// See [`data_sets`](Self::data_sets).
     pub async fn data_set_health(&self, set: &SetName) -> Result<SetHealth, Failure> {
         match self.request_about_data(SetRequest::Health(set.clone())).await {
             Ok(SetReply::Health(health)) => Ok(health),
@@ -107,10 +108,10 @@ impl Calls {
         }
     }
 
-    /// The sets that workers hold but the control nodes have no record of.
+    /// Returns the sets that workers hold but the control nodes have no record of.
     ///
     /// # Errors
-    /// [`Failure`]; its kind is [`FailureKind::NotUnderstood`] if the node is older than 0.1.13.
+    /// Returns a [`Failure`]. Its kind is [`FailureKind::NotUnderstood`] if the node is older than 0.1.13.
     pub async fn orphaned_data_sets(&self) -> Result<Vec<OrphanedSet>, Failure> {
         match self.request_about_data(SetRequest::Orphans).await? {
             SetReply::Orphans(orphans) => Ok(orphans),
@@ -118,11 +119,14 @@ impl Calls {
         }
     }
 
-    /// Records an orphaned set without its retention, and returns it as the workers described it; `None` if the set was known.
-    /// Without `force`, no worker or shard may be missing, and no worker may hold a removed set of the same name.
+    /// Registers an orphaned set with the control nodes, without its retention period. Returns the set as the
+    /// workers described it, or `None` if it was already registered.
+    ///
+    /// Unless `force` is true, this fails if a worker or shard is missing, or if a worker holds a removed set
+    /// of the same name.
     ///
     /// # Errors
-    /// As [`orphaned_data_sets`](Self::orphaned_data_sets).
+    /// See [`orphaned_data_sets`](Self::orphaned_data_sets).
     pub async fn adopt_data_set(&self, set: &SetName, force: bool) -> Result<Option<OrphanedSet>, Failure> {
         match self.request_about_data(SetRequest::Adopt { set: set.clone(), force }).await? {
             SetReply::Adopted(orphan) => Ok(orphan),
@@ -130,10 +134,10 @@ impl Calls {
         }
     }
 
-    /// Makes the unavailable shards of a set available with the data that is left, and returns them.
+    /// Makes the unavailable shards of a set available with the data that is left, and returns those shards.
     ///
     /// # Errors
-    /// As [`orphaned_data_sets`](Self::orphaned_data_sets).
+    /// See [`orphaned_data_sets`](Self::orphaned_data_sets).
     pub async fn accept_data_loss(&self, set: &SetName) -> Result<Vec<Part>, Failure> {
         match self.request_about_data(SetRequest::AcceptLoss(set.clone())).await? {
             SetReply::Shards(shards) => Ok(shards),
@@ -141,10 +145,10 @@ impl Calls {
         }
     }
 
-    /// The parts of each set that a worker keeps, or has not given away yet.
+    /// Returns, for each set, the shards that a worker holds or has yet to hand over.
     ///
     /// # Errors
-    /// As [`data_sets`](Self::data_sets).
+    /// See [`data_sets`](Self::data_sets).
     pub async fn data_parts_at(&self, worker: &NodeId) -> Result<BTreeMap<SetName, Vec<Part>>, Failure> {
         let mut kept = BTreeMap::new();
         for (set, _) in self.data_sets().await? {
@@ -165,13 +169,15 @@ impl Calls {
     /// Acknowledges that a worker has lost its data index. The worker deletes the damaged index and the object files without an entry.
     ///
     /// # Errors
-    /// [`Failure`] if the worker is unreachable or has no data store, and while these files may be the last copy of an object: a set is
-    /// unavailable or orphaned, or the worker is still filling.
+    /// Returns a [`Failure`] if the worker is unreachable or has no data store. Also fails while these files
+    /// may be the last replica of an object: if a set is unavailable or orphaned, or the worker's replicas
+    /// are still filling.
     pub async fn acknowledge_lost_data_index(&self, worker: &NodeId) -> Result<(), Failure> {
         use phalanx_data::maintenance::{Request, request};
         if let Some(reason) = self.reason_to_keep_lost_files(worker).await? {
             let message = format!(
-                "acknowledging would delete files on {worker} that may be the last copy of an object: {reason}"
+                "acknowledging would delete files on {worker} that may be the last replica of an \
+                 object: {reason}"
             );
             return Err(Failure::new(FailureKind::Refused, message));
         }
@@ -181,7 +187,8 @@ impl Calls {
         reply.map(drop).map_err(|error| Failure::new(FailureKind::Refused, format!("{worker}: {error}")))
     }
 
-    /// Checks every set, because a file without an index entry can belong to any of them.
+    /// Returns why the worker's unindexed files must be kept, if they must. Checks every set, because such a
+    /// file can belong to any of them.
     async fn reason_to_keep_lost_files(&self, worker: &NodeId) -> Result<Option<String>, Failure> {
         for (set, _) in self.data_sets().await? {
             let health = self.data_set_health(&set).await?;
@@ -193,7 +200,8 @@ impl Calls {
             let mut replicas = health.shards.iter().flat_map(|shard| &shard.replicas);
             if replicas.any(|replica| replica.worker == *worker && !replica.is_filled()) {
                 return Ok(Some(format!(
-                    "its replicas of {set} are still filling or do not answer; wait until `phalanx data show {set}` reports a healthy set"
+                    "its replicas of {set} are still filling or do not respond; wait until `phalanx \
+                     data show {set}` reports a healthy set"
                 )));
             }
         }
@@ -211,7 +219,8 @@ impl Calls {
         SetReply::decode(&self.call_data(request.encode(), "0.1.13").await?).ok_or_else(unexpected)
     }
 
-    /// Sends a message that control nodes understand from the version `since` on.
+    /// Sends an encoded data request to the gateway node. `since` is the first version that supports the
+    /// request, for the error message.
     async fn call_data(&self, message: Bytes, since: &str) -> Result<Bytes, Failure> {
         let options = CallOptions { deadline: ANSWER_TIMEOUT, idempotent: true, ..CallOptions::default() };
         let answer = self.worker(&self.node).with(options).request::<DataQuestions>(message).await;
@@ -219,7 +228,7 @@ impl Calls {
             Ok(answer) => Ok(answer),
             Err(error) if matches!(error.reason(), Some(Reason::NoSuchClass | Reason::NotSupported)) => {
                 let words = format!(
-                    "{} does not support this request: it needs a control node of {since} or later",
+                    "{} does not support this request: use a control node of version {since} or later",
                     self.node
                 );
                 Err(Failure::new(FailureKind::NotUnderstood, words))
@@ -245,7 +254,8 @@ fn done(set: &SetName, answer: SetAnswer) -> Result<(), Failure> {
         SetAnswer::NoSet => Err(Failure::new(
             FailureKind::NotFound,
             format!(
-                "there is no set {set}: `phalanx data ls` lists the sets, and `phalanx data adopt` those that only workers know"
+                "there is no set {set}: list the sets with `phalanx data ls`, and orphaned sets with \
+                 `phalanx data adopt`"
             ),
         )),
         SetAnswer::Refused(why) => Err(Failure::new(FailureKind::Refused, why)),
@@ -253,7 +263,7 @@ fn done(set: &SetName, answer: SetAnswer) -> Result<(), Failure> {
     }
 }
 
-/// The cluster, as a program sees it that is connected to one of its nodes.
+/// The `Cluster` implementation for a client that reaches the cluster through a gateway.
 struct Connected {
     calls: Calls,
     entropy: SystemEntropy,
@@ -273,7 +283,7 @@ impl Connected {
         match self.calls.ask_about_data(SetQuestion::Known(set.clone())).await {
             Ok(SetAnswer::Known(Some(known))) => {
                 let known = Arc::new(known);
-                // A set that has no places yet gets them in a moment.
+                // Do not cache a set that has no replica sets yet: it gets them shortly.
                 if known.parts.iter().all(|orders| !orders.places.present.is_empty()) {
                     let mut all = self.known.lock().unwrap_or_else(PoisonError::into_inner);
                     all.insert(set.clone(), (Instant::now(), known.clone()));

@@ -1,4 +1,4 @@
-//! Work through a node's gateway: the same typed handles of workers and tasks as a control node has.
+//! Calls through a node's gateway, with the same typed worker and task handles that a control node has.
 
 mod data;
 mod mqtt;
@@ -22,30 +22,33 @@ use crate::message::{LaterReply, LaterRequest};
 use crate::mqtt::MqttAsked;
 use crate::{Client, EventPage, EventsAsked, Failure, FailureKind, Reply, Request};
 
-/// How long another control node may take for an answer, beside the time for which it shall wait.
+/// The timeout for a request to another control node, in addition to any long-poll time.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long one is waited for that has just been lost.
+/// How long a request is retried while the control node is unreachable.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// Calls to any worker of the cluster, through the node that a [`Client`] is connected to. Cheap to clone. All calls share one
-/// connection, and each transfer has its own; once the node is gone they all fail: make another.
+/// A handle for calling any worker of the cluster through the node that a [`Client`] is connected to. Cheap
+/// to clone.
+///
+/// All calls share one connection, and each transfer opens its own. Once the connection to the node is lost,
+/// every call fails, and you must create a new `Calls`.
 #[derive(Clone)]
 pub struct Calls {
     gateway: Gateway,
-    /// The node that they go through.
+    /// The control node that acts as the gateway.
     node: NodeId,
     wire: u16,
     trace: Option<TraceParent>,
 }
 
 impl Calls {
-    /// Must be called within a tokio runtime.
+    /// Connects to the target's gateway. Must be called within a tokio runtime.
     pub(crate) async fn start(target: Target) -> Result<Self, AskError> {
         let Opened { stream, node, wire } = open(&target, WireRange::SUPPORTED.max).await?;
         let through = node.node.clone();
         let carrier = OperatorCarrier { target, node, wire, first: Arc::new(Mutex::new(Some(stream))) };
-        // A name that no worker has.
+        // A random name cannot conflict with a worker's.
         let me = Boot {
             node: NodeId::from_bits(SystemEntropy::new().bits128()),
             generation: Generation::from_u64(1),
@@ -53,7 +56,8 @@ impl Calls {
         Ok(Self { gateway: Gateway::start(me, Arc::new(carrier), &Here), node: through, wire, trace: None })
     }
 
-    /// A worker, by its name, wherever its proxy is. It does no I/O; an unknown name is an error of the call.
+    /// Returns a handle to the named worker, whichever control node hosts it. Performs no I/O: if the name is
+    /// unknown, calls on the handle fail.
     #[must_use]
     pub fn worker(&self, worker: impl Borrow<NodeId>) -> WorkerHandle {
         let worker = self.gateway.worker(worker.borrow().clone());
@@ -63,23 +67,25 @@ impl Calls {
         }
     }
 
-    /// The same; what is asked for through the workers that it gives belongs to this trace. A node of an earlier version knows no traces, and
-    /// does it all the same.
+    /// Makes the calls of all worker handles that are created from this value part of `trace`. A node too old
+    /// to support tracing runs them untraced.
     #[must_use]
     pub fn in_trace(self, trace: TraceParent) -> Self {
         Self { trace: Some(trace), ..self }
     }
 
-    /// Whether the node is gone, so that every call fails from now on.
+    /// Returns whether the connection to the gateway is lost, after which every call fails.
     #[must_use]
     pub fn is_lost(&self) -> bool {
         self.gateway.is_lost()
     }
 
-    /// Events of any control node, page by page: a question may wait until something happens. Dropping the future ends the question.
+    /// Returns one page of the events of any control node. With [`EventsAsked::wait_ms`], waits for a new
+    /// event if there is none. Dropping the future cancels the request.
     ///
     /// # Errors
-    /// [`Failure`]; its kind is [`FailureKind::NotUnderstood`] where that node is of an earlier version, or serves no operators.
+    /// Returns a [`Failure`]. Its kind is [`FailureKind::NotUnderstood`] if that node is too old, or does not
+    /// serve operators.
     pub async fn events_of(&self, node: &NodeId, asked: EventsAsked) -> Result<EventPage, Failure> {
         match self.ask_node(node, &LaterRequest::Events(asked), asked.wait_ms).await? {
             LaterReply::Events(page) => Ok(page),
@@ -87,7 +93,8 @@ impl Calls {
         }
     }
 
-    /// Asks any control node something that may be passed on. It may wait for some milliseconds until it answers.
+    /// Sends a forwardable request to any control node. `wait_ms` extends the timeout for a request that
+    /// long-polls.
     pub(crate) async fn ask_node(
         &self,
         node: &NodeId,
@@ -96,7 +103,7 @@ impl Calls {
     ) -> Result<LaterReply, Failure> {
         let refused = |error: &dyn std::fmt::Display| Failure::new(FailureKind::Refused, error.to_string());
         let deadline = ANSWER_TIMEOUT + Duration::from_millis(wait_ms.into());
-        // A client that is sent away twice may have come back, and loses its session.
+        // A kick must not be retried: the client may have reconnected, and would then lose its session.
         let idempotent = !matches!(question, LaterRequest::Mqtt(MqttAsked::Kick(_)));
         let options = CallOptions { deadline, patience: PATIENCE, idempotent };
         let question = question.encode().map_err(|error| refused(&error))?;
@@ -107,7 +114,7 @@ impl Calls {
                 _ => Err(unexpected()),
             },
             Err(error) if matches!(error.reason(), Some(Reason::NoSuchClass | Reason::NotSupported)) => {
-                let words = "it runs an earlier version, or serves no operators: connect to it directly";
+                let words = "the control node is too old or does not serve operators: connect to it directly";
                 Err(Failure::new(FailureKind::NotUnderstood, words))
             }
             Err(error) => match error.reason().and_then(Reason::gateway_refusal) {
@@ -117,7 +124,7 @@ impl Calls {
         }
     }
 
-    /// Up to which version this program and the node both know the wire of nodes.
+    /// Returns the highest wire version that both this client and the node support.
     #[must_use]
     pub fn wire(&self) -> u16 {
         self.wire
@@ -128,16 +135,18 @@ fn unexpected() -> Failure {
     Failure::new(FailureKind::NotUnderstood, AskError::Unexpected.to_string())
 }
 
-/// A connection of frames.
+/// A connection that has switched to gateway frames.
 struct Opened {
     stream: Stream,
     node: Boot,
-    /// Up to which version both ends know the frames.
+    /// The highest wire version that both ends support.
     wire: u16,
 }
 
-/// Makes a connection of frames, of which this end knows those up to the version `wire`. A socket of the machine has no handshake in
-/// which versions could be agreed, so that the question for the frames does it. A node that knows no versions refuses it.
+/// Opens a connection for gateway frames, offering wire versions up to `wire`.
+///
+/// The local socket has no handshake, so the `Calls` request negotiates the version. If the node rejects the
+/// version 2 request, this falls back to version 1.
 async fn open(target: &Target, wire: u16) -> Result<Opened, AskError> {
     if wire >= 2 {
         let mut client = connect(target).await?;
@@ -164,12 +173,13 @@ async fn connect(target: &Target) -> Result<Client, AskError> {
     })
 }
 
-/// What a gateway goes through: each stream is a connection.
+/// A gateway carrier that opens one operator connection per stream.
 struct OperatorCarrier {
     target: Target,
     node: Boot,
     wire: u16,
-    /// The connection that was made to see whether the node takes calls.
+    /// The initial connection, which verified that the node accepts calls. The first request stream reuses
+    /// it.
     first: Arc<Mutex<Option<Stream>>>,
 }
 
@@ -207,12 +217,13 @@ impl Carrier for OperatorCarrier {
     }
 
     fn close(&self, why: &str) {
-        // The holders of its streams drop them.
-        tracing::debug!(why, "the calls through a gateway have ended");
+        // Each connection closes when the owner of its stream drops it.
+        tracing::debug!(why, "gateway carrier closed");
     }
 }
 
-/// A connection that must not end before its user is done with it: its end is a loss.
+/// A frame source that reports the end of its connection as `CarrierLost`, because the node must not close it
+/// first.
 struct Unending(Box<dyn FrameSource>);
 
 impl FrameSource for Unending {
@@ -221,7 +232,7 @@ impl FrameSource for Unending {
     }
 }
 
-/// The runtime of the caller.
+/// Spawns work on the caller's tokio runtime.
 struct Here;
 
 impl Spawn for Here {

@@ -1,4 +1,4 @@
-//! MQTT clients, at whichever control node they are.
+//! Operations on the MQTT clients of any control node.
 
 use phalanx::NodeId;
 
@@ -8,10 +8,11 @@ use crate::mqtt::{MqttAsked, MqttTold};
 use crate::{Failure, MqttClient};
 
 impl Calls {
-    /// The MQTT clients of a control node, in the order of their ids.
+    /// Returns the MQTT clients of a control node, sorted by client ID.
     ///
     /// # Errors
-    /// [`Failure`]; its kind is [`NotUnderstood`](crate::FailureKind::NotUnderstood) where that node is of a version before 0.1.4.
+    /// Returns a [`Failure`]. Its kind is [`NotUnderstood`](crate::FailureKind::NotUnderstood) if that node
+    /// is older than 0.1.4.
     pub async fn mqtt_clients_of(&self, node: &NodeId) -> Result<Vec<MqttClient>, Failure> {
         let mut all: Vec<MqttClient> = Vec::new();
         loop {
@@ -24,20 +25,20 @@ impl Calls {
         }
     }
 
-    /// The MQTT client of an id, if it is at this control node.
+    /// Returns the MQTT client with this ID, if the given control node has it.
     ///
     /// # Errors
-    /// [`Failure`], as with [`mqtt_clients_of`](Self::mqtt_clients_of).
+    /// See [`mqtt_clients_of`](Self::mqtt_clients_of).
     pub async fn mqtt_client_of(&self, node: &NodeId, id: &str) -> Result<Option<MqttClient>, Failure> {
         let asked = MqttAsked::Clients { only: Some(id.to_owned()), after: None };
         Ok(self.clients(node, asked).await?.into_iter().next())
     }
 
-    /// Closes the connection of an MQTT client at this control node. One that is away loses what is kept for it. Says whether there was
-    /// such a client.
+    /// Disconnects an MQTT client from the given control node. If the client is already disconnected,
+    /// discards its persistent session. Returns whether the client existed.
     ///
     /// # Errors
-    /// [`Failure`], as with [`mqtt_clients_of`](Self::mqtt_clients_of).
+    /// See [`mqtt_clients_of`](Self::mqtt_clients_of).
     pub async fn kick_mqtt_client_of(&self, node: &NodeId, id: &str) -> Result<bool, Failure> {
         match self.ask_about_mqtt(node, MqttAsked::Kick(id.to_owned())).await? {
             MqttTold::Removed(was_there) => Ok(was_there),

@@ -1,4 +1,4 @@
-//! Topics, as each control node sees them.
+//! Queries for the topic subscriptions and counters of any control node.
 
 use phalanx::NodeId;
 
@@ -8,10 +8,11 @@ use crate::topics::{TopicsAsked, TopicsTold};
 use crate::{Failure, NodeTopics};
 
 impl Calls {
-    /// Who subscribes at a control node, and what that has counted.
+    /// Returns a control node's subscriptions and topic counters.
     ///
     /// # Errors
-    /// [`Failure`]; its kind is [`NotUnderstood`](crate::FailureKind::NotUnderstood) where that node is of a version before 0.1.4.
+    /// Returns a [`Failure`]. Its kind is [`NotUnderstood`](crate::FailureKind::NotUnderstood) if that node
+    /// is older than 0.1.4.
     pub async fn topics_of(&self, node: &NodeId) -> Result<NodeTopics, Failure> {
         let mut topics = NodeTopics::default();
         loop {

@@ -1,4 +1,4 @@
-//! Why there is no connection to a node, or no answer from it.
+//! The errors of connecting to a node and of sending it requests.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -8,62 +8,62 @@ use phalanx::OperatorError;
 use crate::Failure;
 use crate::wire::WireError;
 
-/// Why there is no connection. Nothing has changed.
+/// An error from connecting to a node. Nothing has changed on the node.
 #[derive(Debug, thiserror::Error)]
 pub enum ConnectError {
     /// No node listens on the socket.
-    #[error("no node answers on {}: start one, or give its socket or address", path.display())]
+    #[error("no node is listening on {}: start one, or give its socket or address", path.display())]
     NoNode {
-        /// The path.
+        /// The path of the socket.
         path: PathBuf,
     },
-    /// The user may not open the socket.
-    #[error("{}: this user may not open it: become the user who runs the node", path.display())]
+    /// The user has no permission to open the socket.
+    #[error("cannot open {}: permission denied: run this as the user who runs the node", path.display())]
     Denied {
-        /// The path.
+        /// The path of the socket.
         path: PathBuf,
     },
-    /// The system refused.
-    #[error("{}: {error}", path.display())]
+    /// Connecting to the socket failed with another I/O error.
+    #[error("cannot connect to {}: {error}", path.display())]
     System {
-        /// The path.
+        /// The path of the socket.
         path: PathBuf,
-        /// What it said.
+        /// The underlying I/O error.
         #[source]
         error: io::Error,
     },
-    /// No node at the addresses lets this operator in.
+    /// No node at the given addresses is reachable and admits this operator.
     #[error(transparent)]
     Network(#[from] OperatorError),
-    /// The link to the node was lost at once.
+    /// The link to the node was lost before a stream could be opened on it.
     #[error("the link was lost: {0}")]
     Lost(#[source] io::Error),
 }
 
-/// Why a question has no answer.
+/// An error from a request to a node.
 #[derive(Debug, thiserror::Error)]
 pub enum AskError {
-    /// The node says no. Its words say whether something has changed.
+    /// The node reported a failure. Its message states whether anything has changed.
     #[error(transparent)]
     Failed(#[from] Failure),
-    /// The connection broke. Whether the node did what it was asked to is not known.
+    /// The connection broke. The node may or may not have carried out the request.
     #[error("the connection to the node broke: {0}; the outcome is unknown")]
     Broken(#[source] io::Error),
-    /// The node has closed the connection. Whether it did what it was asked to is not known.
+    /// The node closed the connection. It may or may not have carried out the request.
     #[error("the node closed the connection; the outcome is unknown")]
     Closed,
-    /// The node did not answer in time. Whether it did what it was asked to is not known.
-    #[error("the node does not answer; the outcome is unknown")]
+    /// The node did not reply in time. It may or may not have carried out the request.
+    #[error("the node did not reply in time; the outcome is unknown")]
     TimedOut,
-    /// A message that does not fit. Where it is the question, nothing has changed.
+    /// A message could not be encoded or decoded. If it was the request, nothing has changed.
     #[error(transparent)]
     Wire(#[from] WireError),
-    /// The answer does not belong to the question.
-    #[error("the node gave an answer of another kind: upgrade the older end")]
+    /// The type of the reply does not match the request.
+    #[error("the node sent an unexpected reply: upgrade the client or the node, whichever is older")]
     Unexpected,
 }
 
-/// Why a socket cannot be opened.
+/// Converts an I/O error from connecting to the socket at `path` into a [`ConnectError`].
 pub(super) fn refused(path: &Path, error: io::Error) -> ConnectError {
     let path = path.to_owned();
     match error.kind() {

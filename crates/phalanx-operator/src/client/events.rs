@@ -1,26 +1,27 @@
-//! Events of a cluster, as an operator hears them.
+//! The client's stream of cluster events.
 
 use crate::{AskError, Client, Reply, Request, ToldEvent};
 
-/// Events of a cluster, as they come. Dropping it ends the connection.
+/// A stream of cluster events. Dropping it closes the connection.
 pub struct EventStream {
     client: Client,
 }
 
-/// What an [`EventStream`] tells.
+/// An item of an [`EventStream`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Told {
-    /// Something has happened.
+    /// A cluster event.
     Event(ToldEvent),
-    /// Everything that is remembered was told; what follows is new. Comes once.
+    /// All past events have been delivered, and the following ones are live. Occurs once per stream.
     CaughtUp,
 }
 
 impl EventStream {
-    /// The next event; `None` when the node has ended. Waits for as long as it takes. Cancellation safe.
+    /// Waits for the next item, with no timeout. Returns `None` once the node has closed the connection.
+    /// Cancellation safe.
     ///
     /// # Errors
-    /// [`AskError`], after which nothing more comes.
+    /// Returns an [`AskError`] if the stream fails. No more items follow.
     pub async fn next(&mut self) -> Result<Option<Told>, AskError> {
         match self.client.next_reply().await {
             Ok(Reply::Event(event)) => Ok(Some(Told::Event(event))),
@@ -33,11 +34,11 @@ impl EventStream {
 }
 
 impl Client {
-    /// What is remembered after the event of a number (0: everything that is remembered), and what happens from now on.
-    /// Without a number: only what happens from now on.
+    /// Subscribes to the node's events. With `since`, the stream first replays the retained events after that
+    /// event number (all of them for 0). With `None`, it has only new events.
     ///
     /// # Errors
-    /// [`AskError`].
+    /// Returns an [`AskError`] if the request fails.
     pub async fn events(mut self, since: Option<u64>) -> Result<EventStream, AskError> {
         self.send(Request::Events { since }.encode()?).await?;
         Ok(EventStream { client: self })

@@ -1,4 +1,4 @@
-//! The jobs of a cluster, as an operator sees and changes them.
+//! Client requests that read and change jobs.
 
 use phalanx::{JobName, JobSpec, UpdateState};
 
@@ -7,10 +7,10 @@ use crate::message::{LaterReply, LaterRequest};
 use crate::{AskError, Client, Failure, FailureKind, JobDetails, JobLine, Reply, Request};
 
 impl Client {
-    /// Every job, in the order of their names.
+    /// Returns all jobs, sorted by name.
     ///
     /// # Errors
-    /// [`AskError`].
+    /// Returns an [`AskError`] if the request fails.
     pub async fn jobs(&mut self) -> Result<Vec<JobLine>, AskError> {
         let mut all = Vec::new();
         let mut reply = self.ask(Request::Jobs).await?;
@@ -24,10 +24,10 @@ impl Client {
         }
     }
 
-    /// One job.
+    /// Returns the spec, status and instances of a job.
     ///
     /// # Errors
-    /// [`AskError`]; among them that there is no such job.
+    /// Returns an [`AskError`] if the request fails or the job does not exist.
     pub async fn job(&mut self, name: JobName) -> Result<JobDetails, AskError> {
         match self.ask(Request::Job(name)).await? {
             Reply::Job(details) => Ok(*details),
@@ -35,10 +35,10 @@ impl Client {
         }
     }
 
-    /// Makes a job, or changes the one of that name to this; says what it is now.
+    /// Creates a job, or updates the job of the same name. Returns the stored spec, with its new version.
     ///
     /// # Errors
-    /// [`AskError`].
+    /// Returns an [`AskError`] if the request fails.
     pub async fn apply_job(&mut self, spec: JobSpec) -> Result<JobSpec, AskError> {
         match self.ask(Request::ApplyJob(Box::new(spec))).await? {
             Reply::Applied(spec) => Ok(*spec),
@@ -49,7 +49,7 @@ impl Client {
     /// Starts a stopped job. If the job is not stopped, retries its failed instances and resumes a paused update.
     ///
     /// # Errors
-    /// [`AskError`]; a node older than 0.1.13 cannot retry instances.
+    /// Returns an [`AskError`] if the request fails. A node older than 0.1.13 cannot retry instances.
     pub async fn start_job(&mut self, name: JobName) -> Result<JobSpec, AskError> {
         let JobDetails { spec, instances, more, .. } = self.job(name.clone()).await?;
         let may_have_failed = more > 0 || instances.iter().any(|record| record.has_failed(&spec));
@@ -62,7 +62,7 @@ impl Client {
     /// Runs every instance of a job again, as a rolling update.
     ///
     /// # Errors
-    /// [`AskError`]; a node older than 0.1.13 cannot do this.
+    /// Returns an [`AskError`] if the request fails. A node older than 0.1.13 cannot restart jobs.
     pub async fn restart_job(&mut self, name: JobName) -> Result<JobSpec, AskError> {
         self.change_job(name, JobRequest::Restart).await
     }
@@ -80,10 +80,11 @@ impl Client {
         }
     }
 
-    /// The state of a job's rolling update. Only a node that reports the job as `updating` or `paused` is sure to know this request.
+    /// Returns the state of a job's rolling update. Only a node that reports the job as `updating` or
+    /// `paused` is certain to support this request.
     ///
     /// # Errors
-    /// [`AskError`].
+    /// Returns an [`AskError`] if the request fails.
     pub async fn job_update_state(&mut self, name: JobName) -> Result<Option<UpdateState>, AskError> {
         match self.ask_later(&LaterRequest::Job(name, JobRequest::UpdateState)).await? {
             LaterReply::UpdateState(state) => Ok(state),
@@ -91,10 +92,10 @@ impl Client {
         }
     }
 
-    /// Stops a job's tasks, and forgets it.
+    /// Stops a job's tasks and removes the job.
     ///
     /// # Errors
-    /// [`AskError`]; among them that there is no such job.
+    /// Returns an [`AskError`] if the request fails or the job does not exist.
     pub async fn remove_job(&mut self, name: JobName) -> Result<(), AskError> {
         self.done(Request::RemoveJob(name)).await
     }

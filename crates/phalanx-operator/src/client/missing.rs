@@ -1,4 +1,4 @@
-//! The workers that went without a word, as an operator sees them.
+//! Client requests for missing workers, which disconnected without leaving gracefully.
 
 use phalanx::NodeId;
 
@@ -7,11 +7,14 @@ use crate::page::Page;
 use crate::{AskError, Client, FailureKind, MissingNode};
 
 impl Client {
-    /// The workers that went without a word and are not back, in the order of their names. `None` where the node is of an earlier
-    /// version, which does not say it and ends the connection at this question: ask it last.
+    /// Returns the workers that disconnected without leaving gracefully and have not returned, sorted by
+    /// name.
+    ///
+    /// Returns `None` if the node is too old to support this request. Such a node closes the connection, so
+    /// make this the last request on it.
     ///
     /// # Errors
-    /// [`AskError`].
+    /// Returns an [`AskError`] if the request fails.
     pub async fn missing(&mut self) -> Result<Option<Vec<MissingNode>>, AskError> {
         let (mut all, mut after) = (Vec::new(), None);
         loop {
@@ -26,11 +29,11 @@ impl Client {
         }
     }
 
-    /// What is known of a worker, if it is missing; `None` also where the node is of an earlier version, as with
-    /// [`missing`](Self::missing).
+    /// Returns the last known state of a worker if it is missing. Also returns `None` if the node is too old,
+    /// as [`missing`](Self::missing) does.
     ///
     /// # Errors
-    /// [`AskError`].
+    /// Returns an [`AskError`] if the request fails.
     pub async fn missing_node(&mut self, node: NodeId) -> Result<Option<MissingNode>, AskError> {
         Ok(self.missing_after(Some(node), None).await?.and_then(|page| page.items.into_iter().next()))
     }

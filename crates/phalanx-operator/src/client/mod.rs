@@ -1,4 +1,4 @@
-//! The operator's end: connects to a node, asks, and hears.
+//! The operator's side of the protocol: connects to a node, sends requests and receives replies.
 
 mod error;
 mod events;
@@ -28,43 +28,45 @@ use crate::message::{LaterReply, LaterRequest};
 use crate::wire::WireError;
 use crate::{Calls, Door, Failure, FailureKind, NodeNotice, Reply, Request, Status, Visitor};
 
-/// How long a node may take for the next message of an answer: listing a large cluster, or dialling what does not answer.
+/// The timeout for each message of a reply. It allows for listing a large cluster, or dialing an unreachable
+/// address.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A connection to a node. Dropping it ends what it waits for; what the node has begun it goes on with.
+/// An operator's connection to a node. Dropping it stops waiting for replies, but the node completes any
+/// operation that it has started.
 ///
-/// After a question whose future was dropped, or that ended with [`AskError::Broken`] or [`AskError::TimedOut`], the
-/// connection is of no more use.
+/// The connection is unusable after a request's future is dropped, or after a request fails with
+/// [`AskError::Broken`] or [`AskError::TimedOut`].
 pub struct Client {
     channel: Channel,
     target: Target,
 }
 
-/// Where a node is asked.
+/// The node that a client connects to, and the transport that reaches it.
 #[derive(Clone)]
 pub(crate) enum Target {
-    /// By a socket of this machine.
+    /// The path of the node's Unix socket.
     Socket(PathBuf),
-    /// Over the network: the link, which lives as long as this.
+    /// A network link, which stays open as long as this value exists.
     Network(Operator),
-    /// In this process, as this operator.
+    /// A node in this process, and the user to act as.
     Here(Door, Visitor),
 }
 
 impl Client {
-    /// Connects to the node that listens on a socket of this machine.
+    /// Connects to the node that listens on a local Unix socket.
     ///
     /// # Errors
-    /// [`ConnectError`].
+    /// Returns a [`ConnectError`] if no node listens there, or the socket cannot be opened.
     pub async fn connect_socket(path: impl AsRef<Path>) -> Result<Self, ConnectError> {
         Self::connect(Target::Socket(path.as_ref().to_owned())).await
     }
 
-    /// Connects to the first node at these addresses that answers and has the same secret. Must be called within a tokio
-    /// runtime.
+    /// Connects to the first node at these addresses that responds and has the same secret. Must be called
+    /// within a tokio runtime.
     ///
     /// # Errors
-    /// [`ConnectError`].
+    /// Returns a [`ConnectError`] if no node is reachable or accepts the secret.
     pub async fn connect_network(
         cluster: &str,
         secret: &Secret,
@@ -73,11 +75,11 @@ impl Client {
         Self::connect(Target::Network(Operator::connect(cluster, secret, addresses).await?)).await
     }
 
-    /// As [`connect_network`](Self::connect_network), by any credential of the cluster's control nodes, such as both
-    /// [`Secrets`](phalanx::Secrets) of one that changes its secret.
+    /// Like [`connect_network`](Self::connect_network), but accepts any control node credential, such as both
+    /// [`Secrets`](phalanx::Secrets) during a secret rotation.
     ///
     /// # Errors
-    /// [`ConnectError`].
+    /// Returns a [`ConnectError`] if no node is reachable or accepts the credential.
     pub async fn connect_by(
         cluster: &str,
         credential: impl Into<Credential>,
@@ -106,18 +108,19 @@ impl Client {
         Ok(Self { channel, target })
     }
 
-    /// Another connection to the same node, by the same way.
+    /// Opens another connection to the same node, over the same transport.
     ///
     /// # Errors
-    /// [`ConnectError`].
+    /// Returns a [`ConnectError`] if the node is no longer reachable.
     pub async fn another(&self) -> Result<Self, ConnectError> {
         Self::connect(self.target.clone()).await
     }
 
-    /// Work at any worker of the cluster, through this node, on connections of its own. Must be called within a tokio runtime.
+    /// Returns a handle for calling any worker through this node. The handle uses its own connections. Must
+    /// be called within a tokio runtime.
     ///
     /// # Errors
-    /// [`AskError`]; among them that the node is no control node.
+    /// Returns an [`AskError`] if the request fails, for example because the node is not a control node.
     pub async fn calls(&self) -> Result<Calls, AskError> {
         Calls::start(self.target.clone()).await
     }
@@ -126,10 +129,10 @@ impl Client {
         self.channel.into_frames()
     }
 
-    /// How the node is, and how it sees the cluster.
+    /// Returns the node's status and its view of the cluster.
     ///
     /// # Errors
-    /// [`AskError`].
+    /// Returns an [`AskError`] if the request fails.
     pub async fn status(&mut self) -> Result<Status, AskError> {
         match self.ask(Request::Status).await? {
             Reply::Status(status) => Ok(*status),
@@ -137,11 +140,13 @@ impl Client {
         }
     }
 
-    /// What the node wants its people to know now; mostly nothing. A node of an earlier version has no notices, and ends the
-    /// connection at this question: ask it last.
+    /// Returns the node's current notices for operators. Usually there are none.
+    ///
+    /// A node too old to support notices closes the connection, and the result is then empty. Make this the
+    /// last request on a connection.
     ///
     /// # Errors
-    /// [`AskError`].
+    /// Returns an [`AskError`] if the request fails.
     pub async fn notices(&mut self) -> Result<Vec<NodeNotice>, AskError> {
         match self.ask_later(&LaterRequest::Notices).await {
             Ok(LaterReply::Notices(notices)) => Ok(notices),
@@ -151,11 +156,11 @@ impl Client {
         }
     }
 
-    /// Lets the node leave its cluster in order, and end. Returns when it is about to; [`closed`](Self::closed) returns
-    /// when it has.
+    /// Makes the node leave its cluster gracefully and exit. Returns once the node has accepted the request.
+    /// Use [`closed`](Self::closed) to wait until it has left.
     ///
     /// # Errors
-    /// [`AskError`].
+    /// Returns an [`AskError`] if the request fails.
     pub async fn leave(&mut self) -> Result<(), AskError> {
         match self.ask(Request::Leave).await? {
             Reply::Leaving => Ok(()),
@@ -163,15 +168,15 @@ impl Client {
         }
     }
 
-    /// Returns when the node has ended the connection, as it does when it has left.
+    /// Waits until the node closes the connection, as it does after leaving the cluster.
     pub async fn closed(mut self) {
         while let Ok(Some(_)) = self.channel.receive().await {}
     }
 
-    /// Tells all nodes of the cluster something.
+    /// Broadcasts a named message to all nodes of the cluster.
     ///
     /// # Errors
-    /// [`AskError`].
+    /// Returns an [`AskError`] if the request fails.
     pub async fn publish(&mut self, name: &str, payload: Bytes) -> Result<(), AskError> {
         self.done(Request::Publish { name: name.to_owned(), payload }).await
     }
@@ -188,8 +193,8 @@ impl Client {
         self.answer().await
     }
 
-    /// Asks in version 2 of the protocol. A node that does not know the question has [`FailureKind::NotUnderstood`]
-    /// to say, and ends the connection.
+    /// Sends a version 2 request. A node that does not support it replies with [`FailureKind::NotUnderstood`]
+    /// and closes the connection.
     pub(crate) async fn ask_later(&mut self, request: &LaterRequest) -> Result<LaterReply, AskError> {
         self.send(request.encode()?).await?;
         timeout(ANSWER_TIMEOUT, self.next_later()).await.map_err(|_| AskError::TimedOut)?
@@ -209,7 +214,8 @@ impl Client {
         match sent.map_err(|_| AskError::TimedOut)? {
             Ok(()) => Ok(()),
             Err(_) if self.refusal().is_some() => Err(self.lost(AskError::Closed)),
-            // A node that is busy says so and closes before it reads: its words are there to be read.
+            // A busy node replies and closes the connection without reading, so its reply may still be
+            // readable.
             Err(error) => match self.answer().await {
                 Err(AskError::Failed(failure)) => Err(failure.into()),
                 _ => Err(AskError::Broken(error)),
@@ -233,7 +239,7 @@ impl Client {
         }
     }
 
-    /// Why the node has ended the link, where the passport of this client does not count (any more).
+    /// Returns the reason that the node gave for closing the link, if it rejected this client's certificate.
     fn refusal(&self) -> Option<String> {
         match &self.target {
             Target::Network(operator) => operator.refusal(),

@@ -1,4 +1,4 @@
-//! MQTT clients and their rules, as an operator sees and changes them.
+//! Client requests for MQTT passwords and topic rules.
 
 use phalanx_mqtt::Rule;
 
@@ -7,18 +7,19 @@ use crate::mqtt::{MqttAsked, MqttTold, ToldRule};
 use crate::{AskError, Client};
 
 impl Client {
-    /// The password by which the MQTT client of an id proves who it is, at every control node.
+    /// Returns the password of the MQTT client with this ID. It is valid at every control node.
     ///
     /// # Errors
-    /// [`AskError`].
+    /// Returns an [`AskError`] if the request fails.
     pub async fn mqtt_password(&mut self, id: &str) -> Result<String, AskError> {
         self.password(MqttAsked::Password(id.to_owned())).await
     }
 
-    /// The password of a user, which lets in clients whose ids begin with the user's name and a colon, or are empty.
+    /// Returns the password of an MQTT user. It authenticates clients whose ID is empty, or starts with the
+    /// user's name and a colon.
     ///
     /// # Errors
-    /// [`AskError`].
+    /// Returns an [`AskError`] if the request fails.
     pub async fn mqtt_user_password(&mut self, user: &str) -> Result<String, AskError> {
         self.password(MqttAsked::UserPassword(user.to_owned())).await
     }
@@ -30,10 +31,10 @@ impl Client {
         }
     }
 
-    /// What MQTT clients may do beside publishing and reading their own topics.
+    /// Returns the rules that grant MQTT clients access to topics other than their own.
     ///
     /// # Errors
-    /// [`AskError`].
+    /// Returns an [`AskError`] if the request fails.
     pub async fn topic_rules(&mut self) -> Result<Vec<Rule>, AskError> {
         let (mut all, mut after) = (Vec::new(), None);
         loop {
@@ -51,10 +52,10 @@ impl Client {
         }
     }
 
-    /// Allows MQTT clients something, at all control nodes.
+    /// Adds a topic access rule, which applies at all control nodes.
     ///
     /// # Errors
-    /// [`AskError`].
+    /// Returns an [`AskError`] if the request fails.
     pub async fn allow_topics(&mut self, rule: &Rule) -> Result<(), AskError> {
         let rule = ToldRule::of(rule).ok_or(AskError::Unexpected)?;
         match self.ask_about_mqtt(MqttAsked::Allow(rule)).await? {
@@ -63,10 +64,10 @@ impl Client {
         }
     }
 
-    /// Takes a rule back, at all control nodes. Says whether there was such a rule.
+    /// Removes a topic access rule from all control nodes. Returns whether the rule existed.
     ///
     /// # Errors
-    /// [`AskError`].
+    /// Returns an [`AskError`] if the request fails.
     pub async fn revoke_topics(&mut self, rule: &Rule) -> Result<bool, AskError> {
         let rule = ToldRule::of(rule).ok_or(AskError::Unexpected)?;
         match self.ask_about_mqtt(MqttAsked::Revoke(rule)).await? {

@@ -1,4 +1,4 @@
-//! The nodes of a cluster, as an operator sees and changes them.
+//! Client requests that read and change the nodes of a cluster.
 
 use phalanx::{Address, Labels, NodeId};
 use tokio::time::timeout;
@@ -7,10 +7,10 @@ use super::{ANSWER_TIMEOUT, Target};
 use crate::{AskError, Client, Joined, NodeDetails, Nodes, Reply, Request};
 
 impl Client {
-    /// Every worker of the cluster, the control nodes' own ones among them.
+    /// Returns all workers of the cluster, including the control nodes' built-in workers.
     ///
     /// # Errors
-    /// [`AskError`].
+    /// Returns an [`AskError`] if the request fails.
     pub async fn nodes(&mut self) -> Result<Nodes, AskError> {
         if let Target::Here(door, visitor) = &self.target {
             return timeout(ANSWER_TIMEOUT, door.nodes(visitor)).await.map_err(|_| AskError::TimedOut)?;
@@ -28,10 +28,10 @@ impl Client {
         }
     }
 
-    /// One node of the cluster, wherever it is.
+    /// Returns the details of any node of the cluster.
     ///
     /// # Errors
-    /// [`AskError`]; among them that there is no such node.
+    /// Returns an [`AskError`] if the request fails or the node does not exist.
     pub async fn node(&mut self, node: NodeId) -> Result<NodeDetails, AskError> {
         match self.ask(Request::Node(node)).await? {
             Reply::Node(details) => Ok(*details),
@@ -39,10 +39,11 @@ impl Client {
         }
     }
 
-    /// Links the node to those at the addresses, by hand. The outcome of each is in the answer.
+    /// Makes the node connect to the nodes at these addresses, bypassing discovery. Returns the outcome for
+    /// each address.
     ///
     /// # Errors
-    /// [`AskError`].
+    /// Returns an [`AskError`] if the request fails.
     pub async fn join(&mut self, addresses: Vec<Address>) -> Result<Vec<Joined>, AskError> {
         match self.ask(Request::Join(addresses)).await? {
             Reply::Joined(joined) => Ok(joined),
@@ -50,27 +51,27 @@ impl Client {
         }
     }
 
-    /// Removes another control node from the cluster, such as one that will not come back.
+    /// Removes another control node from the cluster, for example one that has failed permanently.
     ///
     /// # Errors
-    /// [`AskError`].
+    /// Returns an [`AskError`] if the request fails.
     pub async fn remove(&mut self, node: NodeId) -> Result<(), AskError> {
         self.done(Request::Remove(node)).await
     }
 
-    /// Forgets a worker that will not come back.
+    /// Makes the control nodes forget a disconnected worker that will not return.
     ///
     /// # Errors
-    /// [`AskError`].
+    /// Returns an [`AskError`] if the request fails.
     pub async fn forget(&mut self, node: NodeId) -> Result<(), AskError> {
         self.done(Request::Forget(node)).await
     }
 
-    /// Labels a worker for good, as `Control::set_labels` does; `None` takes that back, and the worker has what its own
-    /// configuration says from its next start on.
+    /// Sets a worker's labels permanently, as `Control::set_labels` does. `None` removes the override, so
+    /// that the worker uses its configured labels from its next start.
     ///
     /// # Errors
-    /// [`AskError`].
+    /// Returns an [`AskError`] if the request fails.
     pub async fn set_labels(&mut self, node: NodeId, labels: Option<Labels>) -> Result<(), AskError> {
         self.done(Request::SetLabels { node, labels }).await
     }

@@ -1,4 +1,4 @@
-//! Passports, as an operator asks for them, gives them and takes them back.
+//! Client requests for invitations, certificates and the audit log.
 
 use std::time::Duration;
 
@@ -11,31 +11,34 @@ use crate::passports::{Invited, OperatorPassport, PassportsAsked, PassportsTold}
 use crate::{AskError, AuditEntry, Client, ConnectError, Failure, FailureKind};
 
 impl Client {
-    /// Connects as the holder of a passport, to the first of these control nodes that answers; without addresses, of those in the
-    /// login. Must be called within a tokio runtime.
+    /// Connects with a login to the first control node at `addresses` that responds. If `addresses` is empty,
+    /// uses those in the login. Must be called within a tokio runtime.
     ///
     /// # Errors
-    /// [`ConnectError`].
+    /// Returns a [`ConnectError`] if no node is reachable or accepts the login.
     pub async fn connect_as(login: &Login, addresses: &[Address]) -> Result<Self, ConnectError> {
         Self::connect(Target::Network(Operator::connect_as(login, addresses).await?)).await
     }
 
-    /// Makes an invitation, with which its holder gets a passport of this name and with these rights, once. It is a secret until then:
-    /// give it to that person only.
+    /// Creates an invitation that its holder can exchange once for an operator certificate with this name and
+    /// these permissions. It is a secret until it is used, so give it only to that person.
     ///
     /// # Errors
-    /// [`AskError`]; its kind is [`FailureKind::NotUnderstood`] where the node is of version 0.1.5 or before.
+    /// Returns an [`AskError`] if the request fails. The failure's kind is [`FailureKind::NotUnderstood`] if
+    /// the node is older than 0.1.6.
     pub async fn invite(&mut self, name: NodeId, rights: Rights, life: Duration) -> Result<Login, AskError> {
         let (key, life_ms) = (PassportKey::generate(&SystemEntropy::new()), milliseconds(life));
         let asked = PassportsAsked::Invite { name, rights, key: key.public(), life_ms };
         self.invited(asked, key).await
     }
 
-    /// Makes an invitation, with which a worker of this name comes once, and gets a passport for a key of its own. It is a secret until
-    /// then: give it to that worker only. From then on the key that workers share lets none in by this name.
+    /// Creates an invitation that the named worker can exchange once for a certificate for its own key. It is
+    /// a secret until it is used, so give it only to that worker. From then on, the shared worker credential
+    /// no longer admits a worker of this name.
     ///
     /// # Errors
-    /// [`AskError`]; its kind is [`FailureKind::NotUnderstood`] where the node is of version 0.1.7 or before.
+    /// Returns an [`AskError`] if the request fails. The failure's kind is [`FailureKind::NotUnderstood`] if
+    /// the node is older than 0.1.8.
     pub async fn invite_worker(&mut self, name: NodeId, life: Duration) -> Result<Login, AskError> {
         let (key, life_ms) = (PassportKey::generate(&SystemEntropy::new()), milliseconds(life));
         let asked = PassportsAsked::InviteWorker { name, key: key.public(), life_ms };
@@ -43,18 +46,19 @@ impl Client {
     }
 
     async fn invited(&mut self, asked: PassportsAsked, key: PassportKey) -> Result<Login, AskError> {
-        let PassportsTold::Invited(invited) = self.ask_about_passports(asked).await? else {
+        let PassportsTold::Invited(contents) = self.ask_about_passports(asked).await? else {
             return Err(AskError::Unexpected);
         };
-        let Invited { signed, cluster, control_public, addresses } = invited;
+        let Invited { signed, cluster, control_public, addresses } = contents;
         let signed = SignedPassport::from_bytes(&signed).ok_or(AskError::Unexpected)?;
         Login::new(&cluster, control_public, signed, key, addresses).map_err(|_| AskError::Unexpected)
     }
 
-    /// Uses the invitation by which this client has connected: makes a key, which never leaves this machine, and gets a passport for it.
+    /// Exchanges the invitation that this client connected with for a certificate. The private key is
+    /// generated locally and never leaves this machine.
     ///
     /// # Errors
-    /// [`AskError`].
+    /// Returns an [`AskError`] if the request fails.
     pub async fn enrol(&mut self, invitation: &Login) -> Result<Login, AskError> {
         let key = PassportKey::generate(&SystemEntropy::new());
         let asked = PassportsAsked::Enrol { key: key.public() };
@@ -65,10 +69,10 @@ impl Client {
         invitation.with_passport(signed, key).map_err(|_| AskError::Unexpected)
     }
 
-    /// Who has a passport, or was revoked, in the order of their names.
+    /// Returns the certificates and the revoked names, sorted by name.
     ///
     /// # Errors
-    /// [`AskError`].
+    /// Returns an [`AskError`] if the request fails.
     pub async fn passports(&mut self) -> Result<Vec<OperatorPassport>, AskError> {
         let mut all: Vec<OperatorPassport> = Vec::new();
         loop {
@@ -83,10 +87,11 @@ impl Client {
         }
     }
 
-    /// Takes back everything that was issued to a name: its links end at each control node within seconds.
+    /// Revokes everything that was issued to a name. Every control node closes the holder's links within
+    /// seconds.
     ///
     /// # Errors
-    /// [`AskError`].
+    /// Returns an [`AskError`] if the request fails.
     pub async fn revoke(&mut self, name: NodeId) -> Result<(), AskError> {
         match self.ask_about_passports(PassportsAsked::Revoke(name)).await? {
             PassportsTold::Done => Ok(()),
@@ -107,10 +112,12 @@ fn milliseconds(time: Duration) -> u64 {
 }
 
 impl crate::Calls {
-    /// What operators have done at a control node since a moment, in milliseconds since the Unix epoch; of one of them, or of all.
+    /// Returns a control node's audit log entries from `since_unix_ms` (milliseconds since the Unix epoch)
+    /// onwards. `who` limits them to one operator.
     ///
     /// # Errors
-    /// [`Failure`]; its kind is [`FailureKind::NotUnderstood`] where that node is of an earlier version.
+    /// Returns a [`Failure`]. Its kind is [`FailureKind::NotUnderstood`] if that node is too old to have an
+    /// audit log.
     pub async fn audit_of(
         &self,
         node: &NodeId,

@@ -1,4 +1,4 @@
-//! Tokens for HTTP, as an operator asks for them.
+//! Client requests that create tokens for the HTTP API.
 
 use std::time::Duration;
 
@@ -9,11 +9,12 @@ use crate::tokens::{TokensAsked, TokensTold};
 use crate::{AskError, Client};
 
 impl Client {
-    /// Makes a token with which this operator can use the HTTP API, and what it says. It is a secret. Without `rights` it allows all
-    /// that the operator may do.
+    /// Creates an HTTP API token for the connected operator. Returns the token's text, which is a secret, and
+    /// its claims. If `permissions` is `None`, the token has all of the operator's permissions.
     ///
     /// # Errors
-    /// [`AskError`]; its kind is [`NotUnderstood`](crate::FailureKind::NotUnderstood) where the node is of an earlier version.
+    /// Returns an [`AskError`] if the request fails. The failure's kind is
+    /// [`NotUnderstood`](crate::FailureKind::NotUnderstood) if the node is too old to support tokens.
     pub async fn make_token(
         &mut self,
         rights: Option<Rights>,
@@ -22,10 +23,10 @@ impl Client {
         self.ask_for_token(TokensAsked::Own { rights, life_ms: milliseconds(life) }).await
     }
 
-    /// The same for another operator.
+    /// Like [`make_token`](Self::make_token), but creates the token for another operator.
     ///
     /// # Errors
-    /// As [`make_token`](Self::make_token).
+    /// See [`make_token`](Self::make_token).
     pub async fn make_token_of(
         &mut self,
         name: NodeId,

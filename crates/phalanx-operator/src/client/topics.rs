@@ -1,4 +1,4 @@
-//! Topics, as an operator publishes and hears them.
+//! Client requests that publish and subscribe to topics.
 
 use phalanx_topics::{Filter, TopicName};
 
@@ -6,16 +6,17 @@ use crate::message::{LaterReply, LaterRequest};
 use crate::topics::{Publication, ToldMessage, TopicsAsked, TopicsTold};
 use crate::{AskError, Client};
 
-/// What is said on topics, as it comes. Dropping it ends the connection.
+/// A stream of the messages published on subscribed topics. Dropping it closes the connection.
 pub struct MessageStream {
     client: Client,
 }
 
 impl MessageStream {
-    /// The next message; `None` when the node has ended. Waits for as long as it takes. Cancellation safe.
+    /// Waits for the next message, with no timeout. Returns `None` once the node has closed the connection.
+    /// Cancellation safe.
     ///
     /// # Errors
-    /// [`AskError`], after which nothing more comes.
+    /// Returns an [`AskError`] if the stream fails. No more messages follow.
     pub async fn next(&mut self) -> Result<Option<ToldMessage>, AskError> {
         match self.client.next_later().await {
             Ok(LaterReply::Topics(TopicsTold::Message(message))) => Ok(Some(message)),
@@ -27,13 +28,13 @@ impl MessageStream {
 }
 
 impl Client {
-    /// Publishes a message on a topic. Returns once it is with the control nodes of all subscribers.
+    /// Publishes a message on a topic. Returns once it has reached the control nodes of all subscribers.
     ///
-    /// A node of a version before 0.1.4 answers this and all other questions about topics with
-    /// [`NotUnderstood`](crate::FailureKind::NotUnderstood), and ends the connection.
+    /// A node older than 0.1.4 rejects this and every other topic request with
+    /// [`NotUnderstood`](crate::FailureKind::NotUnderstood), and closes the connection.
     ///
     /// # Errors
-    /// [`AskError`].
+    /// Returns an [`AskError`] if the request fails.
     pub async fn publish_on_topic(&mut self, publication: Publication) -> Result<(), AskError> {
         match self.ask_about_topics(TopicsAsked::Publish(publication)).await? {
             TopicsTold::Done => Ok(()),
@@ -41,11 +42,12 @@ impl Client {
         }
     }
 
-    /// What is said on the topics of any of these filters, with what is retained of them. A message that several of them match comes
-    /// once. What is published anywhere after this has returned comes.
+    /// Subscribes to the topics that match any of the filters. The stream has their retained messages, and
+    /// every message that is published anywhere after this returns. A message that matches several filters is
+    /// delivered once.
     ///
     /// # Errors
-    /// [`AskError`].
+    /// Returns an [`AskError`] if the request fails.
     pub async fn messages(mut self, filters: Vec<Filter>) -> Result<MessageStream, AskError> {
         match self.ask_about_topics(TopicsAsked::Subscribe(filters)).await? {
             TopicsTold::Done => Ok(MessageStream { client: self }),
@@ -53,10 +55,11 @@ impl Client {
         }
     }
 
-    /// Some of the retained messages of a filter, in the order of their topics, from after one of these on. The last page is empty.
+    /// Returns one page of the retained messages that match `filter`, sorted by topic and starting after the
+    /// topic `after`. An empty page marks the end.
     ///
     /// # Errors
-    /// [`AskError`].
+    /// Returns an [`AskError`] if the request fails.
     pub async fn retained(
         &mut self,
         filter: Filter,

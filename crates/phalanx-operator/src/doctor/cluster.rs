@@ -1,23 +1,24 @@
-//! Whether the control nodes find and understand each other.
+//! Checks that the control nodes can discover, reach and work with each other.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Facts, Finding, named};
 use crate::{Formation, Liveness};
 
-/// The control nodes that are to begin together have not all come.
+/// Reports a cluster that has not formed because expected control nodes are missing.
 pub(super) fn formation(facts: &Facts) -> Vec<Finding> {
     let Some(control) = facts.control() else { return Vec::new() };
     let (seen, expected) = match control.formation {
         Formation::Formed => return Vec::new(),
         Formation::Forming { seen, expected } | Formation::GaveUp { seen, expected } => (seen, expected),
     };
-    let words = format!("The cluster has not begun: {seen} of {expected} control nodes have met.");
-    let remedy = "Start the others. If they run, see by `phalanx discover` whether this node finds them.";
+    let words = format!("The cluster has not formed: {seen} of {expected} control nodes have joined.");
+    let remedy = "Start the remaining control nodes. If they are running, use `phalanx discover` to check \
+         whether this node finds them.";
     vec![Finding::new("not-formed", Vec::new(), words, remedy)]
 }
 
-/// Some control nodes see no more than half of all.
+/// Reports control nodes that cannot reach a majority.
 pub(super) fn majority(facts: &Facts) -> Vec<Finding> {
     let mut cut_off = facts.nodes_where("phalanx_majority", &[], |sum| sum == 0.0);
     if cut_off.is_empty()
@@ -30,15 +31,16 @@ pub(super) fn majority(facts: &Facts) -> Vec<Finding> {
         return Vec::new();
     }
     let words = format!(
-        "More than half of the control nodes are out of reach for {}: workers stay where they are, and no job is placed there.",
+        "A majority of the control nodes is unreachable from {}. These nodes do not move workers or \
+         schedule jobs.",
         named(&cut_off)
     );
-    let remedy = "Start the control nodes that are down, or repair the network between them. Remove those that will not come \
-         back by `phalanx remove`.";
+    let remedy = "Start the control nodes that are down, or repair the network between them. Use `phalanx \
+         remove` for any that will not return.";
     vec![Finding::new("no-majority", cut_off, words, remedy)]
 }
 
-/// Control nodes that are down.
+/// Reports control nodes that are down.
 pub(super) fn members(facts: &Facts) -> Vec<Finding> {
     let members = facts.control().map(|control| &control.members[..]).unwrap_or_default();
     let down = members.iter().filter(|member| member.liveness == Liveness::Down);
@@ -47,11 +49,12 @@ pub(super) fn members(facts: &Facts) -> Vec<Finding> {
         return Vec::new();
     }
     let words = format!("These control nodes are down: {}.", named(&down));
-    let remedy = "Start them again, or remove them by `phalanx remove`.";
+    let remedy = "Restart them, or remove them with `phalanx remove`.";
     vec![Finding::new("control-node-down", down, words, remedy)]
 }
 
-/// Pairs of control nodes that both answer and have no link to each other. A node reports a round-trip time for each link.
+/// Reports pairs of control nodes that both respond but have no link to each other. A link shows as a
+/// round-trip time metric.
 pub(super) fn links(facts: &Facts) -> Vec<Finding> {
     let mut linked: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
     for node in facts.sums("phalanx_majority", &[]).into_keys() {
@@ -80,7 +83,7 @@ pub(super) fn links(facts: &Facts) -> Vec<Finding> {
     vec![Finding::new("control-link-down", about.into_iter().collect(), words, remedy)]
 }
 
-/// Ways to find control nodes that fail.
+/// Reports discovery strategies that fail.
 pub(super) fn discovery(facts: &Facts) -> Vec<Finding> {
     let own = facts.control().map(|control| &control.discovery[..]).unwrap_or_default();
     let errors =
@@ -91,27 +94,28 @@ pub(super) fn discovery(facts: &Facts) -> Vec<Finding> {
         return Vec::new();
     }
     let words = match &errors[..] {
-        [] => format!("Discovery fails on {}.", named(&failing)),
-        errors => format!("Discovery fails: {}.", errors.join("; ")),
+        [] => format!("Discovery is failing on {}.", named(&failing)),
+        errors => format!("Discovery is failing: {}.", errors.join("; ")),
     };
     let remedy =
-        "Try the address of the strategy by `phalanx discover`: it shows each question and its answer.";
+        "Test the strategy's address with `phalanx discover`, which shows each query and its response.";
     vec![Finding::new("discovery-fails", failing, words, remedy)]
 }
 
-/// Nodes or operators with another secret.
+/// Reports handshakes that were refused because of a wrong secret.
 pub(super) fn secrets(facts: &Facts) -> Vec<Finding> {
     let refusing = facts.nodes_where("phalanx_handshakes_refused_total", &["wrong_secret"], |sum| sum > 0.0);
     if refusing.is_empty() {
         return Vec::new();
     }
-    let words = format!("Nodes or operators with a wrong secret have dialled {}.", named(&refusing));
+    let words =
+        format!("Nodes or operators with the wrong secret have tried to connect to {}.", named(&refusing));
     let remedy =
-        "The log there says from which addresses. Give them the secret of this cluster, or keep them out.";
+        "Find their addresses in the logs of these nodes. Give them this cluster's secret, or block them.";
     vec![Finding::new("wrong-secret", refusing, words, remedy).past()]
 }
 
-/// Clocks that differ by ten minutes or more.
+/// Reports control nodes whose clock is off by ten minutes or more.
 pub(super) fn clocks(facts: &Facts) -> Vec<Finding> {
     let ahead = facts.sums("phalanx_clock_ahead_seconds", &[]);
     let wrong: BTreeMap<String, i64> = ahead
@@ -126,13 +130,15 @@ pub(super) fn clocks(facts: &Facts) -> Vec<Finding> {
         let side = if *minutes > 0 { "ahead" } else { "behind" };
         format!("{node} is {} minutes {side}", minutes.unsigned_abs())
     };
-    let words =
-        format!("Clocks of control nodes differ: {}.", wrong.iter().map(by).collect::<Vec<_>>().join(", "));
-    let remedy = "Set the clock that is wrong, and let a time service keep it.";
+    let words = format!(
+        "The clocks of the control nodes differ: {}.",
+        wrong.iter().map(by).collect::<Vec<_>>().join(", ")
+    );
+    let remedy = "Correct the wrong clock, and keep it synchronized with a time service such as NTP.";
     vec![Finding::new("clocks-apart", wrong.into_keys().collect(), words, remedy)]
 }
 
-/// Nodes of several versions.
+/// Reports a cluster whose nodes run different versions.
 pub(super) fn versions(facts: &Facts) -> Vec<Finding> {
     let mut nodes: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     for (node, families) in &facts.metrics {
@@ -147,10 +153,11 @@ pub(super) fn versions(facts: &Facts) -> Vec<Finding> {
     let newest = *newest;
     let of_version = |(version, nodes): (&&str, &Vec<String>)| format!("{version} on {}", named(nodes));
     let words = format!(
-        "Nodes run several versions: {}.",
+        "Nodes are running different versions: {}.",
         nodes.iter().map(of_version).collect::<Vec<_>>().join("; ")
     );
     let older = nodes.into_iter().filter(|(version, _)| *version != newest).flat_map(|(_, nodes)| nodes);
-    let remedy = "That is fine during an upgrade. Finish it: what only the newer version knows waits for the last node.";
+    let remedy = "This is normal during an upgrade. Finish the upgrade: features of the newer version are \
+         unavailable until all nodes run it.";
     vec![Finding::new("mixed-versions", older.collect(), words, remedy)]
 }

@@ -1,18 +1,18 @@
-//! Whether data has its copies.
+//! Checks the replication and availability of data sets.
 
 use std::collections::BTreeSet;
 
 use super::facts::number;
 use super::{Facts, Finding, named};
 
-/// The sets for which some control node tells such parts.
+/// Returns the sets for which any control node reports a nonzero value of the metric `name`.
 fn sets(facts: &Facts, name: &str) -> BTreeSet<String> {
     let families = facts.metrics.values().flatten().filter(|family| family.name == name);
     let counted = families.flat_map(|family| &family.series).filter(|series| number(&series.value) > 0.0);
     counted.filter_map(|series| series.labels.first().cloned()).collect()
 }
 
-/// Sets with shards that have no read quorum.
+/// Reports sets with shards that have no read quorum.
 pub(super) fn unavailable(facts: &Facts) -> Vec<Finding> {
     let sets: Vec<String> = sets(facts, "phalanx_data_shards_unavailable").into_iter().collect();
     if sets.is_empty() {
@@ -22,33 +22,39 @@ pub(super) fn unavailable(facts: &Facts) -> Vec<Finding> {
         "These data sets have unavailable shards, so lists fail and reads may be stale: {}.",
         named(&sets)
     );
-    let remedy = "Bring back the workers that `phalanx data show SET` lists as not answering. If their data is gone for good, run `phalanx data accept-loss SET`.";
+    let remedy = "Bring back the workers that `phalanx data show SET` lists as not responding. If their data is \
+         permanently lost, run `phalanx data accept-loss SET`.";
     vec![Finding::new("data-unavailable", sets, words, remedy)]
 }
 
-/// Sets that only workers know.
+/// Reports sets that workers hold but the control nodes have no record of.
 pub(super) fn orphaned(facts: &Facts) -> Vec<Finding> {
     let sets: Vec<String> = facts.orphaned_sets.iter().map(ToString::to_string).collect();
     if sets.is_empty() {
         return Vec::new();
     }
     let words = format!("Workers hold data sets that the control nodes have no record of: {}.", named(&sets));
-    let remedy = "`phalanx data adopt` lists them, and `phalanx data adopt SET` makes one usable again.";
+    let remedy =
+        "List them with `phalanx data adopt`, and make one usable again with `phalanx data adopt SET`.";
     vec![Finding::new("data-orphaned", sets, words, remedy)]
 }
 
-/// Sets whose copies have no place.
+/// Reports sets with replicas that no worker has capacity for.
 pub(super) fn without_room(facts: &Facts) -> Vec<Finding> {
     let sets: Vec<String> = sets(facts, "phalanx_data_parts_without_room").into_iter().collect();
     if sets.is_empty() {
         return Vec::new();
     }
-    let words = format!("No worker has room for all copies of these sets of data: {}.", named(&sets));
-    let remedy = "Start another worker with `[drivers.data]`, raise `bytes-max`, or remove data. `phalanx data show` has the parts.";
+    let words = format!(
+        "The workers do not have enough capacity for all replicas of these data sets: {}.",
+        named(&sets)
+    );
+    let remedy = "Start another worker with `[drivers.data]`, raise `bytes-max`, or remove data. `phalanx data \
+         show` lists the affected shards.";
     vec![Finding::new("data-without-room", sets, words, remedy)]
 }
 
-/// Sets with fewer copies than were asked for, which are being made.
+/// Reports sets that have too few replicas and are being repaired.
 pub(super) fn short(facts: &Facts) -> Vec<Finding> {
     let mut reported = sets(facts, "phalanx_data_parts_without_room");
     reported.extend(sets(facts, "phalanx_data_shards_unavailable"));
@@ -57,11 +63,13 @@ pub(super) fn short(facts: &Facts) -> Vec<Finding> {
     if short.is_empty() {
         return Vec::new();
     }
-    let mut words = format!("These sets of data have fewer copies than were asked for: {}.", named(&short));
+    let mut words =
+        format!("These data sets have fewer replicas than their policy requires: {}.", named(&short));
     let filling: f64 = facts.sums("phalanx_data_replicas_filling", &[]).values().sum();
     if filling > 0.0 {
-        words = format!("{words} Replicas that are filling: {filling}.");
+        words = format!("{words} Replicas being filled: {filling}.");
     }
-    let remedy = "Wait until the worker is back or other ones have the copies. `phalanx data show` says how far they are.";
+    let remedy = "Wait until the missing worker returns, or other workers have rebuilt its replicas. `phalanx \
+         data show` reports the progress.";
     vec![Finding::new("data-short", short, words, remedy)]
 }

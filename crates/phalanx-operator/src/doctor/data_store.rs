@@ -1,8 +1,8 @@
-//! Whether the workers' data stores are sound.
+//! Checks the health of the workers' data stores.
 
 use super::{Facts, Finding, named};
 
-/// Damaged objects, lost indexes, and stores that are full or cannot answer.
+/// Reports damaged objects, lost indexes, and stores that are full or unavailable.
 pub(super) fn damage(facts: &Facts) -> Vec<Finding> {
     let finding = |metric: &str, code: &str, problem: &str, remedy: &str| {
         let nodes = facts.nodes_where(metric, &[], |value| value > 0.0);
@@ -12,7 +12,7 @@ pub(super) fn damage(facts: &Facts) -> Vec<Finding> {
     let unavailable = finding(
         "phalanx_data_store_unavailable",
         "data-store-unavailable",
-        "The data store does not answer",
+        "The data store is not responding",
         "Wait while its index is checked, rebuilt or compacted. If this lasts, read the worker's log and check its disk. If its data directory was emptied or unmounted, restart the agent.",
     );
     let lost = finding(
@@ -31,13 +31,14 @@ pub(super) fn damage(facts: &Facts) -> Vec<Finding> {
         "phalanx_data_damaged_objects",
         "data-damaged",
         "Replicas of objects are damaged",
-        "They are repaired from other replicas. If this lasts, `phalanx data scrub` names the objects: write them again.",
+        "They are being repaired from other replicas. If this lasts, list the objects with `phalanx \
+         data scrub` and write them again.",
     );
     let found = finding(
         "phalanx_data_damage_found_total",
         "data-damage-found",
         "Damaged replicas of objects were found",
-        "Check the disk. `phalanx data scrub` verifies all replicas now.",
+        "Check the disk. Run `phalanx data scrub` to verify all replicas now.",
     );
     [unavailable, lost, full, damaged.or(found.map(Finding::past))].into_iter().flatten().collect()
 }

@@ -1,4 +1,4 @@
-//! What is known of a cluster when it is examined.
+//! The data that is collected from a cluster for diagnosis.
 
 use std::collections::BTreeMap;
 
@@ -6,27 +6,28 @@ use phalanx::{MetricFamily, MetricValue, NodeId};
 
 use crate::{ControlStatus, JobLine, MissingNode, NodeNotice, Part, Status};
 
-/// What is known of a cluster when it is examined. What is not known counts as well.
+/// The data about a cluster that [`examine`](crate::examine) checks. Anything that is absent is assumed to be
+/// healthy.
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
 pub struct Facts {
-    /// How the node is that was asked, and how it sees the cluster.
+    /// The status of the queried node, including its view of the cluster.
     pub status: Option<Status>,
-    /// What that node wants its people to know.
+    /// The notices of the queried node.
     pub notices: Vec<NodeNotice>,
-    /// The metrics of each node that has told them.
+    /// The metrics of each node that responded.
     pub metrics: BTreeMap<NodeId, Vec<MetricFamily>>,
-    /// The control nodes that count as alive and did not answer.
+    /// The control nodes that are considered alive but did not respond.
     pub silent: Vec<NodeId>,
-    /// The workers that went without a word.
+    /// The workers that disconnected without leaving gracefully and have not returned.
     pub missing: Vec<MissingNode>,
-    /// All jobs.
+    /// All jobs of the cluster.
     pub jobs: Vec<JobFacts>,
     /// The data sets that workers hold but the control nodes have no record of.
     pub orphaned_sets: Vec<phalanx::SetName>,
 }
 
-/// The value of a counter or a gauge.
+/// Returns the value of a counter or gauge, and 0 for any other metric type.
 pub(super) fn number(value: &MetricValue) -> f64 {
     match value {
         MetricValue::Number(number) => *number,
@@ -34,18 +35,18 @@ pub(super) fn number(value: &MetricValue) -> f64 {
     }
 }
 
-/// What is known of a job.
+/// The data about one job that [`examine`](crate::examine) checks.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct JobFacts {
-    /// As it is listed.
+    /// The job's entry in the job list.
     pub job: JobLine,
-    /// What its instances wait for, where that is known.
+    /// The reason why the job is not running as specified, if known.
     pub waits: Option<String>,
 }
 
 impl JobFacts {
-    /// A job, and what it waits for.
+    /// Creates the facts for a job from its list entry and the reason why it is waiting.
     #[must_use]
     pub fn new(job: JobLine, waits: Option<String>) -> Self {
         Self { job, waits }
@@ -53,7 +54,7 @@ impl JobFacts {
 }
 
 impl Facts {
-    /// What the node knows as a control node, if it is one.
+    /// Returns the control node status of the queried node, or `None` if it is a worker.
     pub(super) fn control(&self) -> Option<&ControlStatus> {
         match &self.status.as_ref()?.part {
             Part::Control(control) => Some(control),
@@ -61,7 +62,8 @@ impl Facts {
         }
     }
 
-    /// The sum of the series with these values of labels, for each node that tells any.
+    /// Returns, for each node that reports the metric `name`, the sum of the series that have all these label
+    /// values.
     pub(super) fn sums(&self, name: &str, labels: &[&str]) -> BTreeMap<&NodeId, f64> {
         let sum = |families: &Vec<MetricFamily>| {
             let family = families.iter().find(|family| family.name == name)?;
@@ -73,7 +75,7 @@ impl Facts {
         self.metrics.iter().filter_map(|(node, families)| Some((node, sum(families)?))).collect()
     }
 
-    /// The names of the nodes for whose sum this holds.
+    /// Returns the names of the nodes whose sum for the metric `name` satisfies `predicate`.
     pub(super) fn nodes_where(
         &self,
         name: &str,

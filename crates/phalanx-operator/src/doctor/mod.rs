@@ -1,4 +1,5 @@
-//! What is wrong with a cluster, why, and what to do: decided by facts alone, so that each way to tell them says the same.
+//! Cluster diagnostics. The findings depend only on [`Facts`], so the CLI and the HTTP API report the same
+//! ones.
 
 mod cluster;
 mod data;
@@ -11,19 +12,19 @@ mod work;
 
 pub use facts::{Facts, JobFacts};
 
-/// Something that is wrong.
+/// A problem that [`examine`] found in a cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Finding {
-    /// What it is, in a word for programs, such as `no-majority`. Later versions have further words.
+    /// The machine-readable name of the problem, such as `no-majority`. Future versions may add codes.
     pub code: String,
-    /// Which nodes or jobs it is about; none where it is the cluster as a whole.
+    /// The names of the affected nodes, jobs or data sets. Empty if the problem concerns the whole cluster.
     pub about: Vec<String>,
-    /// Whether it may be over: it has happened since the start of these nodes.
+    /// Whether the problem may be over: it is only known to have occurred since the affected nodes started.
     pub is_past: bool,
-    /// What is wrong, and why, for people.
+    /// A human-readable description of the problem.
     pub words: String,
-    /// What to do.
+    /// Advice on how to fix the problem.
     pub remedy: String,
 }
 
@@ -37,10 +38,10 @@ impl Finding {
     }
 }
 
-/// Looks for one kind of fault.
+/// A check for one kind of problem.
 type Rule = fn(&Facts) -> Vec<Finding>;
 
-/// The faults that hold up others come first.
+/// All checks, with the problems that cause other problems first.
 const RULES: &[Rule] = &[
     cluster::formation,
     cluster::majority,
@@ -65,7 +66,7 @@ const RULES: &[Rule] = &[
     work::lost_events,
 ];
 
-/// What is wrong with a cluster, the worst first. An empty list says that nothing was found.
+/// Returns the problems of a cluster, the most serious first. An empty list means that none was found.
 #[must_use]
 pub fn examine(facts: &Facts) -> Vec<Finding> {
     let mut findings: Vec<Finding> = RULES.iter().flat_map(|rule| rule(facts)).collect();
@@ -73,7 +74,7 @@ pub fn examine(facts: &Facts) -> Vec<Finding> {
     findings
 }
 
-/// Some names for people, and how many more there are.
+/// Joins the first five names with commas, and appends the number of the remaining ones.
 fn named(names: &[String]) -> String {
     const NAMED_MAX: usize = 5;
     let some = names.iter().take(NAMED_MAX).cloned().collect::<Vec<_>>().join(", ");

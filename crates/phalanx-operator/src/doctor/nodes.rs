@@ -1,61 +1,64 @@
-//! Whether each node can do its work.
+//! Checks the health of individual nodes.
 
 use super::{Facts, Finding, named};
 
-/// From how much on a disk counts as full.
+/// The usage ratio at which a disk counts as full.
 const FULL: f64 = 0.95;
 
-/// What the node that was asked says itself.
+/// Reports the notices of the queried node.
 pub(super) fn notices(facts: &Facts) -> Vec<Finding> {
     let node = facts.status.iter().map(|status| status.node.node.to_string());
     let about: Vec<String> = node.collect();
     let finding = |notice: &crate::NodeNotice| {
         let remedy = match notice.kind.as_str() {
             "store-behind" => {
-                "Make room on its disk, or repair it. Do not stop the node before: its last changes would be lost."
+                "Free space on the node's disk, or repair it. Do not stop the node until then, or its \
+                 latest changes will be lost."
             }
             "provisioning" => {
-                "Fix the programs in `provision.start` and `provision.stop`; they are retried. `phalanx node forget` gives up a disconnected machine."
+                "Fix the programs in `provision.start` and `provision.stop`; they are retried. To \
+                 abandon a disconnected machine, run `phalanx node forget`."
             }
-            "name-twice" => "Give each node a name of its own.",
-            "wrong-address" => "Give the node the address where others reach it, by its key `advertise`.",
-            _ => "The words say what to do.",
+            "name-twice" => "Give each node a unique name.",
+            "wrong-address" => "Set `advertise` to the address at which other nodes can reach this node.",
+            _ => "Follow the advice in the notice.",
         };
         Finding::new(&notice.kind, about.clone(), notice.text.clone(), remedy)
     };
     facts.notices.iter().map(finding).collect()
 }
 
-/// Control nodes that count as alive and do not answer.
+/// Reports control nodes that are considered alive but did not respond.
 pub(super) fn silent(facts: &Facts) -> Vec<Finding> {
     let silent: Vec<String> = facts.silent.iter().map(ToString::to_string).collect();
     if silent.is_empty() {
         return Vec::new();
     }
-    let words = format!("These control nodes count as alive, and did not answer: {}.", named(&silent));
+    let words = format!("These control nodes are considered alive, but did not respond: {}.", named(&silent));
     let remedy =
-        "See whether they have too much to do (`phalanx top`), and whether the network loses packets.";
+        "Check whether they are overloaded (`phalanx top`), and whether the network is dropping packets.";
     vec![Finding::new("control-node-silent", silent, words, remedy)]
 }
 
-/// Disks without room.
+/// Reports nodes whose disk is nearly full.
 pub(super) fn full_disks(facts: &Facts) -> Vec<Finding> {
     let full = facts.nodes_where("phalanx_usage_ratio", &["disk"], |share| share >= FULL);
     if full.is_empty() {
         return Vec::new();
     }
     let words = format!("The disk is nearly full on {}.", named(&full));
-    let remedy = "Make room: without it the node stores nothing, and programs there fail.";
+    let remedy = "Free disk space. On a full disk the node cannot persist its state, and programs fail.";
     vec![Finding::new("disk-full", full, words, remedy)]
 }
 
-/// Stores that did not take a change.
+/// Reports nodes on which a write to the store has failed.
 pub(super) fn store_errors(facts: &Facts) -> Vec<Finding> {
     let failing = facts.nodes_where("phalanx_store_errors_total", &[], |sum| sum > 0.0);
     if failing.is_empty() {
         return Vec::new();
     }
     let words = format!("Writes to the store have failed on {}.", named(&failing));
-    let remedy = "`phalanx status` there says whether they still do. Look at its disk.";
+    let remedy =
+        "Check the node's disk. Run `phalanx status` on the node to see whether writes are still failing.";
     vec![Finding::new("store-errors", failing, words, remedy).past()]
 }

@@ -1,4 +1,4 @@
-//! Each fault is found by its word, and a cluster that is well has none.
+//! Tests that each problem yields its finding code, and that a healthy cluster yields none.
 
 use phalanx::{Address, Boot, Generation, MetricFamily, MetricKind, MetricValue, NodeId};
 
@@ -19,7 +19,7 @@ fn gauge(name: &str, labels: &[(&str, &str)], value: f64) -> MetricFamily {
     family
 }
 
-/// What a node tells that is well.
+/// Returns the metrics of a healthy node.
 fn metrics(version: &str, is_control: bool) -> Vec<MetricFamily> {
     let mut all = vec![
         gauge("phalanx_build_info", &[("version", version), ("role", "control")], 1.0),
@@ -51,7 +51,7 @@ fn member(name: &str) -> Member {
     }
 }
 
-/// A cluster that is well: two control nodes, a worker and a job.
+/// Returns the facts of a healthy cluster with two control nodes, a worker and a job.
 fn well() -> Facts {
     let strategy = StrategyStatus { name: "dns".into(), found: 2, error: None };
     let control = ControlStatus {
@@ -89,7 +89,7 @@ fn well() -> Facts {
     }
 }
 
-/// Lets a node tell another number.
+/// Sets the value of a node's metric.
 fn tell(facts: &mut Facts, node: &str, name: &str, value: f64) {
     let families = facts.metrics.get_mut(&id(node)).unwrap();
     let family = families.iter_mut().find(|family| family.name == name).expect(name);
@@ -99,11 +99,11 @@ fn tell(facts: &mut Facts, node: &str, name: &str, value: f64) {
 fn control(facts: &mut Facts) -> &mut ControlStatus {
     match &mut facts.status.as_mut().unwrap().part {
         Part::Control(control) => control,
-        Part::Worker(_) => unreachable!("the node that is asked is a control node"),
+        Part::Worker(_) => unreachable!("the queried node is a control node"),
     }
 }
 
-/// What is found once this has gone wrong; it is the only thing.
+/// Injects a fault into a healthy cluster, and returns the only finding.
 fn found(breaks: impl FnOnce(&mut Facts)) -> Finding {
     let mut facts = well();
     breaks(&mut facts);
@@ -114,7 +114,7 @@ fn found(breaks: impl FnOnce(&mut Facts)) -> Finding {
     finding
 }
 
-/// Which fault is found, and what it is about.
+/// Injects a fault, and returns the code and subjects of its finding, which must be current.
 fn fault(breaks: impl FnOnce(&mut Facts)) -> (String, Vec<String>) {
     let finding = found(breaks);
     assert!(!finding.is_past);
@@ -128,7 +128,7 @@ fn is(code: &str, about: &[&str]) -> (String, Vec<String>) {
 #[test]
 fn a_cluster_that_is_well_has_no_fault() {
     assert_eq!(examine(&well()), []);
-    assert_eq!(examine(&Facts::default()), [], "nor one of which nothing is known");
+    assert_eq!(examine(&Facts::default()), [], "absent facts yield no findings");
 }
 
 #[test]
@@ -165,7 +165,7 @@ fn a_missing_link_between_two_running_control_nodes_is_found() {
     let mut facts = well();
     link(&mut facts, "c1", "c2");
     link(&mut facts, "c2", "c3");
-    assert_eq!(examine(&facts), [], "the link came up between the two answers");
+    assert_eq!(examine(&facts), [], "the link came up between the two responses");
 }
 
 #[test]

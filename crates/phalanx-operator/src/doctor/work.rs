@@ -1,19 +1,21 @@
-//! Whether workers are there, and get on with their work.
+//! Checks for missing workers, unhealthy jobs and overloaded handlers.
 
 use super::{Facts, Finding, JobFacts, named};
 
-/// Workers that went without a word.
+/// Reports workers that disconnected without leaving gracefully.
 pub(super) fn missing_workers(facts: &Facts) -> Vec<Finding> {
     let missing: Vec<String> = facts.missing.iter().map(|missing| missing.node.to_string()).collect();
     if missing.is_empty() {
         return Vec::new();
     }
-    let words = format!("These workers went without a word, and are not back: {}.", named(&missing));
-    let remedy = "Start them again, or repair the way to them. Forget those that will not come back by `phalanx node forget`.";
+    let words =
+        format!("These workers disconnected unexpectedly and have not returned: {}.", named(&missing));
+    let remedy = "Restart them, or repair the network to them. Use `phalanx node forget` for any that will not \
+         return.";
     vec![Finding::new("workers-missing", missing, words, remedy)]
 }
 
-/// Jobs that lack instances, have failed, or whose update is paused.
+/// Reports jobs that lack instances, have failed, or have a paused update.
 pub(super) fn short_jobs(facts: &Facts) -> Vec<Finding> {
     let finding = |JobFacts { job, waits }: &JobFacts| {
         let name = &job.name;
@@ -25,7 +27,7 @@ pub(super) fn short_jobs(facts: &Facts) -> Vec<Finding> {
                 (
                     "job-short",
                     words,
-                    format!("`phalanx job describe {name}` shows each instance and its last error."),
+                    format!("Run `phalanx job describe {name}` to see each instance and its last error."),
                 )
             }
             "failed" => {
@@ -47,24 +49,27 @@ pub(super) fn short_jobs(facts: &Facts) -> Vec<Finding> {
     facts.jobs.iter().filter_map(finding).collect()
 }
 
-/// Handlers that block the threads for the user's code.
+/// Reports nodes on which handlers block all threads for application code.
 pub(super) fn blocking_handlers(facts: &Facts) -> Vec<Finding> {
     let blocked = facts.nodes_where("phalanx_user_threads_spare", &[], |sum| sum > 0.0);
     if blocked.is_empty() {
         return Vec::new();
     }
-    let words = format!("Handlers block all threads for the user's code on {}.", named(&blocked));
-    let remedy = "Ask the developers of these handlers to run what blocks apart from them.";
+    let words = format!("Handlers are blocking all application threads on {}.", named(&blocked));
+    let remedy = "Ask the developers of these handlers to move blocking work to a separate thread.";
     vec![Finding::new("handlers-block", blocked, words, remedy)]
 }
 
-/// Events of tasks that found no room.
+/// Reports task events that were dropped because an outbox was full.
 pub(super) fn lost_events(facts: &Facts) -> Vec<Finding> {
     let losing = facts.nodes_where("phalanx_events_lost_total", &[], |sum| sum > 0.0);
     if losing.is_empty() {
         return Vec::new();
     }
-    let words = format!("Tasks told more events than there was room for on {}.", named(&losing));
-    let remedy = "Let them tell less, or let handlers of events be quicker.";
+    let words = format!(
+        "Task events were dropped on {}, because tasks emitted them faster than they were handled.",
+        named(&losing)
+    );
+    let remedy = "Make the tasks emit fewer events, or make the event handlers faster.";
     vec![Finding::new("events-lost", losing, words, remedy).past()]
 }

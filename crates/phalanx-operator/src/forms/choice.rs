@@ -1,4 +1,4 @@
-//! What a worker must be, and what makes one better than another, in the words of people.
+//! The scheduling options that users write, and their conversion to requirements and preferences.
 
 use std::str::FromStr;
 
@@ -8,36 +8,36 @@ use phalanx_placement::Class;
 
 use super::Trouble;
 
-/// What is wanted of a worker.
+/// The options that select a worker for a task.
 #[derive(Debug, Clone)]
 pub struct Choice {
-    /// Labels that it must have.
+    /// The selector that the worker's labels must match.
     pub selector: Option<Selector>,
-    /// An object of data that it must have.
+    /// A data object, as `SET/NAME`, of which the worker must hold a replica.
     pub near: Option<String>,
-    /// Labels that make it better, and by how much in percent of the weight of load.
+    /// Selectors of preferred workers, each with a weight in percent of the weight of load.
     pub prefer: Vec<(Selector, i16)>,
-    /// Which one comes first.
+    /// The strategy that ranks eligible workers.
     pub rank: Rank,
-    /// By which usage.
+    /// The resource whose usage `rank` and `used_max` refer to.
     pub by: Metric,
-    /// Most tasks that it may run, the new one included.
+    /// The maximum number of tasks on the worker, including the new one.
     pub tasks_max: Option<u32>,
-    /// Highest usage that it may have, in percent.
+    /// The worker's maximum resource usage, in percent.
     pub used_max: Option<u8>,
 }
 
-/// Which worker comes first.
+/// A strategy for ranking eligible workers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Rank {
-    /// The least loaded.
+    /// Prefer the least loaded worker.
     #[default]
     LeastLoaded,
-    /// The most loaded, so that others stay empty.
+    /// Prefer the most loaded worker, so that others stay empty.
     Pack,
-    /// At random, a less loaded one more likely.
+    /// Choose at random, with a higher probability for less loaded workers.
     Weighted,
-    /// At random.
+    /// Choose uniformly at random.
     Random,
 }
 
@@ -54,7 +54,7 @@ impl FromStr for Rank {
     }
 }
 
-/// What a worker can be full by.
+/// The resource that measures a worker's usage, parsed from `mix`, `memory`, `cpu`, `load` or `disk`.
 #[derive(Debug, Clone, Copy)]
 pub struct By(pub Metric);
 
@@ -72,7 +72,7 @@ impl FromStr for By {
     }
 }
 
-/// Labels, and by how much they make a worker better: `zone=a:50`.
+/// A label selector with its preference weight, parsed from a text such as `zone=a:50`.
 #[derive(Debug, Clone)]
 pub struct Preferred(pub Selector, pub i16);
 
@@ -86,7 +86,7 @@ impl FromStr for Preferred {
     }
 }
 
-/// An object of data, as `SET/NAME`.
+/// A reference to a data object, validated as `SET/NAME`.
 #[derive(Debug, Clone)]
 pub struct Object(pub String);
 
@@ -99,7 +99,7 @@ impl FromStr for Object {
     }
 }
 
-/// A share in percent.
+/// A percentage from 0 to 100.
 #[derive(Debug, Clone, Copy)]
 pub struct Percent(pub u8);
 
@@ -112,10 +112,10 @@ impl FromStr for Percent {
 }
 
 impl Choice {
-    /// What a worker must be.
+    /// Returns the requirements that a worker must meet to be eligible.
     ///
     /// # Errors
-    /// The selector and the object together are too long.
+    /// Fails if the selector and the object name together are too long.
     pub fn requirements(&self, class: Option<Class>) -> Result<Requirements, Trouble> {
         let requirements = Requirements {
             class,
@@ -130,10 +130,10 @@ impl Choice {
         }
     }
 
-    /// What makes one better than another.
+    /// Returns the preferences that rank the eligible workers.
     ///
     /// # Errors
-    /// There are too many preferences.
+    /// Fails if there are too many preferences.
     pub fn preferences(&self) -> Result<Preferences, Trouble> {
         let ranking = match self.rank {
             Rank::LeastLoaded => Ranking::LeastLoaded(self.by),

@@ -1,4 +1,4 @@
-//! Objects and sets in JSON. Keys are added over time, and never change.
+//! JSON views of data objects and sets. Keys may be added, but existing ones never change.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::time;
 
-/// An entry, without its name.
+/// Returns the JSON view of an object's write time, size and digest.
 #[must_use]
 pub fn entry(entry: &Entry) -> Value {
     let (bytes, digest) = match entry.what {
@@ -18,7 +18,7 @@ pub fn entry(entry: &Entry) -> Value {
     json!({"written": time(entry.stamp.ms), "bytes": bytes, "blake3": digest})
 }
 
-/// An object.
+/// Returns the JSON view of an object, including its name.
 #[must_use]
 pub fn object(name: &ObjectName, of: &Entry) -> Value {
     let mut form = entry(of);
@@ -26,7 +26,7 @@ pub fn object(name: &ObjectName, of: &Entry) -> Value {
     form
 }
 
-/// A set, and how it is kept.
+/// Returns the JSON view of a set and its replication policy.
 #[must_use]
 pub fn set(name: &SetName, policy: &Policy) -> Value {
     json!({
@@ -41,7 +41,7 @@ pub fn set(name: &SetName, policy: &Policy) -> Value {
     })
 }
 
-/// What one worker holds of a set.
+/// The totals of one worker's replicas of a set.
 #[derive(Default)]
 struct Share {
     parts: usize,
@@ -73,7 +73,7 @@ fn shares(shards: &[ShardHealth]) -> BTreeMap<&NodeId, Share> {
     shares
 }
 
-/// A set with the health of its shards, and what each worker holds of it.
+/// Returns the JSON view of a set's health, with the totals of each worker's replicas.
 #[must_use]
 pub fn health(name: &SetName, health: &SetHealth) -> Value {
     let SetHealth { policy, shards, .. } = health;
@@ -103,7 +103,7 @@ pub fn health(name: &SetName, health: &SetHealth) -> Value {
     form
 }
 
-/// A set that only workers know.
+/// Returns the JSON view of a set that workers hold but the control nodes have no record of.
 #[must_use]
 pub fn orphan(orphan: &OrphanedSet) -> Value {
     json!({

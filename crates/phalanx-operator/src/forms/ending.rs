@@ -1,20 +1,20 @@
-//! How tasks have ended, the same in each list, description and event.
+//! The exit status of a task, shown consistently in lists, details and events.
 
 use phalanx::{EndSummary, ProgramExit, TaskEnding, TaskState};
 use serde_json::{Value, json};
 
-/// The classes whose tasks run a program: such a task has an output also where its program has failed.
+/// The classes whose tasks run a program. Such a task produces an output even if its program fails.
 const OF_PROGRAMS: [&str; 2] = ["process", "docker"];
 
-/// The state of a task that has ended, where no node has told whether its program has failed.
+/// The state of a finished task for which no node has reported whether its program succeeded.
 pub const UNJUDGED: &str = "ended";
 
-/// The end of a task, as far as it was told.
+/// The exit status of a task, as far as nodes have reported it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Ending {
-    /// In a word.
+    /// The task's final state, such as `succeeded`.
     pub state: &'static str,
-    /// How, in the words of its worker.
+    /// The worker's description of how the task ended.
     pub words: String,
     exit: Option<ProgramExit>,
 }
@@ -26,8 +26,10 @@ impl From<TaskEnding> for Ending {
 }
 
 impl Ending {
-    /// What is told in a state and words, by events and by nodes of earlier versions. These say of a program that has failed that its task
-    /// has ended with its output: then it cannot be known whether it has succeeded.
+    /// Builds an exit status from the state and description that events and older nodes report.
+    ///
+    /// Older nodes report success even if the task's program failed. When the description does not settle
+    /// this, the state is [`UNJUDGED`].
     pub fn told(class: &str, state: TaskState, words: &str) -> Self {
         let exit = ProgramExit::told_in(words);
         let is_of_program = OF_PROGRAMS.contains(&class.split('/').next().unwrap_or_default());
@@ -36,24 +38,26 @@ impl Ending {
             && state == TaskState::Succeeded
             && words == EndSummary::Done.to_string()
         {
-            let words = "it has ended, and its node's version does not tell how its program has".to_owned();
+            let words =
+                "the task ended, but its node is too old to report the program's exit status".to_owned();
             return Self { state: UNJUDGED, words, exit };
         }
         Self { state: state.as_str(), words: words.to_owned(), exit }
     }
 
-    /// The exit in JSON: all null where there was none, or no node tells it.
+    /// Returns the JSON keys for the exit code and signal. They are null if the task has no program exit, or
+    /// none was reported.
     pub fn exit_form(ending: Option<&Self>) -> Value {
         exit_form(ending.and_then(|ending| ending.exit))
     }
 }
 
-/// The exit that the words of an end tell, in JSON.
+/// Parses the exit code or signal from an exit status description, and returns it as JSON keys.
 pub fn exit_told_in(words: &str) -> Value {
     exit_form(ProgramExit::told_in(words))
 }
 
-/// The exit of a program, in JSON.
+/// Returns the JSON keys for a program's exit code and signal.
 fn exit_form(exit: Option<ProgramExit>) -> Value {
     let (code, signal) = match exit {
         Some(ProgramExit::Code(code)) => (Some(code), None),

@@ -1,4 +1,4 @@
-//! Events.
+//! JSON views of cluster events.
 
 use phalanx::Boot;
 use serde_json::{Map, Value, json};
@@ -8,7 +8,7 @@ use super::node::instance;
 use super::{add, hex, time, word};
 use crate::{EventKind, TaskTold, ToldEvent};
 
-/// One event, on one line.
+/// Returns the JSON view of an event.
 pub fn event(event: &ToldEvent) -> Value {
     let mut value = json!({
         "number": event.number,
@@ -68,7 +68,7 @@ pub fn event(event: &ToldEvent) -> Value {
     value
 }
 
-/// With the exit that the words of an end tell.
+/// Adds the exit code and signal that `description` contains to a JSON view.
 fn with_exit(mut told: Value, words: &str) -> Value {
     add(&mut told, exit_told_in(words));
     told
@@ -83,7 +83,7 @@ fn task_told(task: &TaskTold) -> Value {
     })
 }
 
-/// The name of its kind.
+/// Returns the name of an event type in JSON, such as `task-started`.
 pub fn event_name(kind: &EventKind) -> &'static str {
     match kind {
         EventKind::Joined { .. } => "joined",
@@ -112,7 +112,9 @@ pub fn event_name(kind: &EventKind) -> &'static str {
     }
 }
 
-/// An event as JSON. Among those of several nodes also what a node says of itself has a `node`.
+/// Returns the JSON view of an event, with the reporting node `by` under `told_by`. If `is_merged` is true,
+/// as for events from several nodes, an event without a `node` key gets its sender or the reporting node
+/// there.
 pub fn told_event(by: &Boot, event: &ToldEvent, names_tellers: bool) -> Value {
     let mut form = self::event(event);
     if names_tellers && form.get("node").is_none() {

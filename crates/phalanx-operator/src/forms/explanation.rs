@@ -1,17 +1,17 @@
-//! Where a task would run, and why not elsewhere.
+//! The JSON view of a scheduling decision: the chosen worker, and why others were not chosen.
 
 use phalanx_placement::{Explanation, Verdict};
 use serde_json::{Value, json};
 
 use super::waiting::Waits;
 
-/// The place of each worker in the choice, the best first.
+/// Returns a worker's rank in the decision, starting at 1 for the best, or `None` if it is not ranked.
 pub fn place(explanation: &Explanation<'_>, node: &phalanx::NodeId) -> Option<usize> {
     let choice = explanation.decision.as_ref().ok()?;
     choice.ranked().iter().position(|ranked| ranked.node == *node).map(|place| place + 1)
 }
 
-/// Those that will do first, the best of them on top.
+/// Returns the workers' verdicts, with the eligible workers first and the best at the top.
 pub fn ordered<'e, 'r>(explanation: &'e Explanation<'r>) -> Vec<&'e (phalanx::NodeId, Verdict<'r>)> {
     let mut verdicts: Vec<_> = explanation.verdicts.iter().collect();
     verdicts.sort_by(|one, other| {
@@ -25,7 +25,7 @@ pub fn ordered<'e, 'r>(explanation: &'e Explanation<'r>) -> Vec<&'e (phalanx::No
     verdicts
 }
 
-/// The form of the whole.
+/// Returns the JSON view of a scheduling decision, with the reasons why jobs are waiting.
 pub fn explanation(explanation: &Explanation<'_>, waits: &Waits) -> Value {
     let verdicts = ordered(explanation).into_iter().map(|(node, verdict)| {
         let (score, reasons) = match verdict {

@@ -1,4 +1,4 @@
-//! Finds a task by its name, and lists those of a cluster.
+//! Listing the tasks of a cluster, and resolving a task name.
 
 use futures_util::{StreamExt, stream};
 use phalanx::{CallOptions, NodeId, OperationError, TaskId, TaskNote, WorkerHandle};
@@ -10,45 +10,46 @@ use super::task_row::Row;
 use super::trouble::{Code, Trouble};
 use crate::{Calls, Client};
 
-/// How many workers are asked at one time: enough for a cluster of thousands in some seconds, and little for its nodes.
+/// The maximum number of workers that are queried concurrently. It covers thousands of workers in a few
+/// seconds without loading the nodes.
 pub const ASKED_AT_ONCE_MAX: usize = 32;
 
-/// How long each may take: one that is away is named and not waited for.
+/// The timeout for querying one worker. A worker that misses it is reported as unreachable.
 const WORKER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How many programs of a worker of an earlier version are asked for their exits: a screen of them.
+/// The maximum number of tasks whose exit is queried individually from an old worker: about one screen.
 const EXITS_ASKED_MAX: usize = 32;
 
-/// How many of several tasks are named.
+/// The maximum number of matches that the error for an ambiguous task name lists.
 const NAMED_MAX: usize = 5;
 
-/// The tasks of some workers.
+/// The result of listing the tasks of one or more workers.
 pub struct Listed {
-    /// Each with its worker, in the order of their names.
+    /// Each task with its worker, sorted by worker and task ID.
     pub tasks: Vec<(NodeId, Row)>,
-    /// The workers that did not answer, and why.
+    /// The nodes that did not respond, each with the error.
     pub silent: Vec<(NodeId, String)>,
 }
 
-/// Which tasks.
+/// A filter for task lists that includes or excludes finished tasks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Which {
-    /// Those that have not ended.
+    /// Only the tasks that have not ended.
     Running,
-    /// Also those that have ended, as far as their workers remember them.
+    /// Running tasks, and the finished tasks that their workers still have a record of.
     All,
 }
 
-/// The tasks of a worker.
+/// Returns the tasks of one worker.
 ///
 /// # Errors
-/// It does not answer.
+/// Fails if the worker does not respond.
 pub async fn rows_of(worker: &WorkerHandle, which: Which) -> Result<Vec<Row>, OperationError> {
     let mut rows: Vec<Row> = worker.tasks().await?.into_iter().map(Row::from).collect();
     let mut notes = worker.task_notes(false).await?;
     if which == Which::All {
         let ended = worker.ended_tasks().await?.into_iter().map(Row::from);
-        // One that has ended between the two questions is in both answers.
+        // A task that ended between the two requests is in both replies.
         let ended: Vec<Row> = ended.collect();
         rows.retain(|row| ended.iter().all(|other| other.task != row.task));
         rows.extend(ended);
@@ -60,7 +61,7 @@ pub async fn rows_of(worker: &WorkerHandle, which: Which) -> Result<Vec<Row>, Op
         ask_exits(worker, &mut rows).await;
     }
     let notes = notes.into_iter().flatten().map(|note| (note.task.clone(), note));
-    // Of one that has ended meanwhile the later note says more.
+    // A task that ended in between has two notes. The later, more complete one wins.
     let mut notes: BTreeMap<TaskId, TaskNote> = notes.collect();
     for row in &mut rows {
         if let Some(note) = notes.remove(&row.task) {
@@ -70,24 +71,26 @@ pub async fn rows_of(worker: &WorkerHandle, which: Which) -> Result<Vec<Row>, Op
     Ok(rows)
 }
 
-/// A worker of version 0.1.1 tells the exit of one program at a time: those of the last ones are asked for.
+/// Queries the program exits of the most recently finished tasks. A worker of version 0.1.1 reports only one
+/// per request.
 async fn ask_exits(worker: &WorkerHandle, rows: &mut [Row]) {
     let mut unknown: Vec<&mut Row> = rows.iter_mut().filter(|row| row.is_unjudged()).collect();
     unknown.sort_by_key(|row| row.ended_ms_ago());
     for row in unknown.into_iter().take(EXITS_ASKED_MAX) {
-        // One of version 0.1.0 tells none.
+        // A worker of version 0.1.0 does not report exits.
         let Ok(Some(exit)) = worker.task_exit(&row.task).await else { return };
         row.judge(exit);
     }
 }
 
-/// The same worker, for a question that is not to take long.
+/// Returns a handle to a worker for short, idempotent queries, with a five-second deadline.
 pub fn asked(calls: &Calls, worker: &NodeId) -> WorkerHandle {
     let options = CallOptions { deadline: WORKER_TIMEOUT, idempotent: true, ..CallOptions::default() };
     calls.worker(worker).with(options)
 }
 
-/// The workers to ask: this one, or all of the cluster.
+/// Returns the workers to query (`only`, or all that accept requests), and the control nodes that did not
+/// respond.
 async fn workers(client: &mut Client, only: Option<&NodeId>) -> Result<(Vec<NodeId>, Vec<NodeId>), Trouble> {
     match only {
         Some(worker) => Ok((vec![worker.clone()], Vec::new())),
@@ -100,7 +103,7 @@ async fn workers(client: &mut Client, only: Option<&NodeId>) -> Result<(Vec<Node
     }
 }
 
-/// The tasks of one worker, or of all.
+/// Lists the tasks of the worker `only`, or of all workers.
 pub async fn list(
     client: &mut Client,
     calls: &Calls,
@@ -114,11 +117,13 @@ pub async fn list(
     });
     let mut answers = stream::iter(asking).buffer_unordered(ASKED_AT_ONCE_MAX);
     let mut listed = Listed { tasks: Vec::new(), silent: Vec::new() };
-    listed.silent.extend(silent.into_iter().map(|node| (node, "it does not list its workers".to_owned())));
+    listed.silent.extend(
+        silent.into_iter().map(|node| (node, "the control node did not list its workers".to_owned())),
+    );
     while let Some((worker, answer)) = answers.next().await {
         match answer {
             Ok(tasks) => listed.tasks.extend(tasks.into_iter().map(|task| (worker.clone(), task))),
-            // A single one that was asked for by name must answer.
+            // If the user named a single worker, its failure is an error.
             Err(error) if only.is_some() => return Err(Trouble::from(error)),
             Err(error) => listed.silent.push((worker, error.to_string())),
         }
@@ -128,7 +133,7 @@ pub async fn list(
     Ok(listed)
 }
 
-/// The one task that a name means, and its worker.
+/// Resolves a task name to a single task and its worker.
 pub async fn find(client: &mut Client, calls: &Calls, name: &TaskName) -> Result<(NodeId, TaskId), Trouble> {
     if let Some(whole) = name.whole() {
         return Ok(whole);
@@ -138,7 +143,7 @@ pub async fn find(client: &mut Client, calls: &Calls, name: &TaskName) -> Result
     only_one(name, tasks.collect(), &listed.silent)
 }
 
-/// Of these tasks the one that is meant.
+/// Returns the task that best matches `name`. Fails if none matches, or if the best match is ambiguous.
 fn only_one(
     name: &TaskName,
     tasks: Vec<(NodeId, TaskId)>,
@@ -153,10 +158,13 @@ fn only_one(
             let missing = match silent {
                 [] => String::new(),
                 [(first, why), rest @ ..] => {
-                    format!("; {first} did not answer ({why}), nor did {} others", rest.len())
+                    format!(
+                        "; {first} did not respond ({why}); other nodes that did not respond: {}",
+                        rest.len()
+                    )
                 }
             };
-            let words = format!("no task {name}: `phalanx task ls --all` lists all{missing}");
+            let words = format!("no task {name}: list all tasks with `phalanx task ls --all`{missing}");
             Err(Trouble::new(Code::NotFound, words))
         }
         (Some(last), false) => {
@@ -164,7 +172,10 @@ fn only_one(
             let names =
                 found.iter().take(NAMED_MAX).map(|(worker, task)| shown(worker, task)).collect::<Vec<_>>();
             let more = if found.len() > NAMED_MAX { " and others" } else { "" };
-            Err(Trouble::usage(format!("{name} matches {}{more}: give more of the name", names.join(" or "))))
+            Err(Trouble::usage(format!(
+                "{name} is ambiguous: it matches {}{more}; give more of the name",
+                names.join(" or ")
+            )))
         }
     }
 }
@@ -182,8 +193,8 @@ mod tests {
         let find = |text: &str| only_one(&text.parse().unwrap(), tasks(), &[]);
         assert_eq!(find("8").unwrap(), (id("worker-2"), task_id(8)));
         assert_eq!(find("worker-2").unwrap(), (id("worker-2"), task_id(8)));
-        assert_eq!(find("control-1@1a2b#7").unwrap(), (id("worker-1"), task_id(7)), "what fits wholly wins");
-        assert_eq!(find("7").unwrap(), (id("worker-1"), task_id(7)), "a number is meant as a whole");
+        assert_eq!(find("control-1@1a2b#7").unwrap(), (id("worker-1"), task_id(7)), "an exact match wins");
+        assert_eq!(find("7").unwrap(), (id("worker-1"), task_id(7)), "a number is not a prefix");
         let several = find("worker-1/").unwrap_err().to_string();
         assert!(several.contains("worker-1/control-1@1a2b#7 or worker-1/control-1@1a2b#71"), "{several}");
         let silent = [(id("worker-3"), "the deadline passed".to_owned())];

@@ -1,4 +1,4 @@
-//! What is wrong with a cluster.
+//! Collects the facts for cluster diagnostics, and renders findings as JSON.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -11,16 +11,18 @@ use super::trouble::Trouble;
 use super::waiting::reasons;
 use crate::{Calls, Client, Facts, Finding, JobFacts, Liveness, Part};
 
-/// How many workers are looked at beside the control nodes: enough to see what is wrong with all of them.
+/// The maximum number of workers whose metrics are collected: enough to reveal a problem that affects all of
+/// them.
 const WORKERS_MAX: usize = 256;
 
-/// How many nodes are asked at one time.
+/// The maximum number of nodes that are queried concurrently.
 const ASKED_MAX: usize = 16;
 
-/// How long a node may take to answer.
+/// The timeout for querying one node.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(5);
 
-/// Asks the node, and through it all others. What a node of an earlier version does not know is left out.
+/// Collects diagnostic facts from the connected node, and through it from the other nodes. Facts that an
+/// older node cannot provide are omitted.
 pub async fn gather(mut client: Client) -> Result<Facts, Trouble> {
     let mut facts = Facts::default();
     let status = client.status().await?;
@@ -36,7 +38,7 @@ pub async fn gather(mut client: Client) -> Result<Facts, Trouble> {
             .map(|job| (waits.remove(&job.name), job))
             .map(|(why, job)| JobFacts::new(job, why))
             .collect();
-        // An earlier version ends the connection at this question.
+        // An older node closes the connection on this request.
         facts.missing = client.missing().await?.unwrap_or_default();
         client = client.another().await?;
     }
@@ -45,7 +47,8 @@ pub async fn gather(mut client: Client) -> Result<Facts, Trouble> {
     Ok(facts)
 }
 
-/// Takes the metrics of the control nodes and of the first workers.
+/// Collects the metrics of the control nodes and of the first `WORKERS_MAX` workers, and the orphaned data
+/// sets.
 async fn ask_all(facts: &mut Facts, client: &mut Client, controls: &BTreeSet<NodeId>) -> Result<(), Trouble> {
     let calls = client.calls().await?;
     let nodes = client.nodes().await?.nodes.into_iter().map(|node| node.node);
@@ -56,18 +59,19 @@ async fn ask_all(facts: &mut Facts, client: &mut Client, controls: &BTreeSet<Nod
         match answer {
             Some(metrics) => drop(facts.metrics.insert(node, metrics)),
             None if controls.contains(&node) => facts.silent.push(node),
-            // It is missing, or about to be.
+            // The worker is, or will soon be, reported as missing.
             None => {}
         }
     }
-    // An earlier version does not know the request, and other findings cover a node that does not answer.
+    // An older node does not support this request, and other findings cover a node that does not respond.
     if let Ok(Ok(orphans)) = tokio::time::timeout(ANSWERED_WITHIN, calls.orphaned_data_sets()).await {
         facts.orphaned_sets = orphans.into_iter().map(|orphan| orphan.set).collect();
     }
     Ok(())
 }
 
-/// The metrics of a node: nothing of one of an earlier version, and `None` of one that does not answer.
+/// Returns a node's metrics: an empty list if the node is too old to have any, and `None` if it does not
+/// respond.
 async fn ask(calls: &Calls, node: NodeId) -> (NodeId, Option<Vec<MetricFamily>>) {
     let options = CallOptions { deadline: ANSWERED_WITHIN, patience: ANSWERED_WITHIN, idempotent: true };
     let answer = NodeMetrics::ask(&calls.worker(&node).with(options)).await;
@@ -79,7 +83,7 @@ async fn ask(calls: &Calls, node: NodeId) -> (NodeId, Option<Vec<MetricFamily>>)
     (node, answer)
 }
 
-/// One of them.
+/// Returns the JSON view of a finding.
 pub fn finding(finding: &Finding) -> Value {
     json!({
         "finding": finding.code,

@@ -1,9 +1,9 @@
-//! How it is found out whether the tasks of a job do their work.
+//! JSON and text views of a job's health check.
 
 use phalanx::JobSpec;
 use serde_json::Value;
 
-/// The form of a job's health check; null where it has none.
+/// Returns the JSON view of a job's health check, or null if it has none.
 #[cfg(any(feature = "process", feature = "docker"))]
 pub fn health(spec: &JobSpec) -> Value {
     use phalanx_drivers::health::Probe;
@@ -32,12 +32,12 @@ pub fn health(_: &JobSpec) -> Value {
     Value::Null
 }
 
-/// The same in a line for people; `None` where there is no check.
+/// Returns a one-line description of a job's health check, or `None` if it has none.
 #[cfg(any(feature = "process", feature = "docker"))]
 pub fn health_words(spec: &JobSpec) -> Option<String> {
     let check = super::job_file::check_of(spec)?;
     let every = humantime::format_duration(check.every);
-    Some(format!("{} each {every}; fails at {} in a row", check.probe, check.failures_max))
+    Some(format!("{} every {every}; failure threshold: {}", check.probe, check.failures_max))
 }
 
 #[cfg(not(any(feature = "process", feature = "docker")))]

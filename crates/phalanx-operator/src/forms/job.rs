@@ -1,4 +1,4 @@
-//! Jobs: in a list, and with everything that is known of one.
+//! JSON views of job lists and job details.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,16 +17,17 @@ use super::task_name::shown;
 use super::waiting::Waits;
 use crate::{Calls, JobDetails, JobLine};
 
-/// How many tasks are asked for how long they have run: as many as people read.
+/// The maximum number of tasks whose running time is queried: about as many as a person reads.
 const ASKED_MAX: usize = 64;
 
-/// How long a worker has to answer: one that is lost does not hold up the others.
+/// The timeout for querying one worker, so that an unreachable one does not delay the result.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// For how many milliseconds the tasks of instances have run, as far as their workers say.
+/// The running time of each instance's task in milliseconds, as reported by its worker.
 pub type Ages = BTreeMap<InstanceName, u64>;
 
-/// Asks the workers of instances.
+/// Queries the workers for the running times of the live instances. Omits an instance whose worker does not
+/// respond.
 pub async fn ages(calls: &Calls, instances: &[InstanceRecord]) -> Ages {
     let live = instances.iter().filter(|record| record.state.is_live());
     let asking = live.take(ASKED_MAX).map(|record| async {
@@ -38,12 +39,12 @@ pub async fn ages(calls: &Calls, instances: &[InstanceRecord]) -> Ages {
     join_all(asking).await.into_iter().flatten().collect()
 }
 
-/// The form of a list of jobs.
+/// Returns the JSON view of a job list.
 pub fn jobs(jobs: &[JobLine], waits: &Waits) -> Value {
     jobs.iter().map(|job| job_row(job, waits.get(&job.name).map(String::as_str))).collect()
 }
 
-/// A job as JSON, with what it waits for.
+/// Returns the JSON view of one job in a list, with the reason why it is waiting.
 pub fn job_row(job: &JobLine, waits: Option<&str>) -> Value {
     json!({
         "name": job.name.as_str(),
@@ -56,7 +57,7 @@ pub fn job_row(job: &JobLine, waits: Option<&str>) -> Value {
     })
 }
 
-/// Everything that is known of a job.
+/// Returns the JSON view of a job's spec, status and instances.
 pub fn job(details: &JobDetails, ages: &Ages, waits: Option<&str>) -> Value {
     let mut form = spec(&details.spec);
     let instances = details.instances.iter().map(|record| instance(record, ages));
@@ -107,7 +108,7 @@ fn spec(spec: &JobSpec) -> Value {
     })
 }
 
-/// A word of the file.
+/// Returns the name of a restart condition as it is written in a job file.
 pub fn when(when: RestartWhen) -> &'static str {
     match when {
         RestartWhen::Never => "never",

@@ -1,4 +1,4 @@
-//! One change of the labels of a node, as people write it.
+//! The text syntax for changing a node's labels.
 
 use std::fmt;
 use std::str::FromStr;
@@ -6,17 +6,17 @@ use std::str::FromStr;
 use phalanx::Labels;
 use phalanx_base::{Item, ItemError, LabelsError};
 
-/// One change of the labels of a node.
+/// One change to a node's labels, such as `gpu`, `zone=a` or `gpu-`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LabelChange {
     item: Option<String>,
-    /// The key, or where there is neither an item nor a value, a label.
+    /// The key to change, or the label's name if there is neither an item nor a value.
     word: String,
     value: Option<String>,
     takes_away: bool,
 }
 
-/// Why a text is no change.
+/// The error for a text that is not a valid [`LabelChange`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ChangeError(&'static str);
 
@@ -45,13 +45,13 @@ impl FromStr for LabelChange {
         match is_named && !word.contains([';', ',']) && !word.starts_with('-') {
             true => Ok(Self { item, word, value, takes_away }),
             false => Err(ChangeError(
-                "invalid change: use NAME, KEY=VALUE, 'NAME;KEY=VALUE', NAME- or 'NAME;KEY-'",
+                "invalid label change: use NAME, KEY=VALUE, 'NAME;KEY=VALUE', NAME- or 'NAME;KEY-'",
             )),
         }
     }
 }
 
-/// The same item with a key that has this value, whether it had it before or not.
+/// Returns a copy of `item` with `key` set to `value`, adding the key if needed.
 fn with(item: &Item, key: &str, value: Option<&str>) -> Result<Item, ItemError> {
     let put = |item: Item, key: &str, value: Option<&str>| match value {
         Some(value) => item.with_value(key, value),
@@ -62,7 +62,7 @@ fn with(item: &Item, key: &str, value: Option<&str>) -> Result<Item, ItemError> 
     if item.has(key) { Ok(changed) } else { put(changed, key, value) }
 }
 
-/// The same item without a key.
+/// Returns a copy of `item` without `key`.
 fn without(item: &Item, key: &str) -> Result<Item, ItemError> {
     let mut kept = item.keys().filter(|(own, _)| *own != key);
     kept.try_fold(Item::new(item.name())?, |item, (key, value)| match value {
@@ -72,10 +72,10 @@ fn without(item: &Item, key: &str) -> Result<Item, ItemError> {
 }
 
 impl LabelChange {
-    /// The labels after it.
+    /// Applies the change, and returns the new labels.
     ///
     /// # Errors
-    /// There would be too many.
+    /// Fails if the resulting labels would be invalid or too many.
     pub fn apply(&self, mut labels: Labels) -> Result<Labels, String> {
         let words = |error: ItemError| error.to_string();
         if self.takes_away {
@@ -108,7 +108,8 @@ impl LabelChange {
         Ok(labels)
     }
 
-    /// Takes a key of an item away, or without an item the label and the key of this name wherever they are.
+    /// Removes the key from the named item. If no item is named, removes the label of that name, and the key
+    /// of that name from every item.
     fn take_away(&self, mut labels: Labels) -> Result<Labels, LabelsError> {
         let is_meant = |item: &Item| self.item.as_ref().is_none_or(|name| name == item.name());
         let having: Vec<Item> =
@@ -117,7 +118,7 @@ impl LabelChange {
             labels.remove(&self.word);
         }
         for item in having.iter().filter(|item| self.item.is_some() || item.name() != self.word) {
-            // It had one key more before.
+            // This cannot fail, because the item was valid with one more key.
             if let Ok(item) = without(item, &self.word) {
                 labels.update(item)?;
             }

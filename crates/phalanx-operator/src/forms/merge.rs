@@ -1,43 +1,45 @@
-//! Events of several nodes in one order: by their times, and those of one node always as that node has told them.
+//! Merges the events of several nodes by time, while preserving each node's own order.
 
 use std::collections::VecDeque;
 
 use crate::{EventKind, ToldEvent};
 
-/// What several nodes tell, as it comes.
+/// A streaming merge of the events of several nodes into time order.
 #[derive(Default)]
 pub struct Merge(Vec<Source>);
 
 struct Source {
     waiting: VecDeque<ToldEvent>,
-    /// The time of the last event: where the clock has gone back since, the next one counts as of that time too.
+    /// The time of the last event taken from this source. If the node's clock jumps back, later events are
+    /// sorted at this time.
     unix_ms: u64,
     is_over: bool,
 }
 
 impl Merge {
-    /// One more node. Returns its number.
+    /// Adds a source for one node's events, and returns its index.
     pub fn source(&mut self) -> usize {
         self.0.push(Source { waiting: VecDeque::new(), unix_ms: 0, is_over: false });
         self.0.len() - 1
     }
 
-    /// What a node tells next.
+    /// Appends events to a source.
     pub fn add(&mut self, source: usize, events: impl IntoIterator<Item = ToldEvent>) {
         self.0[source].waiting.extend(events);
     }
 
-    /// Nothing more comes from a node.
+    /// Marks a source as having no more events.
     pub fn end(&mut self, source: usize) {
         self.0[source].is_over = true;
     }
 
-    /// Whether more of a node is needed before anything else can be told.
+    /// Returns whether the merge needs more events from this source before it can continue.
     pub fn lacks(&self, source: usize) -> bool {
         self.0[source].waiting.is_empty() && !self.0[source].is_over
     }
 
-    /// The next event, and whose it is; `None` while more is needed, or when all is told.
+    /// Removes and returns the earliest event, with its source's index. Returns `None` if a source needs more
+    /// events, or if all are exhausted.
     pub fn take_next(&mut self) -> Option<(usize, ToldEvent)> {
         if (0..self.0.len()).any(|source| self.lacks(source)) {
             return None;
@@ -55,21 +57,22 @@ impl Source {
     }
 }
 
-/// What a node tells from a time on.
+/// A filter that passes one node's events from a start time onwards.
 pub struct Window {
     from_unix_ms: u64,
     is_open: bool,
-    /// That something is missing: of interest if what follows it is.
+    /// A pending `Missed` or `Gap` marker, which is passed on only if the next event is.
     missed: Option<ToldEvent>,
 }
 
 impl Window {
-    /// From this time on.
+    /// Creates a window that starts at this time, in milliseconds since the Unix epoch.
     pub fn new(from_unix_ms: u64) -> Self {
         Self { from_unix_ms, is_open: false, missed: None }
     }
 
-    /// What is to be shown of it.
+    /// Processes the next event, and returns the events to show: none, this one, or this one after a pending
+    /// gap marker.
     pub fn take(&mut self, event: ToldEvent) -> impl Iterator<Item = ToldEvent> + use<> {
         let mut missed = None;
         let mut shown = None;
@@ -77,10 +80,10 @@ impl Window {
             self.missed = Some(event);
         } else {
             missed = self.missed.take();
-            // One that is open stays so: a clock that goes back hides nothing.
+            // Once open, the window stays open, so a clock that jumps back hides no events.
             self.is_open |= event.unix_ms >= self.from_unix_ms;
             if self.is_open {
-                // It has no time of its own.
+                // The marker has no time of its own.
                 missed = missed.map(|missed| ToldEvent { unix_ms: event.unix_ms, ..missed });
                 shown = Some(event);
             } else {
@@ -90,7 +93,7 @@ impl Window {
         missed.into_iter().chain(shown)
     }
 
-    /// Nothing follows. That something is missing is shown where everything is.
+    /// Ends the stream. Returns a trailing gap marker if the window covers all time.
     pub fn end(&mut self) -> Option<ToldEvent> {
         self.missed.take().filter(|_| self.from_unix_ms == 0)
     }
@@ -112,9 +115,9 @@ mod tests {
     fn events_are_told_by_time_and_those_of_one_node_in_their_order() {
         let mut merge = Merge::default();
         let (one, other) = (merge.source(), merge.source());
-        // Its clock has gone back.
+        // This node's clock jumps back.
         merge.add(one, [event(1, 10), event(2, 50), event(3, 20), event(4, 60)]);
-        assert_eq!(told(&mut merge), [], "the other one may have something earlier");
+        assert_eq!(told(&mut merge), [], "the other source may have an earlier event");
         merge.add(other, [event(7, 15), event(8, 55)]);
         assert_eq!(told(&mut merge), [(0, 1), (1, 7), (0, 2), (0, 3), (1, 8)]);
         assert!(merge.lacks(other) && !merge.lacks(one));

@@ -1,6 +1,8 @@
-//! What commands print with `-o json`, and the HTTP API answers: asked for, and put into its form.
+//! The JSON views that the CLI prints with `-o json` and the HTTP API returns, and the queries that collect
+//! their data.
 //!
-//! It is for the programs of this workspace, which have its version. The JSON stays as it is over all versions; the functions do not.
+//! This module is only for crates of this workspace at the same version. The JSON is stable across versions,
+//! but the Rust API is not.
 
 mod choice;
 pub mod data;
@@ -77,27 +79,27 @@ pub use trouble::{Code, Trouble, code_of, told as reason_told};
 pub use waiting::{Waits, reason, reasons};
 pub use workers::{Workers, class_of};
 
-/// A status in one word.
+/// Formats a node status as a single hyphenated word, such as `not-connected`.
 pub fn word(status: NodeStatus) -> String {
     status.to_string().replace(' ', "-")
 }
 
-/// A moment as RFC 3339 has it, in UTC.
+/// Formats milliseconds since the Unix epoch as an RFC 3339 time in UTC.
 pub fn time(unix_ms: u64) -> String {
-    // The formatter's last year; a clock that is later than that is wrong.
+    // The formatter supports no later year, and such a clock is wrong anyway.
     const YEAR_9999_MS: u64 = 253_402_300_799_000;
     let moment = UNIX_EPOCH + Duration::from_millis(unix_ms.min(YEAR_9999_MS));
     humantime::format_rfc3339_millis(moment).to_string()
 }
 
-/// Adds the keys of an object to another one.
+/// Merges the keys of the JSON object `more` into the JSON object `value`.
 pub fn add(value: &mut Value, more: Value) {
     if let (Value::Object(value), Value::Object(more)) = (value, more) {
         value.extend(more);
     }
 }
 
-/// Bytes that are no text, for programs.
+/// Returns `bytes` in hexadecimal, or `None` if they are valid UTF-8.
 pub fn hex(bytes: &[u8]) -> Option<String> {
     match std::str::from_utf8(bytes) {
         Ok(_) => None,
@@ -105,7 +107,7 @@ pub fn hex(bytes: &[u8]) -> Option<String> {
     }
 }
 
-/// A job class, as `name/version`.
+/// Formats a job class as `name/version`.
 pub fn class(class: &ClassId) -> String {
     format!("{}/{}", class.name, class.version)
 }

@@ -1,11 +1,12 @@
-//! The word that was meant.
+//! Spelling suggestions by edit distance.
 
-/// Of these words, the one that is meant most likely.
+/// Returns the entry of `known` that has the smallest edit distance to `input`.
 pub fn nearest<'a>(word: &str, known: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
     known.into_iter().min_by_key(|known| distance(word, known))
 }
 
-/// How many letters must be put in, left out or exchanged to make one word of the other (Levenshtein, 1966).
+/// Returns the Levenshtein distance: the number of characters to insert, delete or replace to turn `from`
+/// into `to`.
 pub fn distance(from: &str, to: &str) -> usize {
     let to: Vec<char> = to.chars().collect();
     let mut row: Vec<usize> = (0..=to.len()).collect();

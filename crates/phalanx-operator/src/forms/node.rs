@@ -1,4 +1,4 @@
-//! The nodes of a cluster: each once, whatever it is.
+//! JSON views of nodes, which combine a node's worker, control node and missing-worker records.
 
 use std::collections::BTreeMap;
 
@@ -10,12 +10,12 @@ use super::status::member;
 use super::{add, time, word};
 use crate::{Joined, Member, MissingNode, Node, NodeDetails, Nodes};
 
-/// Each node once, with all that is known of it.
+/// The records of each node of a cluster, by name.
 pub type Rows<'a> = BTreeMap<&'a NodeId, Known<'a>>;
 
-/// Puts together what is known of each.
+/// Joins the worker, control node and missing-worker lists by node name.
 pub fn rows<'a>(nodes: &'a Nodes, members: &'a [Member], missing: &'a [MissingNode]) -> Rows<'a> {
-    // They are in order, and so come together at once.
+    // The workers are sorted, so the map is built in linear time.
     let known = |node: &'a Node| (&node.node, Known { worker: Some(node), ..Known::default() });
     let mut rows: Rows<'a> = nodes.nodes.iter().map(known).collect();
     for member in members {
@@ -23,25 +23,26 @@ pub fn rows<'a>(nodes: &'a Nodes, members: &'a [Member], missing: &'a [MissingNo
     }
     for worker in missing {
         let row = rows.entry(&worker.node).or_default();
-        // It may have come back since it was listed.
+        // The worker may have returned since it was listed as missing.
         row.missing = Some(worker).filter(|_| row.worker.is_none() && row.member.is_none());
     }
     rows
 }
 
-/// What is known of a node: as a worker that is hosted, as a control node, and as a worker that is missing.
+/// The records of one node: as a hosted worker, as a control node, and as a missing worker.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Known<'a> {
-    /// As a worker that a control node hosts.
+    /// The node's worker record, if a control node hosts it.
     pub worker: Option<&'a Node>,
-    /// As a control node.
+    /// The node's membership record, if it is a control node.
     pub member: Option<&'a Member>,
-    /// As a worker that went without a word.
+    /// The node's last known state, if it disconnected without leaving gracefully.
     pub missing: Option<&'a MissingNode>,
 }
 
 impl<'a> Known<'a> {
-    /// Its name, if it is a control node that does not answer what version 0.1.1 does not know. It says so by the job classes that it has.
+    /// Returns the node's name if it is a control node that does not support forwarded operator requests,
+    /// such as one of version 0.1.1. Its job classes show this.
     pub fn earlier_control(&self) -> Option<&'a NodeId> {
         let (worker, _) = (self.worker?, self.member?);
         let answers =
@@ -49,7 +50,8 @@ impl<'a> Known<'a> {
         (!answers).then_some(&worker.node)
     }
 
-    /// How it is, in a word.
+    /// Returns the node's state as a keyword: its worker status, else its liveness, else `not-connected` if
+    /// it is missing.
     pub fn state(&self) -> Option<String> {
         let hosted = self.worker.map(|worker| word(worker.status));
         let member = || self.member.map(|member| member.liveness.as_str().to_owned());
@@ -57,10 +59,10 @@ impl<'a> Known<'a> {
     }
 }
 
-/// One node of the cluster: how it works, how it controls, and what it was when it was seen last.
+/// Returns the JSON view of a node, with its worker, control node and last-seen details.
 pub fn node(known: Known<'_>) -> Value {
     let Known { worker, member: as_member, missing } = known;
-    // A worker that is back may be written down as missing for a moment.
+    // A worker that has returned may briefly still be recorded as missing.
     let missing = missing.filter(|_| worker.is_none());
     let name = worker.map(|node| &node.node).or(as_member.map(|member| &member.node.node));
     let name = name.or(missing.map(|missing| &missing.node));
@@ -84,7 +86,8 @@ pub fn node(known: Known<'_>) -> Value {
     })
 }
 
-/// What a missing worker was, with the keys that the others have under `worker`.
+/// Returns the JSON view of a missing worker's last known state, with the keys that connected nodes have
+/// under `worker`.
 pub fn last_seen(missing: &MissingNode) -> Value {
     json!({
         "generation": missing.generation.to_string(),
@@ -101,7 +104,7 @@ pub fn last_seen(missing: &MissingNode) -> Value {
     })
 }
 
-/// Which attempt of which instance of a job it is.
+/// Returns the JSON view of a task's job, instance and attempt, or null if it has none.
 pub(super) fn instance(instance: Option<&Instance>) -> Value {
     instance.map_or(
         Value::Null,
@@ -109,7 +112,7 @@ pub(super) fn instance(instance: Option<&Instance>) -> Value {
     )
 }
 
-/// How full a worker is, in percent; null where it does not say.
+/// Returns the JSON view of a worker's resource usage in percent. Unreported values are null.
 pub fn usage(usage: &Usage) -> Value {
     json!({
         "memory_percent": usage.memory_percent,
@@ -119,12 +122,12 @@ pub fn usage(usage: &Usage) -> Value {
     })
 }
 
-/// The role of a node that may be a member of the control nodes.
+/// Returns `control` if the node has a membership record, and otherwise `worker`.
 pub fn role(as_member: Option<&Member>) -> &'static str {
     if as_member.is_some() { "control" } else { "worker" }
 }
 
-/// Everything that is known of one node.
+/// Returns the JSON view of a node's details, including its tasks and version.
 pub fn details(details: &NodeDetails, missing: Option<&MissingNode>) -> Value {
     let mut value = node(Known { worker: details.worker.as_ref(), member: details.member.as_ref(), missing });
     if let (Some(lost), true) = (details.lost, value["state"].is_null()) {
@@ -143,7 +146,7 @@ pub fn details(details: &NodeDetails, missing: Option<&MissingNode>) -> Value {
     value
 }
 
-/// What came of an address.
+/// Returns the JSON view of the outcome of joining one address.
 pub fn joined(joined: &Joined) -> Value {
     let (node, error) = match &joined.outcome {
         Ok(node) => (Some(node.as_str()), None),

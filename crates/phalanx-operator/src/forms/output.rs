@@ -1,4 +1,4 @@
-//! What programs and containers write.
+//! JSON views of the output of processes and containers.
 
 #[cfg(not(feature = "process"))]
 use phalanx_drivers::docker::{Chunk, Gap, Stream};
@@ -8,17 +8,17 @@ use serde_json::{Value, json};
 
 use super::hex;
 
-/// Why a log lacks something.
+/// The reason why a range of a task's log is missing.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Why {
-    /// It has made room for what is newer.
+    /// The output was discarded to make space for newer output.
     Dropped,
-    /// The worker's disk did not take it, in the system's words.
+    /// The worker could not write the output to disk. Holds the operating system's error message.
     #[cfg(feature = "process")]
     Disk(String),
 }
 
-/// What a log lacks.
+/// Returns the JSON view of a missing range of a log.
 #[must_use]
 pub fn gap_form(gap: Gap, why: &Why) -> Value {
     let reason = match why {
@@ -29,7 +29,7 @@ pub fn gap_form(gap: Gap, why: &Why) -> Value {
     json!({"gap": {"from": gap.from, "to": gap.to, "reason": reason}})
 }
 
-/// A piece of output.
+/// Returns the JSON view of a chunk of output.
 #[must_use]
 pub fn chunk_form(chunk: &Chunk) -> Value {
     let stream = match chunk.stream {
@@ -44,7 +44,7 @@ pub fn chunk_form(chunk: &Chunk) -> Value {
     })
 }
 
-/// How a program has ended, for programs.
+/// Returns the JSON view of a program's exit code and signal.
 #[must_use]
 pub fn exit_form(code: Option<i64>, signal: Option<i32>) -> Value {
     json!({"exit": {"code": code, "signal": signal}})

@@ -1,9 +1,9 @@
-//! What the tasks of a job run.
+//! The command line that a job's tasks run.
 
 use phalanx::JobSpec;
 
-/// The program and its arguments, or the image and what runs in it; nothing where this program does not know the class. Without the
-/// variables of its environment, which may be secrets.
+/// Returns a job's program and arguments, or its image and command. The result is empty if this build does
+/// not know the job's class. Environment variables are omitted, because they may be secrets.
 pub fn program(spec: &JobSpec) -> Vec<String> {
     process(spec).or_else(|| container(spec)).unwrap_or_default()
 }

@@ -1,4 +1,5 @@
-//! Values as people write them, where the spelling leaves no doubt: a blank around a number, `True`, `Worker`.
+//! Lenient parsing of user input, which accepts unambiguous variants such as `True`, `Worker`, or a number
+//! with surrounding spaces.
 
 use std::any::Any;
 use std::fmt::Display;
@@ -6,11 +7,11 @@ use std::net::AddrParseError;
 use std::num::{IntErrorKind, ParseIntError};
 use std::str::{FromStr, ParseBoolError};
 
-/// Reads a value from the text that people wrote for it. What its type takes counts as it stands; else blanks around it do not count,
-/// nor do capitals in a single word, and `yes`, `on` and `1` are `true`.
+/// Parses user input as `T`. If the exact text does not parse, tries it again without surrounding whitespace,
+/// in lowercase if it is a single word, and with `yes`, `on`, `1`, `no`, `off` and `0` as booleans.
 ///
 /// # Errors
-/// What to write.
+/// Returns a message that explains what to write instead.
 pub fn value_of<T>(text: &str) -> Result<T, String>
 where
     T: FromStr<Err: Display + 'static>,
@@ -21,7 +22,8 @@ where
     })
 }
 
-/// The other spellings of a text that mean the same to every reader. A unit is none of them: `5M` is not `5m`.
+/// Returns the unambiguous alternative spellings of `text`. The case of a unit is kept, because `5M` is not
+/// `5m`.
 fn spellings(text: &str) -> Vec<String> {
     let mut others = vec![text.to_owned()];
     let small = text.to_ascii_lowercase();
@@ -36,7 +38,8 @@ fn spellings(text: &str) -> Vec<String> {
     others
 }
 
-/// The words of an error. Those of the standard library say what is wrong to programmers.
+/// Returns a message for a parse error. Replaces the standard library's messages, which are written for
+/// programmers.
 fn words<E: Display + 'static>(error: &E) -> String {
     let any: &dyn Any = error;
     if let Some(error) = any.downcast_ref::<ParseIntError>() {

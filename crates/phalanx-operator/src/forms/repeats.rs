@@ -1,7 +1,8 @@
-//! What several nodes tell of one thing, such as that a control node has gone: it is shown once.
+//! Deduplication of events that several nodes report, such as a control node going down.
 //!
-//! Clocks differ, and a thing may happen again: so nothing is compared by time. What a node tells for the second time is the second time
-//! that it happened, and is shown unless another node has told of it twice before.
+//! Events are not compared by time, because clocks differ and an event can recur. Instead, a node's nth
+//! report of an event counts as its nth occurrence, and is shown unless another node has already reported it
+//! n times.
 
 use std::collections::hash_map::DefaultHasher;
 use std::collections::{BTreeMap, VecDeque};
@@ -12,10 +13,11 @@ use phalanx::Boot;
 use super::event::event_name;
 use crate::EventKind;
 
-/// How many things are remembered: as many as a few nodes remember themselves.
+/// The maximum number of distinct events that are tracked: about as many as a few nodes retain.
 const THINGS_MAX: usize = 65_536;
 
-/// What was shown, and who has told how often.
+/// A filter for events that several nodes report. It counts how often each node has reported each event, and
+/// how often it was shown.
 #[derive(Default)]
 pub struct Repeats {
     things: BTreeMap<String, Thing>,
@@ -29,7 +31,8 @@ struct Thing {
 }
 
 impl Repeats {
-    /// Whether another node has told the same before, as often as this boot of a node.
+    /// Records that the node `by` reported an event, and returns whether another node has already reported
+    /// that occurrence.
     pub fn is_repeat(&mut self, by: &Boot, kind: &EventKind) -> bool {
         let Some(name) = thing(kind) else { return false };
         if !self.things.contains_key(&name) {
@@ -53,7 +56,7 @@ impl Repeats {
     }
 }
 
-/// The name of what an event is about, where several nodes tell of it; `None` for what only one node can tell.
+/// Returns the deduplication key of an event, or `None` if only one node can report it.
 fn thing(kind: &EventKind) -> Option<String> {
     let about = match kind {
         EventKind::Joined { node, .. }
@@ -71,7 +74,7 @@ fn thing(kind: &EventKind) -> Option<String> {
             payload.hash(&mut hasher);
             format!("{from} {} {name}", hasher.finish())
         }
-        // The next control node that hosts the worker tells it too.
+        // The worker's next host reports these too.
         EventKind::TaskStarted(task) | EventKind::TaskStopped { task, .. } => task.task.clone(),
         EventKind::Expelled
         | EventKind::PartitionOccurred
@@ -104,7 +107,7 @@ mod tests {
         let (mut repeats, down) = (Repeats::default(), EventKind::Down(boot("c", 1)));
         let mut shown = |by: &str| !repeats.is_repeat(&boot(by, 1), &down);
         assert!(shown("a") && !shown("b"));
-        assert!(shown("b"), "it has gone again");
+        assert!(shown("b"), "the node went down again");
         assert!(!shown("a") && !shown("d") && !shown("d"));
         assert!(shown("d"));
     }
@@ -119,7 +122,10 @@ mod tests {
         let address = Some("10.0.0.2:7000".parse().unwrap());
         assert!(is_repeat(boot("b", 2), EventKind::Joined { node: boot("c", 1), address }));
         for by in ["a", "b"] {
-            assert!(!is_repeat(boot(by, 1), EventKind::PartitionOccurred), "each node says how it is itself");
+            assert!(
+                !is_repeat(boot(by, 1), EventKind::PartitionOccurred),
+                "each node reports its own loss of majority"
+            );
         }
     }
 

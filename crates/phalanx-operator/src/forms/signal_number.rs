@@ -1,6 +1,6 @@
-//! The names of signals.
+//! Parsing of signal names and numbers.
 
-/// The signals of Linux that have one number on every machine, by their names (signal(7)).
+/// The Linux signals that have the same number on every architecture, by name (see signal(7)).
 const NAMES: [(&str, i32); 14] = [
     ("HUP", 1),
     ("INT", 2),
@@ -18,10 +18,10 @@ const NAMES: [(&str, i32); 14] = [
     ("WINCH", 28),
 ];
 
-/// The number of a signal: `TERM`, `SIGTERM` or `15`.
+/// Parses a signal such as `TERM`, `SIGTERM` or `15` into its number.
 ///
 /// # Errors
-/// What to use.
+/// Returns a message that lists the valid values.
 pub fn signal_number(text: &str) -> Result<i32, String> {
     if let Ok(number) = text.parse::<i32>() {
         return if (1..=64).contains(&number) {

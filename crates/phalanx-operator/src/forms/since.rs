@@ -1,23 +1,23 @@
-//! From when on events are wanted.
+//! The starting point of an event query.
 
 use std::str::FromStr;
 use std::time::{Duration, UNIX_EPOCH};
 
 use super::{TimeSpan, TimeSpanError};
 
-/// From when on.
+/// The point from which events are requested.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Since {
-    /// After the event of this number.
+    /// After the event with this number.
     Number(u64),
-    /// For so long.
+    /// This long before now.
     Span(Duration),
-    /// Since so many milliseconds after the Unix epoch.
+    /// At this time, in milliseconds since the Unix epoch.
     Time(u64),
 }
 
 impl Since {
-    /// As a moment; `None` for the number of an event.
+    /// Returns the starting point in milliseconds since the Unix epoch, or `None` if it is an event number.
     pub fn unix_ms(self, now: u64) -> Option<u64> {
         match self {
             Self::Number(_) => None,
@@ -34,10 +34,10 @@ impl FromStr for Since {
     }
 }
 
-/// What people write for it.
+/// Parses an event number, a duration such as `10m`, or an RFC 3339 time.
 ///
 /// # Errors
-/// What to write.
+/// Returns a message that describes the valid formats.
 pub fn since(text: &str) -> Result<Since, String> {
     let text = text.trim();
     if let Ok(number) = text.parse() {
@@ -51,7 +51,7 @@ pub fn since(text: &str) -> Result<Since, String> {
     let time = humantime::parse_rfc3339_weak(text).ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
     let unix_ms = time.and_then(|time| u64::try_from(time.as_millis()).ok());
     unix_ms.map(Since::Time).ok_or_else(|| {
-        "use a span such as 10m, a time such as 2026-05-01T12:00:00Z, or the number of an event".to_owned()
+        "use a duration such as 10m, a time such as 2026-05-01T12:00:00Z, or an event number".to_owned()
     })
 }
 

@@ -1,37 +1,36 @@
-//! Sizes as people write them: `64KiB`, `500M`, `1.5 GB`.
+//! Parsing and formatting of byte sizes such as `64KiB`, `500M` and `1.5 GB`.
 
 use std::fmt;
 use std::str::FromStr;
 
-/// What each step of a size is called, the smallest first.
+/// The binary units for display, smallest first.
 const UNITS: [&str; 5] = ["B", "KiB", "MiB", "GiB", "TiB"];
 
-/// The first letters of the units, the smallest first.
+/// The unit prefixes, smallest first.
 const LETTERS: [&str; 4] = ["k", "m", "g", "t"];
 
 /// A number of bytes.
 ///
-/// As a text: `KiB` and so on are steps of 1,024, and so are `K` and `Ki`, as in systemd, Docker, `du` and `dd`; `KB` and so on are steps
-/// of 1,000. Capitals and blanks do not matter, except that `Mb` is refused: those are megabits.
+/// When parsed, `KiB`, `Ki` and `K` (and the larger units) are powers of 1,024, as in systemd, Docker, `du`
+/// and `dd`. `KB` and the like are powers of 1,000. Case and spaces are ignored, except that a bit unit such
+/// as `Mb` is rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Size(pub u64);
 
-/// Why a text is no size.
+/// The error for a text that is not a valid [`Size`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum SizeError {
-    /// The unit is one of bits.
-    #[error("that is a number of bits: write {0}B")]
+    /// The unit denotes bits, such as `Mb`. Holds the number and the unit's prefix.
+    #[error("the unit denotes bits, not bytes: write {0}B")]
     Bits(String),
-    /// There is a comma in the number.
-    #[error(
-        "a comma has two meanings: write a point before a part of a unit, such as 1.5GiB, and nothing between thousands"
-    )]
+    /// The number contains a comma.
+    #[error("a comma is ambiguous: use a decimal point, such as 1.5GiB, and no thousands separator")]
     Comma,
-    /// It is larger than any disk.
+    /// The number of bytes does not fit in 64 bits.
     #[error("the size is too large: write 16000000TiB at most")]
     TooLarge,
-    /// It is something else.
+    /// The text is not a number with a known unit.
     #[error("invalid size: use bytes, or a number of KiB, MiB, GiB or TiB, such as 64KiB")]
     Invalid,
 }
@@ -54,9 +53,9 @@ impl FromStr for Size {
     }
 }
 
-/// How many bytes a unit has.
+/// Returns the number of bytes in `unit`, or `None` if it is not a unit of bytes.
 fn step(unit: &str) -> Option<u64> {
-    // Only the small `b` behind a capital stands for bits.
+    // Only a lowercase `b` after an uppercase prefix means bits.
     let is_of_bits = unit.ends_with('b') && unit.starts_with(|letter: char| letter.is_ascii_uppercase());
     let unit = unit.to_ascii_lowercase();
     if matches!(unit.as_str(), "" | "b" | "byte" | "bytes") {
@@ -71,10 +70,10 @@ fn step(unit: &str) -> Option<u64> {
     }
 }
 
-/// So many times the step; what is less than a byte is left out.
+/// Multiplies a decimal number by the size of its unit, rounding down to whole bytes.
 fn multiplied(number: &str, step: u64) -> Result<u64, SizeError> {
     let (whole, part) = number.split_once('.').unwrap_or((number, "0"));
-    // As many digits as count: a part of a TiB has thirteen.
+    // Eighteen digits are enough: thirteen resolve a TiB to one byte.
     let is_part = (1..=18).contains(&part.len()) && part.bytes().all(|digit| digit.is_ascii_digit());
     if !is_part || whole.is_empty() || (step == 1 && number.contains('.')) {
         return Err(SizeError::Invalid);
@@ -87,7 +86,7 @@ fn multiplied(number: &str, step: u64) -> Result<u64, SizeError> {
 }
 
 impl fmt::Display for Size {
-    /// With one digit behind the point, for people.
+    /// Formats the size in a binary unit, with one decimal place.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut step = 0;
         while step + 1 < UNITS.len() && self.0 >> (10 * (step + 1)) > 0 {
@@ -132,7 +131,7 @@ mod tests {
             ("8Mb", "write 8MB"),
             ("8Kib", "write 8KiB"),
             ("1,5GiB", "such as 1.5GiB"),
-            ("1,024", "nothing between thousands"),
+            ("1,024", "no thousands separator"),
             ("1.5", "such as 64KiB"),
             ("10 000", "such as 64KiB"),
             ("99999999999TiB", "too large"),

@@ -1,11 +1,11 @@
-//! How a node is, and how it sees its cluster.
+//! The JSON view of a node's status.
 
 use serde_json::{Value, json};
 
 use super::{add, time, word};
 use crate::{Formation, Member, NodeNotice, Part, Status};
 
-/// The form of the whole.
+/// Returns the JSON view of a node's status and notices.
 pub fn status(status: &Status, notices: &[NodeNotice]) -> Value {
     let mut value = json!({
         "cluster": status.cluster,
@@ -62,7 +62,7 @@ fn formation(formation: Formation) -> Value {
     }
 }
 
-/// One control node.
+/// Returns the JSON view of a control node's membership record.
 pub(super) fn member(member: &Member) -> Value {
     json!({
         "node": member.node.node.as_str(),

@@ -1,4 +1,4 @@
-//! Everything that is known of a task.
+//! The JSON view of a task's details.
 
 use phalanx::{NodeId, TaskDetails, TaskEnding, WorkerHandle};
 use serde_json::{Value, json};
@@ -7,15 +7,15 @@ use super::ending::Ending;
 use super::task_name::shown;
 use super::{add, class};
 
-/// What a task runs, and how it has ended, as far as its worker tells.
+/// Queries the worker for a task's command line and exit status, as far as it can report them.
 pub async fn more(worker: &WorkerHandle, details: &TaskDetails) -> (Vec<String>, Option<Ending>) {
-    // What is known already is shown, whatever becomes of these questions.
+    // Ignore errors, so that the details already fetched are still shown.
     let note = worker.task_note(&details.task).await.unwrap_or_default();
     let (program, told) = note.map(|note| (note.program, note.ending)).unwrap_or_default();
     let ending = match (told, &details.end) {
         (Some(told), _) => Some(told.into()),
         (None, None) => None,
-        // A worker of version 0.1.1 tells the exit only, and one of version 0.1.0 nothing.
+        // A worker of version 0.1.1 reports only the program's exit, and one of version 0.1.0 not even that.
         (None, Some(end)) => Some(match worker.task_exit(&details.task).await.unwrap_or_default() {
             Some(exit) => TaskEnding::new(end, Some(exit), None).into(),
             None => Ending::told(&details.class.name, end.state(), &end.to_string()),
@@ -24,12 +24,12 @@ pub async fn more(worker: &WorkerHandle, details: &TaskDetails) -> (Vec<String>,
     (program, ending)
 }
 
-/// How it is, in a word.
+/// Returns a task's state as a keyword, preferring the state of its exit status.
 pub fn state(details: &TaskDetails, ending: Option<&Ending>) -> &'static str {
     ending.map_or(details.state.as_str(), |ending| ending.state)
 }
 
-/// The form of the whole.
+/// Returns the JSON view of a task's details, command line and exit status.
 pub fn task(node: &NodeId, details: &TaskDetails, program: &[String], ending: Option<&Ending>) -> Value {
     let mut form = json!({
         "task": shown(node, &details.task),

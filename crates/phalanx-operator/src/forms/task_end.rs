@@ -1,4 +1,4 @@
-//! The end of a task that was told to end.
+//! Waiting for a stopped or killed task to end.
 
 use std::time::Duration;
 
@@ -9,16 +9,16 @@ use tokio::time::{Instant, sleep};
 use super::{Ending, Trouble, add, more, shown};
 use crate::Calls;
 
-/// How often a task that is to end is looked at.
+/// The interval between polls of a stopping task.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// How long it has beyond its grace.
+/// How long to wait for a task beyond its grace period.
 const MARGIN: Duration = Duration::from_secs(10);
 
-/// Waits until a task has ended, and says how; `None` where its worker does not remember.
+/// Waits until a task has ended, and returns its exit status, or `None` if its worker has no record of it.
 ///
 /// # Errors
-/// [`Trouble`]; among it that the task goes on.
+/// Fails if the worker does not respond, or if the task still runs ten seconds after its grace period.
 pub async fn until_ended(
     calls: &Calls,
     node: &NodeId,
@@ -36,16 +36,18 @@ pub async fn until_ended(
         }
         if Instant::now() >= until {
             let name = shown(node, task);
-            return Err(Trouble::failed(format!("{name} has not ended: `phalanx task kill {name}` ends it")));
+            return Err(Trouble::failed(format!(
+                "{name} has not ended: kill it with `phalanx task kill {name}`"
+            )));
         }
         sleep(PAUSE).await;
     }
 }
 
-/// How a task has ended.
+/// Returns the JSON view of a finished task's exit status.
 #[must_use]
 pub fn ended_form(node: &NodeId, task: &TaskId, ending: Option<&Ending>) -> Value {
-    let unknown = "it has ended, and its worker does not remember how";
+    let unknown = "the task has ended, but its worker has no record of how";
     let end = ending.map_or(unknown, |ending| &ending.words);
     let mut form = json!({"task": shown(node, task), "state": ending.map(|ending| ending.state), "end": end});
     add(&mut form, Ending::exit_form(ending));

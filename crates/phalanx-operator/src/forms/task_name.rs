@@ -1,33 +1,38 @@
-//! What tasks are called: `WORKER/CALLER@GENERATION#NUMBER`, or as much of it as names only one.
+//! Task names: `WORKER/CALLER@GENERATION#NUMBER`, or any abbreviation that matches only one task.
 //!
-//! The id of a task says who started it and not where it runs, so its worker stands before it. Then no command has to look for
-//! it, and a task that no list has any more can still be asked for, such as for its log.
+//! A task's ID identifies its caller but not its worker, so the full name starts with the worker. Commands
+//! then need not search for the task, and can still reach one that is no longer listed, for example to read
+//! its log.
 
 use std::fmt;
 use std::str::FromStr;
 
 use phalanx::{NodeId, TaskId};
 
-/// A task as this program shows it.
+/// Returns the full name of a task, as `WORKER/TASK_ID`.
 pub fn shown(worker: &NodeId, task: &TaskId) -> String {
     format!("{worker}/{task}")
 }
 
-/// A task as people name it: all of [`shown`], the beginning of it or of what is behind the worker, or the number at the end.
+/// A task name as a user writes it: the full name from [`shown`], a prefix of that name or of the task's ID,
+/// or the number at its end.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TaskName {
-    /// Its worker, where that is told.
+    /// The worker, if the name specifies one.
     pub worker: Option<NodeId>,
     rest: String,
 }
 
-/// Why a text names no task.
+/// The error for a text that is not a valid [`TaskName`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TaskNameError;
 
 impl fmt::Display for TaskNameError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("invalid task: use its name from `phalanx task ls`, the beginning of it, or the number behind its `#`")
+        f.write_str(
+            "invalid task name: use the name from `phalanx task ls`, a prefix of it, or the number \
+             after its `#`",
+        )
     }
 }
 
@@ -57,24 +62,24 @@ impl fmt::Display for TaskName {
     }
 }
 
-/// How well a name fits a task.
+/// How well a [`TaskName`] matches a task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Fit {
-    /// It means another one.
+    /// The name does not match the task.
     Not,
-    /// It may mean this one.
+    /// The name is an abbreviation that matches the task, and possibly others.
     InPart,
-    /// It means this one.
+    /// The name has the task's full ID.
     Wholly,
 }
 
 impl TaskName {
-    /// The task and its worker, where the name says all of it: then it need not be looked for.
+    /// Returns the worker and task ID if the name is complete, so that no lookup is needed.
     pub fn whole(&self) -> Option<(NodeId, TaskId)> {
         Some((self.worker.clone()?, self.rest.parse().ok()?))
     }
 
-    /// Whether it may mean this task.
+    /// Returns how well the name matches this task on this worker.
     pub fn fits(&self, worker: &NodeId, task: &TaskId) -> Fit {
         if self.worker.as_ref().is_some_and(|own| own != worker) {
             return Fit::Not;
@@ -90,7 +95,7 @@ impl TaskName {
         }
     }
 
-    /// The number at the end of an id, with its sign or without.
+    /// Parses the name as a task's sequence number, with or without a leading `#`.
     fn number(&self) -> Option<u64> {
         self.rest.strip_prefix('#').unwrap_or(&self.rest).parse().ok()
     }
@@ -113,7 +118,7 @@ mod tests {
         assert_eq!(name(&text).to_string(), text);
         assert_eq!(name(&text).whole(), Some((worker.clone(), task.clone())));
         assert_eq!(name(&text).fits(&worker, &task), Fit::Wholly);
-        assert_eq!(name("control-1@1a2b#7").whole(), None, "it does not say where it is");
+        assert_eq!(name("control-1@1a2b#7").whole(), None, "the name has no worker");
         for short in
             ["7", "#7", "control-1@1a2b#7", "cont", "worker", "worker-1/", "worker-1/7", "worker-1/control"]
         {

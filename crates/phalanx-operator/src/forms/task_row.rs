@@ -1,4 +1,4 @@
-//! Tasks as rows of a list: those that run, and those that have ended and are still known.
+//! The rows of a task list, for running tasks and for finished ones that are still on record.
 
 use phalanx::{ClassId, EndSummary, EndedTask, NodeId, ProgramExit, TaskEnding, TaskId, TaskInfo, TaskNote};
 use serde_json::{Value, json};
@@ -8,35 +8,35 @@ use super::finding::Listed;
 use super::task_name::shown;
 use super::{add, class};
 
-/// A task as a row.
+/// One task in a task list.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Row {
-    /// Its id.
+    /// The task's ID.
     pub task: TaskId,
-    /// Its job class.
+    /// The task's job class.
     pub class: ClassId,
-    /// How it is, in a word.
+    /// The task's state as a keyword, such as `running`.
     pub state: &'static str,
-    /// Which attempt of which instance of a job it is.
+    /// The job, instance and attempt that the task belongs to, if any.
     pub instance: Option<String>,
-    /// What it runs.
+    /// The task's program and arguments. Empty if unknown.
     pub program: Vec<String>,
-    /// How it has ended, and how long ago, in milliseconds.
+    /// The task's exit status and the milliseconds since it ended, or `None` while it runs.
     pub ended: Option<(Ending, u64)>,
 }
 
 impl Row {
-    /// Whether it has ended, and its worker has not told whether its program has failed.
+    /// Returns whether the task has ended without its worker reporting whether its program succeeded.
     pub fn is_unjudged(&self) -> bool {
         self.ended.as_ref().is_some_and(|(ending, _)| ending.state == UNJUDGED)
     }
 
-    /// How long ago it has ended.
+    /// Returns the milliseconds since the task ended, or `None` while it runs.
     pub fn ended_ms_ago(&self) -> Option<u64> {
         self.ended.as_ref().map(|(_, ago)| *ago)
     }
 
-    /// Its program has ended so.
+    /// Updates the exit status of a finished task from its program's exit.
     pub fn judge(&mut self, exit: ProgramExit) {
         if let Some((ending, _)) = &mut self.ended {
             *ending = TaskEnding::new(&EndSummary::Done, Some(exit), None).into();
@@ -44,7 +44,7 @@ impl Row {
         }
     }
 
-    /// Its worker has noted more of it.
+    /// Updates the row with the command line and exit status from the worker's note.
     pub fn note(&mut self, note: TaskNote) {
         self.program = note.program;
         if let (Some(told), Some((ending, _))) = (note.ending, &mut self.ended) {
@@ -76,14 +76,14 @@ impl From<EndedTask> for Row {
     }
 }
 
-/// The form of a list of tasks.
+/// Returns the JSON view of a task list, with the nodes that did not respond.
 pub fn tasks(listed: &Listed) -> Value {
     let silent: Vec<&str> = listed.silent.iter().map(|(node, _)| node.as_str()).collect();
     let tasks: Vec<Value> = listed.tasks.iter().map(|(worker, row)| task_row(worker, row)).collect();
     json!({"tasks": tasks, "silent": silent})
 }
 
-/// One of them.
+/// Returns the JSON view of one task in a list.
 pub fn task_row(worker: &NodeId, row: &Row) -> Value {
     let ending = row.ended.as_ref().map(|(ending, _)| ending);
     let mut form = json!({

@@ -1,4 +1,4 @@
-//! Topics: who subscribes, and what is said.
+//! JSON views of topic subscriptions and messages.
 
 use std::collections::BTreeMap;
 
@@ -9,10 +9,10 @@ use serde_json::{Value, json};
 use super::{add, hex};
 use crate::{NodeTopics, ToldMessage};
 
-/// How many subscribers a filter has at each node.
+/// For each topic filter, the number of subscribers at each node.
 pub type Filters<'a> = BTreeMap<&'a Filter, Vec<(&'a NodeId, u64)>>;
 
-/// Puts the filters of all nodes together.
+/// Groups the subscriptions of all nodes by filter.
 #[must_use]
 pub fn filters(told: &[(NodeId, NodeTopics)]) -> Filters<'_> {
     let mut filters = Filters::new();
@@ -24,7 +24,8 @@ pub fn filters(told: &[(NodeId, NodeTopics)]) -> Filters<'_> {
     filters
 }
 
-/// Who subscribes, and what control nodes have counted.
+/// Returns the JSON view of the subscriptions, each control node's counters, and the nodes that did not
+/// respond.
 #[must_use]
 pub fn topics(told: &[(NodeId, NodeTopics)], silent: &[NodeId]) -> Value {
     let filters = filters(told);
@@ -47,7 +48,7 @@ pub fn topics(told: &[(NodeId, NodeTopics)], silent: &[NodeId]) -> Value {
     })
 }
 
-/// As MQTT has it.
+/// Returns the MQTT number of a QoS level: 0, 1 or 2.
 #[must_use]
 pub fn qos_number(qos: Qos) -> u8 {
     match qos {
@@ -57,7 +58,7 @@ pub fn qos_number(qos: Qos) -> u8 {
     }
 }
 
-/// A message of a topic.
+/// Returns the JSON view of a topic message.
 #[must_use]
 pub fn message(message: &ToldMessage) -> Value {
     json!({

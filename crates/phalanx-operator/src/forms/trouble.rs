@@ -1,4 +1,4 @@
-//! Why something was not done: a code for programs, and words for people.
+//! The error type of the CLI and the HTTP API: a code for scripts and a message for people.
 
 use std::fmt;
 
@@ -9,23 +9,23 @@ use phalanx_transport::{CloseReason, DialError};
 use super::Size;
 use crate::{AskError, ConnectError, Denied, Failure, FailureKind};
 
-/// What kind of trouble it is. Scripts count on the numbers.
+/// The category of a [`Trouble`]. Scripts rely on the corresponding exit codes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Code {
-    /// It was not done.
+    /// The operation failed.
     Failed,
-    /// It was asked for wrongly. Nothing was tried.
+    /// The request is invalid, so nothing was attempted.
     Usage,
-    /// There is no such thing.
+    /// The requested item does not exist.
     NotFound,
-    /// No node answers.
+    /// A node that the operation needs is unreachable or busy.
     Unreachable,
-    /// The node that answers does not let this operator do it.
+    /// The operator is not authenticated, or lacks the permission.
     Denied,
 }
 
 impl Code {
-    /// The exit code of the program `phalanx`.
+    /// Returns the exit code of the `phalanx` CLI for this category.
     #[must_use]
     pub fn number(self) -> u8 {
         match self {
@@ -38,40 +38,40 @@ impl Code {
     }
 }
 
-/// Something was not done.
+/// An error of a CLI command or an HTTP API request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Trouble {
-    /// Of which kind it is.
+    /// The category of the error.
     pub code: Code,
-    /// What is wrong, and what to do.
+    /// A human-readable description of the problem and its remedy.
     pub message: String,
 }
 
 impl Trouble {
-    /// Of a kind, with words.
+    /// Creates an error from its category and message.
     pub fn new(code: Code, message: impl fmt::Display) -> Self {
         Self { code, message: message.to_string() }
     }
 
-    /// It was not done.
+    /// Creates an error with [`Code::Failed`], for an operation that failed.
     pub fn failed(message: impl fmt::Display) -> Self {
         Self::new(Code::Failed, message)
     }
 
-    /// It was asked for wrongly.
+    /// Creates an error with [`Code::Usage`], for an invalid request.
     pub fn usage(message: impl fmt::Display) -> Self {
         Self::new(Code::Usage, message)
     }
 
-    /// What became of a call. `own` puts the failure of its class into words.
+    /// Converts a call error. `describe` formats an error of the job class's own type.
     pub fn of_call<E>(error: &CallError<E>, own: impl FnOnce(&E) -> String) -> Self {
         match error {
             CallError::Failed(error) => Self::failed(own(error)),
             CallError::Aborted(reason) => {
-                Self::new(code_of(reason), format!("the call was ended on the worker: {}", told(reason)))
+                Self::new(code_of(reason), format!("the call was aborted on the worker: {}", told(reason)))
             }
             CallError::NotExecuted(reason) => {
-                Self::new(code_of(reason), format!("it was not done: {}", told(reason)))
+                Self::new(code_of(reason), format!("the call was not executed: {}", told(reason)))
             }
             CallError::Unknown(reason) => {
                 Self::new(code_of(reason), format!("the outcome is unknown: {}", told(reason)))
@@ -103,16 +103,18 @@ impl From<ConnectError> for Trouble {
     }
 }
 
-/// Why a passport does not let its holder in, where that is so.
+/// Returns a [`Code::Denied`] error if the connection failed because the node rejected or does not support
+/// the certificate.
 fn of_passport(error: &ConnectError) -> Option<Trouble> {
     let why = match error {
         ConnectError::Lost(error) => error.to_string(),
         ConnectError::Network(OperatorError::Connect(phalanx::ConnectError::Dial { socket, error })) => {
             match error {
                 DialError::Refused(CloseReason::Application { detail, .. }) => detail.clone(),
-                // They have one in common: it is passports that the node does not know.
+                // The version ranges overlap, so the node was rejected for its lack of certificate support.
                 DialError::Version { ours, theirs } if ours.common(*theirs).is_some() => {
-                    let words = "runs version 0.1.5 or before, and knows no passports: upgrade it, or ask another one";
+                    let words = "is older than 0.1.6 and does not support certificates: upgrade it, or connect \
+                         to another one";
                     return Some(Trouble::new(Code::Denied, format!("the control node at {socket} {words}")));
                 }
                 _ => return None,
@@ -161,7 +163,7 @@ impl From<Failure> for Trouble {
 
 impl From<CallError<Nothing>> for Trouble {
     fn from(error: CallError<Nothing>) -> Self {
-        Self::of_call(&error, |_| "it failed".to_owned())
+        Self::of_call(&error, |_| "the call failed".to_owned())
     }
 }
 
@@ -177,21 +179,28 @@ impl From<DataError> for Trouble {
     }
 }
 
-/// A reason of the job layer in words for operators, who write configurations and no handlers.
+/// Describes a call's failure reason for operators, whose remedy is in the configuration and not in handler
+/// code.
 #[must_use]
 pub fn told(reason: &Reason) -> String {
     match reason {
         Reason::NoSuchClass => {
-            "the worker does not run such work: allow it in the worker's configuration, by a table such as [drivers.process]".to_owned()
+            "the worker does not run this job class: enable it in the worker's configuration with a \
+             table such as [drivers.process]"
+                .to_owned()
         }
         Reason::TooLarge { bytes, bytes_max } => {
-            format!("{} are more than a message takes, which is {}", Size(*bytes), Size(*bytes_max))
+            format!(
+                "the message is too large: it has {}, and the limit is {}",
+                Size(*bytes),
+                Size(*bytes_max)
+            )
         }
         reason => reason.to_string(),
     }
 }
 
-/// What a reason of the job layer means to a script.
+/// Returns the error category for a call's failure reason.
 #[must_use]
 pub fn code_of(reason: &Reason) -> Code {
     match reason {

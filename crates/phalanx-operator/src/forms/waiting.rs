@@ -10,13 +10,13 @@ use super::trouble::Trouble;
 use super::workers::Workers;
 use crate::{AskError, Client, FailureKind, JobDetails, JobLine};
 
-/// The explanations, by job name.
+/// The reason why each job is not running as specified, by job name.
 pub type Waits = BTreeMap<JobName, String>;
 
-/// How many jobs of a list are explained: one screen, because each takes a request.
+/// The maximum number of jobs in a list that are explained: one screen, because each takes a request.
 const REASONS_MAX: usize = 50;
 
-/// Explains what a job is waiting for, or why it has failed; `None` if nothing is wrong.
+/// Explains what a job is waiting for, or why it has failed. Returns `None` if nothing is wrong.
 pub async fn reason(client: &mut Client, details: &JobDetails) -> Result<Option<String>, Trouble> {
     explain(client, details, &mut None).await
 }
@@ -48,7 +48,7 @@ async fn explain(
 ) -> Result<Option<String>, Trouble> {
     if details.status == "unknown" {
         return Ok(Some(
-            "this control node has no majority, so it cannot tell which tasks are running".to_owned(),
+            "this control node has no majority, so it does not know which tasks are running".to_owned(),
         ));
     }
     if details.status == "paused" {
@@ -74,7 +74,7 @@ async fn explain(
     Ok((!causes.is_empty()).then(|| causes.join("; ")))
 }
 
-/// Describes the instances that have failed for good.
+/// Describes the instances that have failed and will not restart.
 fn failed(details: &JobDetails) -> Option<String> {
     let spec = &details.spec;
     let is_failed =
@@ -105,7 +105,8 @@ fn unreachable(details: &JobDetails, node: &NodeId, workers: &Workers) -> String
     }
 }
 
-/// The first instance that waits for a worker or for the end of a backoff, other than between two successful runs.
+/// Returns the first instance that is waiting for a worker or for its restart backoff, other than between two
+/// successful runs.
 fn pending(details: &JobDetails) -> Option<&InstanceRecord> {
     let is_waiting = |record: &&InstanceRecord| {
         record.state == InstanceState::Pending && !record.has_succeeded(&details.spec)
@@ -113,7 +114,8 @@ fn pending(details: &JobDetails) -> Option<&InstanceRecord> {
     details.instances.iter().find(is_waiting)
 }
 
-/// Whether an instance is pending. A node older than 0.1.13 does not list those that have never had a worker.
+/// Returns whether any instance is pending. A node older than 0.1.13 does not list instances that have never
+/// had a worker.
 fn needs_worker(details: &JobDetails) -> bool {
     let spec = &details.spec;
     let listed =
@@ -140,8 +142,11 @@ fn unplaced(details: &JobDetails, workers: &Workers) -> String {
         (Some(record), _) if record.replaces_lost => "the worker of the previous attempt is lost".to_owned(),
         (_, Some(last)) if last.was_refused() => format!("a worker refused the task: {}", last.reason),
         (Some(InstanceRecord { failures: failures @ 1.., .. }), Some(last)) => {
-            format!("{failures} failures in a row, the last one: {}; it restarts after a pause", last.reason)
+            format!(
+                "it restarts after a backoff (consecutive failures: {failures}); last failure: {}",
+                last.reason
+            )
         }
-        _ => "it is about to be started".to_owned(),
+        _ => "an instance is about to start".to_owned(),
     }
 }

@@ -1,4 +1,4 @@
-//! Chooses a worker by what all workers say of themselves, by the very function with which control nodes choose.
+//! Client-side scheduling, which applies the control nodes' own scheduling function to the worker list.
 
 use phalanx::{Metrics, NodeId, NodeStatus, Preferences, Requirements};
 use phalanx_base::Entropy;
@@ -7,14 +7,14 @@ use phalanx_placement::{Class, Explanation, WorkerView, explain};
 use super::trouble::{Code, Trouble};
 use crate::{Node, Nodes};
 
-/// `name/version`, as a worker says what it runs.
+/// Parses a job class from `name/version`, the format in which workers list their classes.
 pub fn class_of(text: &str) -> Result<Class, &'static str> {
     let wrong = "invalid class: use NAME/VERSION, such as process/1";
     let (name, version) = text.rsplit_once('/').ok_or(wrong)?;
     Ok(Class { name: name.to_owned(), version: version.parse().map_err(|_| wrong)? })
 }
 
-/// The workers of a cluster, to choose among.
+/// A snapshot of a cluster's workers, for making and explaining scheduling decisions.
 pub struct Workers {
     nodes: Nodes,
     classes: Vec<Vec<Class>>,
@@ -22,14 +22,14 @@ pub struct Workers {
 }
 
 impl Workers {
-    /// All of these.
+    /// Creates a snapshot from a worker list.
     pub fn new(nodes: Nodes) -> Self {
         let classes = |node: &Node| node.classes.iter().filter_map(|text| class_of(text).ok()).collect();
         let classes = nodes.nodes.iter().map(classes).collect();
         Self { nodes, classes, seed: phalanx::SystemEntropy::new().bits64() }
     }
 
-    /// The same, with the word that some of them have an object of data.
+    /// Marks the given workers as holding a replica of a data object.
     pub fn near(mut self, object: &str, workers: &[NodeId]) -> Self {
         for node in self.nodes.nodes.iter_mut().filter(|node| workers.contains(&node.node)) {
             node.labels = std::mem::take(&mut node.labels).near([object]);
@@ -37,7 +37,7 @@ impl Workers {
         self
     }
 
-    /// Chooses, and says of each worker why it was chosen or not.
+    /// Chooses a worker, and returns the verdict on every worker.
     pub fn explain<'r>(
         &self,
         requirements: &'r Requirements,
@@ -52,7 +52,7 @@ impl Workers {
         explain(requirements, preferences, views, self.seed)
     }
 
-    /// The best workers, the first of them to be asked first: at least one.
+    /// Returns the best eligible workers in the order in which to try them. Fails if there is none.
     pub fn ranked(
         &self,
         requirements: &Requirements,
@@ -62,17 +62,20 @@ impl Workers {
             Ok(choice) => Ok(choice.ranked().iter().map(|ranked| ranked.node.clone()).collect()),
             Err(never) => Err(Trouble::new(
                 Code::NotFound,
-                format!("no worker matches: {never}; `phalanx task explain` gives the reason for each"),
+                format!(
+                    "no worker matches: {never}; `phalanx task explain` shows the reason for each worker"
+                ),
             )),
         }
     }
 
-    /// Whether a worker is connected to the cluster.
+    /// Returns whether a worker is connected to the cluster.
     pub(super) fn is_connected(&self, worker: &NodeId) -> bool {
         self.nodes.nodes.iter().any(|node| node.node == *worker && node.status != NodeStatus::NotConnected)
     }
 
-    /// The control nodes that did not answer: the workers that they host are missing here.
+    /// Returns the control nodes that did not respond. The workers that they host are absent from the
+    /// snapshot.
     pub fn silent(&self) -> &[NodeId] {
         &self.nodes.silent
     }

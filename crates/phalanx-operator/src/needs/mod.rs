@@ -1,6 +1,8 @@
-//! What each question needs: the one table of rights, for those who come by the socket, over the network, and through a gateway.
+//! The permission that each request requires. This one table applies to the Unix socket, the network and
+//! gateway calls.
 //!
-//! No `match` here has a wildcard, so that a question without a right does not compile.
+//! The matches on this crate's requests have no wildcard, so a new request does not compile until it has a
+//! permission.
 
 use bytes::Bytes;
 use phalanx::{JobClass, JobName, Right};
@@ -20,24 +22,25 @@ use crate::tokens::TokensAsked;
 use crate::topics::TopicsAsked;
 use crate::wire::WireError;
 
-/// What the names of built-in classes begin with. Those that are not named below are for nodes.
+/// The name prefix of the built-in job classes. Those not listed below are internal to nodes, and require
+/// `admin`.
 const BUILT_IN: &str = "phalanx.";
 
-/// The class of programs: what stands on their command lines may be a password.
+/// The job class that runs programs. Viewing command lines requires it, because they may contain passwords.
 const PROGRAMS: &str = "process";
 
-/// What an operator needs who asks something.
+/// The permission that an operator needs for a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Needs {
-    /// A right.
+    /// At least this role.
     Right(Right),
-    /// The right to run work of this class.
+    /// Permission to run this job class.
     Class(String),
-    /// The same for the class of the job that has this name now.
+    /// Permission to run the current class of the named job.
     Job(JobName),
-    /// The same for both.
+    /// Permission to run both the current class of the named job and the given new class.
     JobOf(JobName, String),
-    /// An invitation, and nothing else.
+    /// Authentication with an invitation. No role can substitute for it.
     Invitation,
 }
 
@@ -48,7 +51,7 @@ fn class<C: JobClass>() -> Needs {
     Needs::Class(C::NAME.to_owned())
 }
 
-/// A question of either version of the protocol.
+/// A request of either protocol version.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Asked {
     First(Request),
@@ -63,7 +66,7 @@ impl Asked {
         }
     }
 
-    /// What is asked for, in a word.
+    /// Returns the request's variant name in lowercase, for the audit log.
     pub(crate) fn subject(&self) -> String {
         let text = match self {
             Self::First(request) => format!("{request:?}"),
@@ -82,7 +85,7 @@ impl Asked {
 
 fn of_request(request: &Request) -> Needs {
     match request {
-        // Each call is looked at by itself.
+        // `Calls` needs only `read`, because each call is authorized individually.
         Request::Status | Request::Nodes | Request::Node(_) | Request::Events { .. } | Request::Calls => READ,
         Request::Jobs | Request::Job(_) => READ,
         Request::ApplyJob(spec) => Needs::JobOf(spec.name.clone(), spec.class.name.clone()),
@@ -127,31 +130,32 @@ fn of_later(request: &LaterRequest) -> Needs {
         LaterRequest::Job(name, JobRequest::Retry | JobRequest::Restart) => Needs::Job(name.clone()),
         LaterRequest::Audit(_) => ADMIN,
         LaterRequest::Tokens(asked) => match asked {
-            // It allows no more than the operator may do who asks.
+            // The handler limits the token to the caller's own permissions.
             TokensAsked::Own { .. } => READ,
             TokensAsked::Of { .. } => ADMIN,
         },
     }
 }
 
-/// What a call through a gateway needs.
+/// Returns the permission that a gateway call requires.
 pub(crate) fn of_use(asked: &GatewayUse<'_>) -> Needs {
     match asked {
         GatewayUse::Request { class, body, .. } => of_call(class, body),
         GatewayUse::Start { class, .. } | GatewayUse::Task { class: Some(class), .. } => of_class(class),
-        // An operator who may run work of any class.
+        // The class is not looked up for an operator who is not restricted to certain classes.
         GatewayUse::Task { class: None, .. } => Needs::Right(Right::Run),
-        // A later version of the crate below knows more.
+        // Unknown variants of this non-exhaustive enum require `admin`.
         _ => ADMIN,
     }
 }
 
-/// Whether a call asks for what stands beside a list of tasks: an operator who may not see that gets the list without it.
+/// Returns whether a call only fetches extra details for a task list. An operator who may not see them gets
+/// the list without them.
 pub(crate) fn is_optional(asked: &GatewayUse<'_>) -> bool {
     matches!(asked, GatewayUse::Request { class: TaskQuestions::NAME, .. })
 }
 
-/// The question of an operator that a call carries to another control node.
+/// Returns the operator request that a call forwards to another control node, if it carries one.
 pub(crate) fn passed_on(asked: &GatewayUse<'_>) -> Option<Asked> {
     match asked {
         GatewayUse::Request { class: OperatorQuestions::NAME, body, .. } => {
@@ -165,7 +169,8 @@ fn of_class(class: &str) -> Needs {
     if class.starts_with(BUILT_IN) { ADMIN } else { Needs::Class(class.to_owned()) }
 }
 
-/// The built-in classes tell and change different things. What cannot be read is for those who may do anything.
+/// Returns the permission for a request call. For built-in classes it depends on the operation in `body`, and
+/// an undecodable body requires `admin`.
 fn of_call(class: &str, body: &Bytes) -> Needs {
     let message = || postcard::from_bytes::<Bytes>(body).ok();
     let needs = match class {
@@ -201,7 +206,7 @@ fn of_task_question(asked: &TaskQuestion) -> Needs {
     match asked {
         TaskQuestion::Exit(_) => READ,
         TaskQuestion::Note(_) | TaskQuestion::Notes { .. } => Needs::Class(PROGRAMS.to_owned()),
-        // A later version of the crate below knows more.
+        // Unknown variants of this non-exhaustive enum require `admin`.
         _ => ADMIN,
     }
 }

@@ -1,5 +1,5 @@
-//! An operator who may read is refused each other question, by a real node. The list of questions is a chain of `match`es: a new question
-//! does not compile until it has its place there.
+//! Tests against a real node that a read-only operator is denied every other request. The requests are
+//! enumerated by a chain of exhaustive matches, so a new request does not compile until it is added here.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ fn job() -> JobSpec {
     JobSpec::new("web".parse().unwrap(), class, Bytes::new(), Count::Exactly(1))
 }
 
-/// The question that comes after this one.
+/// Returns the request that follows `last` in the enumeration, or the first one for `None`.
 fn after(last: Option<&Request>) -> Option<Request> {
     Some(match last {
         None => Request::Status,
@@ -119,7 +119,7 @@ fn after_later(last: Option<&LaterRequest>) -> Option<LaterRequest> {
     })
 }
 
-/// Every question there is.
+/// Returns one request of every type.
 fn all() -> Vec<Asked> {
     let first = std::iter::successors(after(None), |last| after(Some(last))).map(Asked::First);
     let later = std::iter::successors(after_later(None), |last| after_later(Some(last))).map(Asked::Later);
@@ -149,7 +149,7 @@ impl Cluster {
         let invitation = admin.invite(name, rights, Duration::from_secs(60)).await.unwrap();
         let mut invited = Client::connect_as(&invitation, &[]).await.unwrap();
         let refused = invited.status().await.unwrap_err().to_string();
-        assert!(refused.contains("phalanx login"), "an invitation shows nothing: {refused}");
+        assert!(refused.contains("phalanx login"), "an invitation must not grant read access: {refused}");
         invited.enrol(&invitation).await.unwrap()
     }
 }
@@ -190,7 +190,8 @@ async fn who_may_read_is_refused_each_other_question() {
     cluster.control.shutdown().await;
 }
 
-/// Through a gateway an operator reaches the same questions at another control node, and the classes of workers.
+/// Gateway calls reach the workers' job classes and other control nodes' request handlers, so they need the
+/// same checks.
 #[tokio::test(flavor = "multi_thread")]
 async fn calls_need_the_right_for_their_class() {
     let cluster = Cluster::start().await;
@@ -203,7 +204,11 @@ async fn calls_need_the_right_for_their_class() {
     };
     assert_eq!(missing(&worker.standby().await.unwrap_err()), Right::Admin);
     assert_eq!(missing(&worker.set_labels(Labels::default()).await.unwrap_err()), Right::Admin);
-    assert_eq!(worker.task_notes(true).await.unwrap(), None, "without what may be a password");
+    assert_eq!(
+        worker.task_notes(true).await.unwrap(),
+        None,
+        "notes are withheld because they may contain passwords"
+    );
     let audit = calls.audit_of(cluster.control.id(), 0, None).await.unwrap_err();
     assert_eq!(Denied::of(&audit.message).unwrap().needs, Right::Admin);
     cluster.control.shutdown().await;
@@ -215,9 +220,9 @@ fn each_call_has_a_right() {
     let body = |value: &Bytes| Bytes::from(postcard::to_stdvec(value).unwrap());
     let of = |class: &str, body: &Bytes| of_call(class, body);
     assert_eq!(of("process", &Bytes::new()), class("process"));
-    assert_eq!(of("phalanx.topics", &Bytes::new()), ADMIN, "what nodes tell each other");
+    assert_eq!(of("phalanx.topics", &Bytes::new()), ADMIN, "an internal class of the nodes");
     assert_eq!(of("phalanx.node", &Bytes::from_static(&[0])), READ);
-    assert_eq!(of("phalanx.node", &Bytes::from_static(&[99])), ADMIN, "a later one");
+    assert_eq!(of("phalanx.node", &Bytes::from_static(&[99])), ADMIN, "an unknown operation");
     assert_eq!(of("phalanx.health", &Bytes::new()), READ);
     let leave = Request::Leave.encode().unwrap();
     assert_eq!(of("phalanx.operator", &body(&leave)), ADMIN);

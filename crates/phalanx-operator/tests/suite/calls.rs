@@ -1,4 +1,4 @@
-//! Work through a gateway: a program that is no node has the typed handles that a control node has.
+//! Tests that a client that is not a node can use typed worker and task handles through a gateway.
 
 use std::time::Duration;
 
@@ -10,11 +10,11 @@ use phalanx::{
 use phalanx_operator::{AskError, Calls, Client, FailureKind, Operated, Server, Socket};
 use tokio::time::timeout;
 
-/// How long anything here may take on a busy machine.
+/// The timeout for any step, generous enough for a busy machine.
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// Adds numbers; as a task, those that it is told, and the length of what it is sent. Asked for bytes, it gives as many as its
-/// sum says.
+/// A job class that adds numbers. Its task sums its commands and the lengths of incoming transfers. A fetch
+/// returns the note, repeated as many times as the sum.
 struct Sum;
 
 impl JobClass for Sum {
@@ -51,7 +51,7 @@ impl JobHandler<Sum> for Sum {
                 }
                 Some(mut transfer) = cx.outgoing() => {
                     let bytes = transfer.note().repeat(sum as usize);
-                    // Whoever has asked may be gone.
+                    // The caller may have dropped the fetch.
                     if transfer.send(bytes.into()).await.is_ok() {
                         let _ = transfer.finish().await;
                     }
@@ -82,7 +82,7 @@ struct Cluster {
 }
 
 impl Cluster {
-    /// Two control nodes and a worker: for one of the two the call goes on to the other.
+    /// Starts two control nodes and a worker, so that calls through one of the control nodes are forwarded.
     async fn start() -> Self {
         let secret = Secret::generate(&SystemEntropy::new());
         let folder = tempfile::tempdir().unwrap();
@@ -143,7 +143,7 @@ async fn work(calls: &Calls) {
         got.extend_from_slice(&chunk.unwrap());
     }
     assert!(got == vec![b'n'; 3 + (3 << 20)] && fetch.receipt().unwrap().bytes == 3 + (3 << 20));
-    // One that is dropped in the middle is over for the task, which goes on.
+    // Dropping a fetch midway ends the transfer, but not the task.
     let mut dropped = task.fetch("n").await.unwrap();
     assert!(!dropped.next().await.unwrap().unwrap().is_empty());
     drop(dropped);
@@ -172,7 +172,7 @@ async fn typed_work_goes_through_any_control_node_by_socket_and_network() {
     }
 }
 
-/// A worker remembers 1,024 callers, and programs must not be among them.
+/// A worker tracks at most 1,024 callers, so gateway clients must not count as callers.
 #[tokio::test]
 async fn a_worker_takes_calls_of_any_number_of_programs() {
     let cluster = Cluster::start().await;
@@ -188,11 +188,11 @@ async fn a_call_that_was_dropped_is_cancelled_and_a_lost_gateway_fails_every_cal
     let calls = cluster.by_network(0).await;
     let waiting = calls.worker(worker());
     assert!(timeout(Duration::from_millis(200), waiting.request::<Sum>((u64::MAX, 0))).await.is_err());
-    assert_eq!(waiting.request::<Sum>((1, 1)).await, Ok(2), "the others go on");
+    assert_eq!(waiting.request::<Sum>((1, 1)).await, Ok(2), "other calls still work");
 
     let asked = tokio::spawn(async move { waiting.request::<Sum>((u64::MAX, 0)).await });
     let after = calls.worker(worker());
-    // The second answer says that the first question has been read.
+    // The reply to this second request proves that the gateway has read the first.
     assert_eq!(after.request::<Sum>((1, 1)).await, Ok(2));
     cluster.controls[0].shutdown().await;
     drop(cluster);

@@ -1,4 +1,4 @@
-//! The protocol of operators: its bytes, its limits, and both ends of it.
+//! Integration tests of the operator protocol: its encoding, its limits, the client and the server.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
 

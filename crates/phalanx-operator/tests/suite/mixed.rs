@@ -1,5 +1,5 @@
-//! Nodes and operators of the first version of the wire beside those of the present one: each pair works, and does without what only the
-//! later one knows.
+//! Tests that nodes and operators of wire version 1 and of the current version work together, without the
+//! newer features.
 
 use std::time::Duration;
 
@@ -15,10 +15,10 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 use tokio::time::timeout;
 
-/// How long anything here may take on a busy machine.
+/// The timeout for any step, generous enough for a busy machine.
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// A task whose program ends with the code that it is given.
+/// A job class whose task reports that its program exited with the given code.
 struct Program;
 
 impl JobClass for Program {
@@ -41,7 +41,8 @@ impl JobHandler<Program> for Program {
     }
 }
 
-/// Two control nodes, the first of which speaks the first version only, and for each of them two workers, of both versions too.
+/// A cluster of two control nodes, the first limited to wire version 1. Each hosts one worker of each
+/// version.
 struct Mixed {
     folder: tempfile::TempDir,
     secret: Secret,
@@ -94,7 +95,7 @@ impl Mixed {
     }
 }
 
-/// Two names of workers that this control node is to host, once both control nodes have their shares.
+/// Waits until both control nodes own partitions, and returns two worker names that `control` owns.
 async fn owned_by(control: &Control) -> Vec<String> {
     let mut ownership = control.ownership();
     let names = |owner: &NodeId, ownership: &phalanx::Ownership| -> Vec<String> {
@@ -113,7 +114,7 @@ async fn owned_by(control: &Control) -> Vec<String> {
 async fn every_pair_of_versions_works() {
     let mixed = Mixed::start().await;
     for (at, control) in mixed.controls.iter().enumerate() {
-        // An earlier version on the way breaks a trace, and nothing else.
+        // An older node on the route drops the trace, but the call still works.
         let trace = TraceParent::new([7; 16], [7; 8], true).unwrap();
         let traced = mixed.by_socket(control).await.in_trace(trace);
         for calls in [mixed.by_socket(control).await, mixed.by_network(control).await, traced] {
@@ -158,9 +159,9 @@ async fn what_an_older_node_does_not_know_is_said_to_be_unknown() {
     assert_eq!(connect(newer).await.missing().await.unwrap(), Some(Vec::new()));
     let mut client = connect(older).await;
     assert_eq!(client.missing().await.unwrap(), None);
-    assert!(client.another().await.unwrap().status().await.is_ok(), "only that connection has ended");
+    assert!(client.another().await.unwrap().status().await.is_ok(), "only the first connection was closed");
 
-    // Each of them by the other one.
+    // Query each control node through the other.
     let all = EventsAsked::default();
     let page = connect(older).await.calls().await.unwrap().events_of(newer.id(), all).await.unwrap();
     assert_eq!((&page.node, page.more), (newer.boot(), false));
@@ -204,7 +205,7 @@ async fn a_question_for_events_waits_until_something_happens_elsewhere() {
     assert!(page.events.iter().all(|event| event.number > place.through));
 }
 
-/// Events say how a program has ended where the worker and its control node can both speak of it.
+/// An event has the program's exit status only if both the worker and its control node support it.
 #[tokio::test]
 async fn the_words_of_an_end_come_over_links_that_know_them() {
     let mixed = Mixed::start().await;
@@ -232,7 +233,7 @@ async fn the_words_of_an_end_come_over_links_that_know_them() {
     }
 }
 
-/// An operator of the first version asks for frames without a word about versions.
+/// A version 1 operator requests gateway frames without negotiating a wire version.
 #[tokio::test]
 async fn an_older_operator_is_answered_in_its_own_version() {
     let secret = Secret::generate(&SystemEntropy::new());
@@ -242,7 +243,7 @@ async fn an_older_operator_is_answered_in_its_own_version() {
     let path = folder.path().join("media.sock");
     let _server = Server::start(&control, Some(Socket::bind(&path).await.unwrap()));
     let mut stream = UnixStream::connect(&path).await.unwrap();
-    // `Request::Calls`, as it is recorded.
+    // The recorded encoding of `Request::Calls`.
     stream.write_all(&[0, 0, 0, 2, 1, 9]).await.unwrap();
     let mut answer = [0; 6];
     timeout(PATIENCE, stream.read_exact(&mut answer)).await.unwrap().unwrap();

@@ -1,4 +1,5 @@
-//! Operators by name: what they may do is what their passport says, and one who is sent away is gone everywhere.
+//! Tests of named operators: their certificates determine their permissions, and revocation applies at every
+//! node.
 
 use std::fs;
 use std::sync::Arc;
@@ -12,13 +13,13 @@ use phalanx::{
 use phalanx_operator::{AskError, AuditLog, AuditResult, Client, Denied, Server};
 use tokio::time::{Instant, sleep, timeout};
 
-/// How long anything here may take on a busy machine.
+/// The timeout for any step, generous enough for a busy machine.
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// How soon an operator is gone who was revoked.
+/// The time within which a revoked operator must be disconnected.
 const GONE_WITHIN: Duration = Duration::from_secs(5);
 
-/// Two classes that do the same.
+/// Two echo job classes that differ only in name.
 struct Echo<const NUMBER: usize>;
 
 impl<const NUMBER: usize> JobClass for Echo<NUMBER> {
@@ -51,7 +52,7 @@ impl<const NUMBER: usize> JobHandler<Echo<NUMBER>> for Echo<NUMBER> {
     }
 }
 
-/// A clock that is ahead by so many milliseconds.
+/// A clock that is ahead by the given number of milliseconds.
 struct Clock(u64);
 
 impl WallClock for Clock {
@@ -72,7 +73,7 @@ impl Cluster {
         Self::start_ahead(count, 0).await
     }
 
-    /// The clock of the first node is ahead of the others' by so many milliseconds.
+    /// Starts a cluster whose first node's clock is `ahead_ms` ahead of the others.
     async fn start_ahead(count: usize, ahead_ms: u64) -> Self {
         let (secret, folder) = (Secret::generate(&SystemEntropy::new()), tempfile::tempdir().unwrap());
         let (mut controls, mut servers) = (Vec::<Control>::new(), Vec::new());
@@ -158,7 +159,7 @@ async fn a_revoked_operator_is_gone_everywhere_within_seconds() {
     }
     let passports = admin.passports().await.unwrap();
     assert!(passports.len() == 1 && passports[0].is_revoked, "{passports:?}");
-    // The same name gets in again with another invitation.
+    // A new invitation admits the same name again.
     let login = cluster.login("night", Rights::new(Right::Read)).await;
     cluster.at(&cluster.controls[2], &login).await.status().await.unwrap();
     cluster.stop().await;
@@ -176,7 +177,7 @@ async fn an_invitation_is_good_once_and_a_later_one_takes_its_place() {
         Ok(mut client) => words(client.enrol(&invitation).await.unwrap_err()),
         Err(error) => error.to_string(),
     };
-    assert!(used.contains("was used: it is good once"), "{used}");
+    assert!(used.contains("was already used"), "{used}");
     let second = cluster.login("night", rights).await;
     let refused = match Client::connect_as(&first, &[]).await {
         Ok(mut client) => words(client.status().await.unwrap_err()),
@@ -190,7 +191,7 @@ async fn an_invitation_is_good_once_and_a_later_one_takes_its_place() {
         Ok(mut client) => words(client.enrol(&late).await.unwrap_err()),
         Err(error) => error.to_string(),
     };
-    assert!(refused.contains("has ended"), "{refused}");
+    assert!(refused.contains("has expired"), "{refused}");
     cluster.stop().await;
 }
 
@@ -204,7 +205,7 @@ async fn logins_and_tokens_count_until_the_secret_that_has_signed_them_is_retire
     let (token, _) = control.passports().make_token(&late, rights.clone(), life).unwrap();
     let both = Secrets::from(cluster.secret.clone()).with_new(Secret::random()).unwrap();
     control.change_secrets(&both).unwrap();
-    // Its holder knows the key that has signed it, and no other one.
+    // The invitation's holder knows only the key that signed it.
     let late = Client::connect_as(&invitation, &[]).await.unwrap().enrol(&invitation).await.unwrap();
     let during = cluster.login("during", rights).await;
     for login in [&before, &late, &during] {
@@ -247,14 +248,14 @@ async fn an_operator_runs_work_of_the_listed_classes_only() {
     assert_eq!((denied.needs, denied.class.as_deref()), (Right::Run, Some("other")));
     assert!(refused.to_string().contains("night lacks the right run for the class other"), "{refused}");
     assert!(handle.start::<Echo<1>>(()).await.is_err());
-    // The class of a task counts, whichever operator has started it.
+    // The task's class decides, no matter who started the task.
     let other = control.worker(worker.id()).start::<Echo<1>>(()).await.unwrap();
     let task = handle.task::<Echo<1>>(other.id()).await.unwrap();
     assert!(task.command(1).await.unwrap_err().reason().unwrap().gateway_refusal().is_some());
     assert!(task.stop(Duration::ZERO).await.is_err() && task.kill().await.is_err());
     assert!(task.send_bytes("x").await.is_err());
-    assert_eq!(other.command(3).await, Ok(3), "it runs on");
-    // What was done and what was denied stands there, with name and address.
+    assert_eq!(other.command(3).await, Ok(3), "the task is still running");
+    // The audit log has the completed and the denied calls, with the operator's name and address.
     let calls = cluster.admin().await.calls().await.unwrap();
     let entries = calls.audit_of(control.id(), 0, Some("night")).await;
     let entries = entries.unwrap();
@@ -272,7 +273,8 @@ async fn an_operator_runs_work_of_the_listed_classes_only() {
     cluster.stop().await;
 }
 
-/// A program that does not ask for rights serves operators with the secret only: it would let all others do anything.
+/// An application that does not check permissions must admit only holders of the secret. Otherwise any
+/// certificate would grant full access.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_program_that_knows_no_passports_lets_none_in() {
     let cluster = Cluster::start(1).await;
@@ -291,13 +293,13 @@ async fn a_program_that_knows_no_passports_lets_none_in() {
     };
     tokio::select! {
         biased;
-        stream = operators.accept() => panic!("it is let in: {}", stream.is_some()),
+        stream = operators.accept() => panic!("the operator was admitted: {}", stream.is_some()),
         () = streams => {}
     }
     control.shutdown().await;
 }
 
-/// An invitation is good for minutes, and a clock may be hours ahead.
+/// An invitation is valid for minutes, but a node's clock may be hours ahead.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_wrong_clock_keeps_nobody_out() {
     let hours = 3 * 60 * 60 * 1_000;

@@ -1,4 +1,4 @@
-//! Real nodes, asked by real clients: over the socket of the machine, and over the network.
+//! Tests with real nodes and clients, over the Unix socket and the network.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 use tokio::time::timeout;
 
-/// How long anything here may take on a busy machine.
+/// The timeout for any step, generous enough for a busy machine.
 const PATIENCE: Duration = Duration::from_secs(20);
 
 struct Node {
@@ -61,12 +61,12 @@ fn kind(error: &AskError) -> Option<FailureKind> {
     }
 }
 
-/// Asks for one thing of everything.
+/// Sends one request of each basic type, and checks the replies.
 async fn ask_everything(client: &mut Client, node: &Node) {
     let status = client.status().await.unwrap();
     assert_eq!((status.cluster.as_str(), status.node.node.as_str()), ("media", "control-1"));
     assert_eq!(status.listen, node.control.local_addr());
-    let Part::Control(control) = status.part else { panic!("it is a control node") };
+    let Part::Control(control) = status.part else { panic!("the node is a control node") };
     assert_eq!(control.formation, Formation::Formed);
     assert_eq!(control.members.len(), 1);
 
@@ -116,21 +116,22 @@ async fn everything_is_answered_by_the_socket_and_over_the_network() {
         .await
         .unwrap();
     timeout(PATIENCE, worker.wait_for(NodeStatus::Ready)).await.unwrap();
-    // The worker is ready as soon as it has granted its fence; its control node hears of that a moment later.
+    // The worker is ready as soon as it has granted its fence, but its control node learns that a moment
+    // later.
     let is_ready = |event: &ClusterEvent| match event {
         ClusterEvent::Worker { worker, status, .. } => {
             *worker == id("worker-1") && *status == NodeStatus::Ready
         }
         _ => false,
     };
-    let told = async { while !is_ready(&events.next().await.unwrap()) {} };
-    timeout(PATIENCE, told).await.unwrap();
+    let ready = async { while !is_ready(&events.next().await.unwrap()) {} };
+    timeout(PATIENCE, ready).await.unwrap();
     let nodes = remote.nodes().await.unwrap();
     assert_eq!(
         nodes.nodes.iter().map(|node| node.node.as_str()).collect::<Vec<_>>(),
         ["control-1", "worker-1"]
     );
-    // An operator whom the program lets in itself sees the same.
+    // An in-process operator sees the same workers.
     let reader = || Visitor::new("reader", Rights::new(Right::Read));
     let beside = node.server.door().client(reader()).await.unwrap().nodes().await.unwrap();
     let told = |nodes: &Nodes| {
@@ -154,7 +155,7 @@ async fn everything_is_answered_by_the_socket_and_over_the_network() {
     let status = client.status().await.unwrap();
     assert!(status.ready && status.explanation.contains("control-1"), "{}", status.explanation);
     assert_eq!(kind(&client.nodes().await.unwrap_err()), Some(FailureKind::ControlOnly));
-    assert_eq!(client.status().await.unwrap().node.node.as_str(), "worker-1", "the connection goes on");
+    assert_eq!(client.status().await.unwrap().node.node.as_str(), "worker-1", "the connection stays open");
 }
 
 #[tokio::test]
@@ -193,7 +194,7 @@ async fn events_are_remembered_and_followed_from_any_number() {
     for events in [&mut events, &mut again] {
         let second = loop {
             let told = timeout(PATIENCE, events.next()).await.unwrap().unwrap().unwrap();
-            assert_ne!(told, Told::CaughtUp, "what is remembered comes first");
+            assert_ne!(told, Told::CaughtUp, "past events come before the caught-up marker");
             if let Some(found) = name_of(&told) {
                 break found;
             }
@@ -210,7 +211,7 @@ async fn there_is_room_for_so_many_and_who_goes_makes_room() {
     for _ in 0..128 {
         streams.push(node.client().await.events(None).await.unwrap());
         let first = timeout(PATIENCE, streams.last_mut().unwrap().next()).await.unwrap().unwrap();
-        assert_eq!(first, Some(Told::CaughtUp), "it is served");
+        assert_eq!(first, Some(Told::CaughtUp), "the connection is served");
     }
     let refused = node.client().await.status().await.unwrap_err();
     assert_eq!(kind(&refused), Some(FailureKind::Busy), "{refused}");
@@ -242,7 +243,7 @@ async fn what_is_no_question_ends_the_connection_with_words() {
     stream.write_all(&[255, 255, 255, 255]).await.unwrap();
     let mut answer = Vec::new();
     timeout(PATIENCE, stream.read_to_end(&mut answer)).await.unwrap().unwrap();
-    assert!(answer.is_empty(), "a length that is too great is not waited for");
+    assert!(answer.is_empty(), "an oversized length closes the connection at once");
 }
 
 #[tokio::test]
@@ -266,7 +267,9 @@ async fn who_says_nothing_makes_room() {
     let mut silent = node.client().await;
     silent.status().await.unwrap();
     tokio::time::pause();
-    timeout(Duration::from_secs(61), silent.closed()).await.expect("it is closed after a minute");
+    timeout(Duration::from_secs(61), silent.closed())
+        .await
+        .expect("an idle connection is closed after a minute");
     tokio::time::resume();
     node.client().await.status().await.unwrap();
 }

@@ -1,4 +1,4 @@
-//! The messages as bytes: everything survives the way, nothing that comes breaks it, and the bytes stay as they are.
+//! Tests of the message encoding: round trips, arbitrary input, and stability.
 
 use bytes::Bytes;
 use phalanx::{
@@ -162,7 +162,7 @@ fn lengths_and_versions_are_checked_first() {
     assert_eq!(Request::decode(&[2, 0]), Err(WireError::Version { theirs: 2 }));
 }
 
-/// What every version that speaks version 1 must send and understand.
+/// Returns the job spec that the recorded version 1 messages contain.
 fn spec() -> JobSpec {
     let class = Class { name: "web".into(), version: 1 };
     JobSpec::new("shop/web".parse().unwrap(), class, Bytes::from_static(&[7]), Count::Exactly(3))
@@ -277,5 +277,5 @@ fn the_bytes_stay_as_they_are() {
     let replies = replies.iter().map(|reply| hex(&reply.encode().unwrap()));
     let all: Vec<String> = requests.chain(replies).collect();
     let vectors: Vec<&str> = include_str!("../vectors.txt").lines().collect();
-    assert_eq!(all, vectors, "the wire form has changed: that needs a version of its own");
+    assert_eq!(all, vectors, "the wire format has changed, which requires a new protocol version");
 }

@@ -1,4 +1,4 @@
-//! A job whose tasks run a container.
+//! The `[docker]` table of a job file.
 
 use phalanx_drivers::docker::{Limits, Run};
 
@@ -7,12 +7,12 @@ use super::words::{MountWord, PortWord, PullWord};
 use super::written::{Lines, size};
 use crate::forms::Size;
 
-/// What each task runs, as the table `[docker]` says. It restarts after any code but 0. Its output
-/// makes no events.
+/// Reads the `[docker]` table. Any exit code other than 0 counts as a failure, and output does not produce
+/// events.
 pub(super) fn run(section: &mut Section) -> Run {
     let image: Option<String> = section.one("image");
     if image.is_none() && !section.is_told("image") {
-        section.wrong("image", "missing: name an image that the configuration of the workers allows");
+        section.wrong("image", "missing: name an image that the workers' configuration allows");
     }
     let mut run =
         Run::new(image.unwrap_or_default()).limits(limits(section)).must_succeed().without_output_events();
@@ -32,7 +32,7 @@ pub(super) fn run(section: &mut Section) -> Run {
     run
 }
 
-/// Words of the file; what the image says where there are none.
+/// Reads a list of arguments. Returns `None` if it is empty, so that the image's default applies.
 fn words(section: &mut Section, key: &'static str) -> Option<Vec<String>> {
     let words = section.all::<String>(key);
     (!words.is_empty()).then_some(words)
@@ -46,7 +46,7 @@ fn limits(section: &mut Section) -> Limits {
     }
 }
 
-/// The same as lines.
+/// Writes the keys of the `[docker]` table.
 pub(super) fn write(lines: &mut Lines, run: &Run) {
     let usual = Run::new("");
     lines.text("image", &run.image);

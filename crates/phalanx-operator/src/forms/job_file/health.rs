@@ -1,4 +1,4 @@
-//! What the file of a job says of health checks.
+//! The `[health]` table of a job file.
 
 use std::str::FromStr;
 
@@ -10,7 +10,7 @@ use phalanx_drivers::process::Process;
 use super::policies::duration;
 use super::section::Section;
 
-/// The check that the table `[health]` says, if there is one.
+/// Reads the `[health]` table, if there is one.
 pub(super) fn health(section: &mut Section) -> Option<HealthCheck> {
     section.inside("health", read).flatten()
 }
@@ -22,7 +22,8 @@ fn read(section: &mut Section) -> Option<HealthCheck> {
     {
         section.wrong(
             "command",
-            "no shell reads it: write a list, such as [\"curl\", \"-f\", \"http://localhost/\"]",
+            "the command is not run by a shell: write a list, such as [\"curl\", \"-f\", \
+             \"http://localhost/\"]",
         );
     }
     let port = section.one("port").map(Probe::Port);
@@ -32,7 +33,7 @@ fn read(section: &mut Section) -> Option<HealthCheck> {
     let (probe, others) = (probes.next(), probes.next());
     let is_told = ["command", "port", "http"].into_iter().any(|key| section.is_told(key));
     if (probe.is_none() || others.is_some()) && !is_told {
-        section.wrong("command", "give either this, or port, or http");
+        section.wrong("command", "give exactly one of command, port and http");
     }
     let usual = HealthCheck::new(Probe::Port(1));
     let (every, timeout) =
@@ -48,7 +49,7 @@ fn read(section: &mut Section) -> Option<HealthCheck> {
     Some(check)
 }
 
-/// Which key is wrong.
+/// Returns the key that caused a health check validation error.
 fn key_of(check: &HealthCheck, error: &HealthError) -> &'static str {
     match (error, &check.probe) {
         (HealthError::Times, _) => "every",
@@ -59,7 +60,7 @@ fn key_of(check: &HealthCheck, error: &HealthError) -> &'static str {
     }
 }
 
-/// A port and a path behind it: `8080/health`.
+/// The port and path of an HTTP check, such as `8080/health`.
 struct Place(u16, String);
 
 impl FromStr for Place {
@@ -67,12 +68,12 @@ impl FromStr for Place {
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let (port, path) = text.split_at(text.find('/').unwrap_or(text.len()));
         let port =
-            port.parse().map_err(|_| "use a port of the worker's machine and a path, such as 8080/health")?;
+            port.parse().map_err(|_| "use a port on the worker's machine and a path, such as 8080/health")?;
         Ok(Self(port, if path.is_empty() { "/".to_owned() } else { path.to_owned() }))
     }
 }
 
-/// The check of a job's tasks.
+/// Returns the health check of a job's tasks, if they have one.
 pub(in crate::forms) fn check_of(spec: &JobSpec) -> Option<HealthCheck> {
     #[cfg(feature = "process")]
     if let Some(run) = phalanx::Jobs::body::<Process>(spec) {

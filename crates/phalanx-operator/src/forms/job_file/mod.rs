@@ -1,4 +1,4 @@
-//! The file of a job: TOML, in which every mistake is told with its key.
+//! Parsing and writing TOML job files. Every error is reported with its key.
 
 #[cfg(feature = "docker")]
 mod container;
@@ -28,10 +28,10 @@ pub use words::{MountWord, PortWord, PullWord};
 use work::work;
 pub use written::{JobFile, file_of};
 
-/// The job that a table says, or everything that is wrong with it.
+/// Parses the TOML table of a job file into a job spec.
 ///
 /// # Errors
-/// All mistakes, each with its key.
+/// Returns all errors in the file, each prefixed with its key.
 pub fn job_of(table: toml::Table) -> Result<JobSpec, Vec<String>> {
     let mut section = Section::new(table);
     let name = section.one::<JobName>("name");
@@ -63,7 +63,9 @@ pub fn job_of(table: toml::Table) -> Result<JobSpec, Vec<String>> {
         requirements = requirements.checked().map_err(|error| vec![error.to_string()])?;
     }
     if requirements.object().is_some() && usual.class.name != "process" {
-        return Err(vec!["near: only a program finds an object beside it: use [process]".to_owned()]);
+        return Err(vec![
+            "near: only a process job can be scheduled next to an object: use [process]".to_owned(),
+        ]);
     }
     let spec = JobSpec { requirements, preferences, restart, on_lost, update, stop_grace, stopped, ..usual };
     spec.check().map_err(told)?;
@@ -80,7 +82,7 @@ fn is_checked(_: &JobSpec) -> bool {
     false
 }
 
-/// Which worker is better than another.
+/// Returns the job's scheduling preferences, including those from the key `spread`.
 fn preferences(section: &mut Section, placing: &Choice) -> Option<Preferences> {
     let mut preferences = match placing.preferences() {
         Ok(preferences) => preferences,
@@ -101,7 +103,7 @@ fn preferences(section: &mut Section, placing: &Choice) -> Option<Preferences> {
     Some(preferences)
 }
 
-/// A label to spread over, and how many may be at one value of it: `zone`, or `zone:2`.
+/// A label to spread tasks over, with an optional limit of tasks per label value: `zone`, or `zone:2`.
 struct Over {
     label: LabelPath,
     tasks_max: Option<u32>,
@@ -115,7 +117,7 @@ impl FromStr for Over {
             Some((label, most)) => {
                 let most = most
                     .parse()
-                    .map_err(|_| "after the `:`, give the number of tasks that one value may have")?;
+                    .map_err(|_| "after the `:`, give the maximum number of tasks per label value")?;
                 (label, Some(most))
             }
         };
@@ -123,7 +125,7 @@ impl FromStr for Over {
     }
 }
 
-/// How many tasks there are to be.
+/// The value of the key `count`: a number, or `per-node`.
 struct Instances(Count);
 
 impl FromStr for Instances {
@@ -139,7 +141,7 @@ impl FromStr for Instances {
     }
 }
 
-/// What the file says of the worker.
+/// Reads the keys that select a worker.
 fn choice(section: &mut Section) -> Choice {
     let preferred = section.all::<Preferred>("prefer");
     Choice {

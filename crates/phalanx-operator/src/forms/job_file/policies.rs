@@ -1,4 +1,4 @@
-//! What the file of a job says of restarts, of lost workers and of updates.
+//! The `[restart]`, `[on-lost]` and `[update]` tables of a job file.
 
 use std::str::FromStr;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use phalanx::{LostPolicy, RestartPolicy, RestartWhen, UpdatePolicy};
 use super::section::Section;
 use crate::forms::TimeSpan;
 
-/// When an instance is started again.
+/// The value of the key `restart.when`.
 struct When(RestartWhen);
 
 impl FromStr for When {
@@ -23,7 +23,7 @@ impl FromStr for When {
     }
 }
 
-/// The time that a key gives.
+/// Reads a duration, or returns `default` if the key is absent or invalid.
 pub(super) fn duration(section: &mut Section, key: &'static str, instead: Duration) -> Duration {
     section.one::<TimeSpan>(key).map_or(instead, Duration::from)
 }
@@ -49,7 +49,7 @@ pub(super) fn on_lost(section: &mut Section) -> LostPolicy {
             (None, Some(lost_after)) => LostPolicy::Replace { lost_after },
             (None, None) => LostPolicy::Keep,
             (Some(_), Some(_)) => {
-                section.wrong("stop-after", "give either this or replace-after");
+                section.wrong("stop-after", "give either stop-after or replace-after, not both");
                 LostPolicy::Keep
             }
         }

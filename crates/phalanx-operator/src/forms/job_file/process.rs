@@ -1,4 +1,4 @@
-//! A job whose tasks run a program.
+//! The `[process]` table of a job file.
 
 use phalanx_drivers::process::{Limits, Run, WhenAgentEnds};
 
@@ -6,12 +6,12 @@ use super::section::Section;
 use super::written::{Lines, size};
 use crate::forms::Size;
 
-/// What each task runs, as the table `[process]` says. It restarts after any code but 0. Its output
-/// makes no events: it is in its log.
+/// Reads the `[process]` table. Any exit code other than 0 counts as a failure. Output goes to the task's
+/// log, and does not produce events.
 pub(super) fn run(section: &mut Section) -> Run {
     let program = section.one::<String>("program").filter(|program| !program.trim().is_empty());
     if program.is_none() && !section.is_told("program") {
-        section.wrong("program", "missing: name a program as the configuration of the workers does");
+        section.wrong("program", "missing: name a program that the workers' configuration allows");
     }
     let mut run = Run::new(program.unwrap_or_default())
         .arguments(section.all::<String>("arguments"))
@@ -33,7 +33,7 @@ fn limits(section: &mut Section) -> Limits {
     }
 }
 
-/// The same as lines.
+/// Writes the keys of the `[process]` table.
 pub(super) fn write(lines: &mut Lines, run: &Run) {
     lines.text("program", &run.program);
     lines.texts("arguments", &run.arguments);

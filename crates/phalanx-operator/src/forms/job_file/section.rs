@@ -1,4 +1,5 @@
-//! A table of a job's file that is read key by key: what is wrong is noted with its key, and a key that is never read is wrong too.
+//! A reader for one table of a job file. It collects errors with their keys, and reports keys that were never
+//! read as unknown.
 
 use std::fmt::Display;
 use std::str::FromStr;
@@ -7,9 +8,10 @@ use toml::{Table, Value};
 
 use crate::forms::{nearest, value_of};
 
-/// A table, and what was found wrong with it so far.
+/// A TOML table that is being read, and the errors found in it so far.
 pub(super) struct Section {
-    /// What stands before its keys: empty, or the name of the table and a dot.
+    /// The prefix of the table's keys in errors: empty at the top level, otherwise the table's name and a
+    /// dot.
     prefix: String,
     left: Table,
     known: Vec<&'static str>,
@@ -17,49 +19,56 @@ pub(super) struct Section {
 }
 
 impl Section {
-    /// The whole of a file.
+    /// Creates the reader for the top level of a file.
     pub(super) fn new(table: Table) -> Self {
         Self { prefix: String::new(), left: table, known: Vec::new(), mistakes: Vec::new() }
     }
 
-    /// Notes what is wrong with a key.
+    /// Records an error for a key.
     pub(super) fn wrong(&mut self, key: &str, words: impl Display) {
         self.mistakes.push(format!("{}{key}: {words}", self.prefix));
     }
 
-    /// Whether something is wrong with a key already.
+    /// Returns whether an error has already been recorded for a key.
     pub(super) fn is_told(&self, key: &str) -> bool {
         let begin = format!("{}{key}: ", self.prefix);
         self.mistakes.iter().any(|mistake| mistake.starts_with(&begin))
     }
 
-    /// Notes that a key is not there, unless something else was wrong with it.
+    /// Records that a required key is missing, unless the key already has an error.
     pub(super) fn missing(&mut self, key: &str, words: &str) {
         if !self.is_told(key) {
             self.wrong(key, format!("missing: {words}"));
         }
     }
 
-    /// The value of a key, as it stands there.
+    /// Removes and returns the raw value of a key, and marks the key as known.
     pub(super) fn take(&mut self, key: &'static str) -> Option<Value> {
         self.known.push(key);
         self.left.remove(key)
     }
 
-    /// A value of one word: text, a number or a truth value, read as the type has it.
+    /// Parses the string, integer or boolean value of a key as `T`. Returns `None` if the key is absent or
+    /// invalid.
     pub(super) fn one<T: FromStr<Err: Display + 'static>>(&mut self, key: &'static str) -> Option<T> {
         let value = self.take(key)?;
         self.read(key, &value)
     }
 
-    /// What a value says; a mistake is noted.
+    /// Parses a scalar value as `T`, or records an error for `key`.
     pub(super) fn read<T: FromStr<Err: Display + 'static>>(&mut self, key: &str, value: &Value) -> Option<T> {
         let text = match value {
             Value::String(text) => text.clone(),
             Value::Integer(number) => number.to_string(),
             Value::Boolean(truth) => truth.to_string(),
             other => {
-                self.wrong(key, format!("use a single value, and none of type {}", other.type_str()));
+                self.wrong(
+                    key,
+                    format!(
+                        "expected a string, an integer or a boolean, but found a value of type {}",
+                        other.type_str()
+                    ),
+                );
                 return None;
             }
         };
@@ -72,7 +81,7 @@ impl Section {
         }
     }
 
-    /// The values of a list; one that stands alone is a list too.
+    /// Parses each element of a list. A single value counts as a list of one.
     pub(super) fn all<T: FromStr<Err: Display + 'static>>(&mut self, key: &'static str) -> Vec<T> {
         match self.take(key) {
             None => Vec::new(),
@@ -81,10 +90,10 @@ impl Section {
         }
     }
 
-    /// The values of a table of names.
+    /// Parses a table of names and values, such as environment variables.
     #[cfg_attr(
         not(any(feature = "process", feature = "docker")),
-        allow(dead_code, reason = "only what runs has an environment")
+        allow(dead_code, reason = "only process and container jobs have environment variables")
     )]
     pub(super) fn named<T: FromStr<Err: Display + 'static>>(
         &mut self,
@@ -106,7 +115,7 @@ impl Section {
         }
     }
 
-    /// Reads a table below this one; `None` where there is none, or a word stands in its place.
+    /// Reads a nested table with `read`. Returns `None` if the key is absent, or is not a table.
     pub(super) fn inside<T>(&mut self, key: &'static str, read: impl FnOnce(&mut Section) -> T) -> Option<T> {
         match self.take(key)? {
             Value::Table(table) => {
@@ -122,7 +131,7 @@ impl Section {
         }
     }
 
-    /// Everything that is wrong, the keys that were never read among it.
+    /// Returns all recorded errors, plus one for each key that was never read.
     pub(super) fn end(mut self) -> Vec<String> {
         let left: Vec<String> = self.left.keys().cloned().collect();
         for key in left {

@@ -1,4 +1,4 @@
-//! Parts of a container as people write them, on the command line and in a job's file.
+//! The text syntax of container options, shared by the command line and job files.
 
 use std::fmt;
 use std::str::FromStr;
@@ -8,7 +8,7 @@ use phalanx_drivers::docker::{Mount, MountSource, Port, Protocol, Pull};
 use super::written::size;
 use crate::forms::Size;
 
-/// A port to publish: `8080:80`, `53:53/udp`.
+/// A port to publish, parsed from a text such as `8080:80` or `53:53/udp`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PortWord(pub Port);
 
@@ -36,7 +36,7 @@ impl fmt::Display for PortWord {
     }
 }
 
-/// Something to mount: `/srv/data:/data`, `volume:/data:ro`, `memory=64MiB:/tmp`.
+/// A container mount, parsed from a text such as `/srv/data:/data`, `volume:/data:ro` or `memory=64MiB:/tmp`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MountWord(pub Mount);
 
@@ -75,7 +75,7 @@ impl fmt::Display for MountWord {
     }
 }
 
-/// When an image is pulled.
+/// An image pull policy, parsed from `never`, `missing` or `always`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PullWord(pub Pull);
 

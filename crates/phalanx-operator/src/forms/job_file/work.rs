@@ -1,4 +1,4 @@
-//! What the file of a job says of its work: a program or a container.
+//! The keys of a job file that define what its tasks run: a process or a container.
 
 use std::time::Duration;
 
@@ -14,10 +14,10 @@ use super::section::Section;
 use super::written::Lines;
 use crate::forms::TimeSpan;
 
-/// Makes a job with the usual policies of what each task does.
+/// A constructor for a job spec that has the file's task definition and default policies.
 pub(super) type Work = Box<dyn FnOnce(JobName, Count) -> Result<JobSpec, SpecError>>;
 
-/// What each task does, and how it is looked at.
+/// Reads what each task runs, with its health check and timeout.
 pub(super) fn work(section: &mut Section) -> Option<Work> {
     #[cfg(any(feature = "process", feature = "docker"))]
     let health = super::health::health(section);
@@ -30,12 +30,13 @@ pub(super) fn work(section: &mut Section) -> Option<Work> {
     match (process(section, &health, timeout), docker(section, &health, timeout)) {
         (Some(work), None) | (None, Some(work)) => Some(work),
         (Some(_), Some(_)) => {
-            section.wrong("docker", "give either this or [process]");
+            section.wrong("docker", "give either [docker] or [process], not both");
             None
         }
         (None, None) => {
             if !section.is_told("docker") {
-                section.missing("process", "add a table [process] or [docker] that says what each task runs");
+                section
+                    .missing("process", "add a [process] or [docker] table that defines what each task runs");
             }
             None
         }
@@ -75,15 +76,16 @@ fn docker(section: &mut Section, _: &Health, _: Option<Duration>) -> Option<Work
     not_built(section, "docker")
 }
 
-/// A table that is there in vain.
+/// Records an error if the file has a table whose driver was not compiled in.
 #[cfg(not(all(feature = "process", feature = "docker")))]
 fn not_built(section: &mut Section, name: &'static str) -> Option<Work> {
     section.take(name)?;
-    section.wrong(name, format!("this program was built without it: build it with `--features {name}`"));
+    section
+        .add_error(name, format!("this build does not include the driver: rebuild with `--features {name}`"));
     None
 }
 
-/// The timeout of a job's tasks.
+/// Returns the timeout of a job's tasks, if they have one.
 pub(super) fn timeout_of(_spec: &JobSpec) -> Option<Duration> {
     #[cfg(feature = "process")]
     if let Some(run) = Jobs::body::<Process>(_spec) {
@@ -96,7 +98,7 @@ pub(super) fn timeout_of(_spec: &JobSpec) -> Option<Duration> {
     None
 }
 
-/// Writes down what each task does, as far as a file can say it.
+/// Writes the job's task definition, or a comment if a job file cannot express its class.
 pub(super) fn write(lines: &mut Lines, spec: &JobSpec) {
     #[cfg(any(feature = "process", feature = "docker"))]
     write_health(lines, spec);
@@ -109,12 +111,12 @@ pub(super) fn write(lines: &mut Lines, spec: &JobSpec) {
         return super::container::write(lines.table("docker"), &run);
     }
     lines.comment(&format!(
-        "its tasks are of the class {}, of which no file can say what they do",
+        "the job's tasks are of the class {}, which a job file cannot describe",
         spec.class
     ));
 }
 
-/// Writes down how each task is looked at.
+/// Writes the `[health]` table, if the job has a health check.
 #[cfg(any(feature = "process", feature = "docker"))]
 fn write_health(lines: &mut Lines, spec: &JobSpec) {
     use phalanx_drivers::health::{HealthCheck, Probe};

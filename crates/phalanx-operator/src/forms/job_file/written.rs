@@ -1,4 +1,4 @@
-//! A job as a file, which [`job_of`](super::job_of) reads back as the same job.
+//! Writes a job spec as a job file that [`job_of`](super::job_of) parses back into the same spec.
 
 use std::fmt::{Display, Write};
 use std::time::Duration;
@@ -9,16 +9,17 @@ use toml::Value;
 use super::job_of;
 use crate::forms::when;
 
-/// The file of a job.
+/// A job file generated from a job spec.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct JobFile {
-    /// Its text. What is as usual is not in it.
+    /// The TOML text. Keys with default values are omitted.
     pub text: String,
-    /// Whether it is the same job when it is applied again. A program may have made one of which no file can say all.
+    /// Whether applying the file reproduces the job exactly. A job created through the API may have settings
+    /// that a file cannot express.
     pub is_whole: bool,
 }
 
-/// The file of a job, with the variables of its environment.
+/// Returns the job file for `spec`. It includes the job's environment variables, which may be secrets.
 #[must_use]
 pub fn file_of(spec: &JobSpec) -> JobFile {
     let mut lines = Lines::default();
@@ -38,12 +39,12 @@ pub fn file_of(spec: &JobSpec) -> JobFile {
     JobFile { text, is_whole }
 }
 
-/// Lines of keys and values.
+/// A builder for the TOML text of a job file.
 #[derive(Debug, Default)]
 pub(super) struct Lines(String);
 
 impl Lines {
-    /// What stands below the name of a table.
+    /// Starts a table. The following keys belong to it.
     pub(super) fn table(&mut self, name: &str) -> &mut Self {
         self.add(format_args!("\n[{name}]\n"))
     }
@@ -65,7 +66,7 @@ impl Lines {
 
     pub(super) fn number(&mut self, key: &str, number: Option<impl TryInto<i64>>) {
         if let Some(number) = number {
-            // A file has no greater one.
+            // TOML has no larger integers.
             self.value(key, number.try_into().unwrap_or(i64::MAX));
         }
     }
@@ -81,16 +82,16 @@ impl Lines {
         self.add(format_args!("\n# {words}\n"));
     }
 
-    /// A table of names, at the end of the present one.
+    /// Appends a table of names and values, such as environment variables, after the current table.
     #[cfg(any(feature = "process", feature = "docker"))]
     pub(super) fn named(&mut self, table: &str, values: &std::collections::BTreeMap<String, String>) {
         if values.keys().all(|name| name.starts_with('=')) {
             return;
         }
         self.table(table);
-        // What begins so is none of the program's.
+        // Names that start with `=` hold driver settings, and are not environment variables.
         for (name, value) in values.iter().filter(|(name, _)| !name.starts_with('=')) {
-            // A name may need quotes, which a table of it has.
+            // Serialize through a table, which quotes the name if needed.
             let line = toml::Table::from_iter([(name.clone(), Value::from(value.as_str()))]);
             self.add(format_args!("{line}"));
         }
@@ -100,7 +101,7 @@ impl Lines {
         self.text(key, humantime::format_duration(time));
     }
 
-    /// A time that is not as usual.
+    /// Writes a duration unless it equals the default.
     pub(super) fn own_time(&mut self, key: &str, time: Duration, usual: Duration) {
         if time != usual {
             self.time(key, time);
@@ -190,7 +191,7 @@ fn update(lines: &mut Lines, update: &UpdatePolicy) {
     lines.own_time("progress-deadline", update.progress_deadline, usual.progress_deadline);
 }
 
-/// A size as a file has it, exactly.
+/// Formats a size exactly, in the largest binary unit that divides it.
 #[cfg(any(feature = "process", feature = "docker"))]
 pub(super) fn size(bytes: u64) -> String {
     let units = [(30, "GiB"), (20, "MiB"), (10, "KiB")];

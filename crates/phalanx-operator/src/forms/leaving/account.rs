@@ -1,4 +1,4 @@
-//! What became of the tasks of a worker that has stopped.
+//! The summary of what happened to the tasks of a stopped worker.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,15 +7,16 @@ use serde_json::{Value, json};
 
 use crate::forms::{Ending, shown};
 
-/// What became of tasks.
+/// The outcome of each task of a worker that was drained or stopped.
 pub struct Account {
     tasks: Vec<Fate>,
-    /// Where their instances go on.
+    /// The new worker of each task whose job instance has moved.
     moved: BTreeMap<TaskId, NodeId>,
 }
 
 impl Account {
-    /// `seen`: every task that was there; `left`: those that are.
+    /// Creates the summary. `seen` has every task observed on the worker, `left` those that still run, and
+    /// `ended` the known exit statuses.
     #[must_use]
     pub fn new(seen: BTreeSet<TaskId>, left: &BTreeSet<TaskId>, ended: &BTreeMap<TaskId, Ending>) -> Self {
         let fate = |task: TaskId| match ended.get(&task) {
@@ -26,13 +27,13 @@ impl Account {
         Self { tasks: seen.into_iter().map(fate).collect(), moved: BTreeMap::new() }
     }
 
-    /// With the places where their instances go on.
+    /// Adds the new worker of each task whose job instance has moved.
     #[must_use]
     pub fn with_moved(self, moved: BTreeMap<TaskId, NodeId>) -> Self {
         Self { moved, ..self }
     }
 
-    /// For people.
+    /// Returns a one-line summary with the number of tasks in each final state.
     #[must_use]
     pub fn words(&self) -> String {
         let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
@@ -40,17 +41,17 @@ impl Account {
         let counts: Vec<String> = counts.iter().map(|(state, count)| format!("{count} {state}")).collect();
         let moved = match self.moved.len() {
             0 => String::new(),
-            1 => "; 1 of a job goes on elsewhere".to_owned(),
-            count => format!("; {count} of jobs go on elsewhere"),
+            1 => "; 1 job instance moved to another worker".to_owned(),
+            count => format!("; {count} job instances moved to other workers"),
         };
         match self.tasks.len() {
-            0 => "there was no task".to_owned(),
-            1 => format!("of 1 task {}{moved}", counts.join(", ")),
-            count => format!("of {count} tasks {}{moved}", counts.join(", ")),
+            0 => "it had no tasks".to_owned(),
+            1 => format!("1 task ({}){moved}", counts.join(", ")),
+            count => format!("{count} tasks ({}){moved}", counts.join(", ")),
         }
     }
 
-    /// For programs.
+    /// Returns the JSON view of the summary, with one entry per task.
     #[must_use]
     pub fn form(&self, node: &NodeId) -> Value {
         let task = |Fate { task, state, end }: &Fate| {
@@ -64,11 +65,11 @@ impl Account {
     }
 }
 
-/// What became of one of them.
+/// The outcome of one task.
 struct Fate {
     task: TaskId,
-    /// How it has ended, in a word.
+    /// The task's final state, `left` if it still runs, or `forgotten` if the worker has no record of it.
     state: &'static str,
-    /// How, in its worker's words, where it has ended.
+    /// The worker's description of how the task ended, if known.
     end: Option<String>,
 }

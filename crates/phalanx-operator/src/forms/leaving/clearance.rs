@@ -8,7 +8,8 @@ use super::replicas::Replicas;
 use crate::forms::Trouble;
 use crate::{Calls, Client};
 
-/// Whether a task is an instance of a per-node job. Such a task serves its node's other work, so it never keeps the node.
+/// Returns whether a task is an instance of a per-node job. Such a task supports the node's other work, so it
+/// never blocks the node's removal.
 #[must_use]
 pub fn is_per_node(node: &NodeId, task: &TaskInfo) -> bool {
     task.instance.as_ref().is_some_and(|instance| instance.name() == node.as_str())
@@ -29,12 +30,12 @@ pub(super) struct Clearance {
 pub(super) enum Obstacle {
     Tasks(usize),
     Replicas(Replicas),
-    /// A node did not say whether the worker holds replicas.
+    /// A node could not confirm whether the worker holds replicas.
     Unknown(Trouble),
 }
 
 impl Clearance {
-    /// Fails if the worker does not answer.
+    /// Queries the worker's tasks and replicas. Fails if the worker does not respond.
     pub(super) async fn of(client: &Client, calls: &Calls, worker: &WorkerHandle) -> Result<Self, Trouble> {
         let info = worker.info().await?;
         let (per_node, work): (Vec<_>, Vec<_>) =
@@ -76,7 +77,7 @@ impl fmt::Display for Obstacle {
             Self::Tasks(1) => f.write_str("1 task is left"),
             Self::Tasks(tasks) => write!(f, "{tasks} tasks are left"),
             Self::Replicas(replicas) => replicas.fmt(f),
-            Self::Unknown(error) => write!(f, "it is unknown whether replicas are left ({error})"),
+            Self::Unknown(error) => write!(f, "cannot determine whether replicas are left ({error})"),
         }
     }
 }

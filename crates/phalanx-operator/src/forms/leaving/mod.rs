@@ -1,4 +1,4 @@
-//! A worker that comes to an end: its tasks are watched as they go, and each of them is accounted for.
+//! Draining and stopping a worker, with progress reports and a final summary of its tasks.
 
 mod account;
 mod clearance;
@@ -28,43 +28,43 @@ pub use staying::explain;
 use super::{Ending, Trouble};
 use crate::{Calls, Client};
 
-/// How often a worker is asked how far it is.
+/// The interval between polls of a worker's progress.
 const PAUSE: Duration = Duration::from_millis(500);
 
-/// How long a worker has beyond the deadline of its tasks to say that they are gone.
+/// How long to wait beyond the tasks' grace period for the worker to report that they have ended.
 const MARGIN: Duration = Duration::from_secs(10);
 
 /// How often replicas are counted, which takes a request for each set.
 const DATA_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long a question goes on while links and owners change.
+/// How long a request is retried while links and owners change.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// Hears how far a worker is: in a form for programs, and in lines for people.
+/// A receiver of progress reports while a worker drains or stops.
 pub trait Listener {
-    /// `is_last`: what was said so far is over.
+    /// Receives one report, as JSON and as lines of text. `is_last` marks the final report of a phase.
     ///
     /// # Errors
-    /// It can hear no more.
+    /// Fails if the report cannot be delivered, which ends the operation.
     fn hear(&mut self, form: &Value, words: &[String], is_last: bool) -> Result<(), Trouble>;
 }
 
-/// A worker that is watched while its tasks go.
+/// A controller that drains or stops one worker, and reports the progress to a [`Listener`].
 pub struct Leaving<L> {
     client: Client,
     calls: Calls,
     worker: WorkerHandle,
     listener: L,
     kind: DrainKind,
-    /// Every task that was seen, and whose it is.
+    /// Every task seen on the worker, with the job instance that it belongs to.
     seen: BTreeMap<TaskId, Option<Instance>>,
 }
 
 impl<L: Listener> Leaving<L> {
-    /// Begins to watch a worker.
+    /// Starts tracking a worker's tasks.
     ///
     /// # Errors
-    /// It does not answer.
+    /// Fails if the worker does not respond.
     pub async fn new(client: Client, node: &NodeId, listener: L) -> Result<Self, Trouble> {
         let options = CallOptions { idempotent: true, patience: PATIENCE, ..CallOptions::default() };
         let calls = client.calls().await?;
@@ -75,14 +75,14 @@ impl<L: Listener> Leaving<L> {
         Ok(watch)
     }
 
-    /// Notes the tasks that run.
+    /// Adds the worker's running tasks to `seen`.
     async fn look(&mut self) -> Result<(), Trouble> {
         let tasks = self.worker.tasks().await?;
         self.seen.extend(tasks.into_iter().map(|task| (task.task, task.instance)));
         Ok(())
     }
 
-    /// Chooses the kind of [`drain`](Self::drain). The default ends when the worker restarts.
+    /// Sets the kind of [`drain`](Self::drain). By default, a drain ends when the worker restarts.
     #[must_use]
     pub fn with_kind(self, kind: DrainKind) -> Self {
         Self { kind, ..self }
@@ -92,7 +92,7 @@ impl<L: Listener> Leaving<L> {
     /// With `force`, the tasks that still run at the deadline are stopped, with that grace period.
     ///
     /// # Errors
-    /// [`Trouble`] unless the worker may be removed. `force` does not override replicas.
+    /// Returns a [`Trouble`] unless the worker may be removed. `force` does not override remaining replicas.
     pub async fn drain(&mut self, deadline: Duration, force: Option<Duration>) -> Result<(), Trouble> {
         let mut clearance = self.wait_for_clearance(Instant::now() + deadline).await?;
         let grace_max = force.filter(|_| clearance.obstacle.is_some()).unwrap_or(Duration::MAX);
@@ -119,7 +119,8 @@ impl<L: Listener> Leaving<L> {
                 self.tell_staying(&progress).await?;
                 let left = blocking(&node, &progress);
                 format!(
-                    "{node} takes no new task, and {left} after {time}: wait for them, or drain it with --force"
+                    "{node} accepts no new tasks, but after {time}, {left}; wait for them, or drain it \
+                     with --force"
                 )
             }
             Some(left @ Obstacle::Replicas(_)) => format!(
@@ -132,10 +133,11 @@ impl<L: Listener> Leaving<L> {
         Err(Trouble::failed(message))
     }
 
-    /// Stops all tasks, and reports how each has ended. Replicas stay on the worker; the listener is warned of them.
+    /// Stops all tasks, and reports how each ended. Replicas stay on the worker, and the listener gets a
+    /// warning about them.
     ///
     /// # Errors
-    /// [`Trouble`], for example if tasks are left.
+    /// Returns a [`Trouble`] if a request fails or tasks keep running.
     pub async fn stop(&mut self, grace: Duration) -> Result<(), Trouble> {
         self.stop_and_wait(grace).await?;
         self.report_stop().await
@@ -144,7 +146,7 @@ impl<L: Listener> Leaving<L> {
     /// Like [`stop`](Self::stop), but a task of a job gets the job's `stop-grace`, and only other tasks get `default_grace`.
     ///
     /// # Errors
-    /// [`Trouble`], for example if tasks are left.
+    /// Returns a [`Trouble`] if a request fails or tasks keep running.
     pub async fn stop_gracefully(&mut self, default_grace: Duration) -> Result<(), Trouble> {
         self.look().await?;
         let longest = self.worker.stop_tasks_gracefully(default_grace).await?;
@@ -164,14 +166,14 @@ impl<L: Listener> Leaving<L> {
     /// Checks that the worker is still drained and may be removed.
     ///
     /// # Errors
-    /// [`Trouble`] says why the worker must stay.
+    /// Returns a [`Trouble`] that explains why the worker must keep running.
     pub async fn confirm_drained(&mut self) -> Result<(), Trouble> {
         let Clearance { info, obstacle, .. } = self.clearance().await?;
         let node = self.worker.id();
         match obstacle {
             Some(obstacle) => Err(Trouble::failed(format!("{node} must keep running: {obstacle}"))),
             None if info.status == NodeStatus::Stopped => Ok(()),
-            None => Err(Trouble::failed(format!("{node} is {} again", info.status))),
+            None => Err(Trouble::failed(format!("{node} is no longer drained: it is {}", info.status))),
         }
     }
 
@@ -184,7 +186,8 @@ impl<L: Listener> Leaving<L> {
             return Ok(());
         }
         Err(Trouble::failed(format!(
-            "{} cannot persist a drain, so none was begun: it needs version 0.1.13 or later and a writable data-dir",
+            "{} cannot persist a drain, so the drain was not started: it needs version 0.1.13 or later \
+             and a writable data-dir",
             self.worker.id()
         )))
     }
@@ -276,7 +279,7 @@ impl<L: Listener> Leaving<L> {
     }
 
     async fn stop_and_wait(&mut self, grace: Duration) -> Result<(), Trouble> {
-        // Those that have started since then.
+        // Include tasks that have started since the last poll.
         self.look().await?;
         self.worker.stop_tasks(grace).await?;
         self.wait_until_stopped(grace).await
@@ -302,10 +305,10 @@ impl<L: Listener> Leaving<L> {
         self.listener.hear(&form(node, progress), &[words(node, progress)], progress.tasks == 0)
     }
 
-    /// Names each task that has stayed, and says why it has.
+    /// Reports each remaining task, with the reason why it has not moved.
     async fn tell_staying(&mut self, progress: &StopProgress) -> Result<(), Trouble> {
         let tasks = self.worker.tasks().await?;
-        // A node ends a connection over which nothing was said for a minute.
+        // Use a new connection, because a node closes one that was idle for a minute.
         let staying = staying::explain(&mut self.client.another().await?, tasks).await?;
         let node = self.worker.id();
         let mut form = form(node, progress);
@@ -314,7 +317,7 @@ impl<L: Listener> Leaving<L> {
         self.listener.hear(&form, &words, true)
     }
 
-    /// Says what became of every task that was seen.
+    /// Reports the outcome of every task that was seen.
     async fn account(&mut self) -> Result<(), Trouble> {
         let left: BTreeSet<TaskId> = self.worker.tasks().await?.into_iter().map(|task| task.task).collect();
         let ended = ended(&self.worker).await?;
@@ -323,14 +326,14 @@ impl<L: Listener> Leaving<L> {
             Ok(mut client) => moved(&mut client, self.worker.id(), &seen).await,
             Err(_) => BTreeMap::new(),
         };
-        let account = Account::new(seen.into_keys().collect(), &left, &ended).with_moved(moved);
+        let summary = Account::new(seen.into_keys().collect(), &left, &ended).with_moved(moved);
         let node = self.worker.id();
-        let words = format!("{node} has stopped: {}", account.words());
-        self.listener.hear(&account.form(node), &[words], true)
+        let words = format!("{node} has stopped: {}", summary.words());
+        self.listener.hear(&summary.form(node), &[words], true)
     }
 }
 
-/// How the tasks of a worker have ended.
+/// Returns the exit statuses of a worker's finished tasks.
 async fn ended(worker: &WorkerHandle) -> Result<BTreeMap<TaskId, Ending>, OperationError> {
     let tasks = worker.ended_tasks().await?.into_iter();
     let told = |task: EndedTask| {
@@ -342,7 +345,8 @@ async fn ended(worker: &WorkerHandle) -> Result<BTreeMap<TaskId, Ending>, Operat
     Ok(ended)
 }
 
-/// Where tasks of jobs run that were here. To say it is a courtesy: what cannot be asked is left out.
+/// Returns the new worker of each job task that has moved off `node`. This is best effort: if the jobs cannot
+/// be queried, the result is empty.
 async fn moved(
     client: &mut Client,
     node: &NodeId,

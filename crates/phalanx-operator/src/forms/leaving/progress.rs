@@ -1,21 +1,21 @@
-//! How far a worker is that comes to an end: which tasks are left, and why.
+//! Progress reports of a stopping worker: which tasks are left, and why.
 
 use phalanx::{NodeId, StopProgress, StoppingTask};
 use serde_json::{Value, json};
 
 use crate::forms::{class, shown, word};
 
-/// How many of the tasks that are left are named to people.
+/// The maximum number of remaining tasks that a message lists.
 const NAMED_MAX: usize = 5;
 
-/// Which tasks are left, and why.
+/// Describes the tasks that are left on a worker, and whether each is being stopped.
 #[must_use]
 pub fn blocking(node: &NodeId, progress: &StopProgress) -> String {
     let named: Vec<String> = progress.named.iter().take(NAMED_MAX).map(|task| reason(node, task)).collect();
     let more = usize::try_from(progress.tasks).unwrap_or(usize::MAX).saturating_sub(named.len());
-    let more = if more == 0 { String::new() } else { format!(" and {more} others") };
+    let more = if more == 0 { String::new() } else { format!(" and {more} more") };
     match progress.tasks {
-        0 => "no task is left".to_owned(),
+        0 => "no tasks are left".to_owned(),
         count => format!(
             "{count} {} left: {}{more}",
             if count == 1 { "task is" } else { "tasks are" },
@@ -26,20 +26,20 @@ pub fn blocking(node: &NodeId, progress: &StopProgress) -> String {
 
 fn reason(node: &NodeId, task: &StoppingTask) -> String {
     let why = match task.ends_in_ms {
-        Some(0) => "is being ended".to_owned(),
-        Some(ms) => format!("was told to stop, is ended in {} s", ms.div_ceil(1_000)),
-        None => "runs on, was not told to stop".to_owned(),
+        Some(0) => "being killed".to_owned(),
+        Some(ms) => format!("stopping, will be killed in {} s", ms.div_ceil(1_000)),
+        None => "running, no stop requested".to_owned(),
     };
     format!("{} ({}, {why})", shown(node, &task.task), class(&task.class))
 }
 
-/// How far the worker is, for people.
+/// Returns a one-line description of a worker's status and remaining tasks.
 #[must_use]
 pub fn words(node: &NodeId, progress: &StopProgress) -> String {
     format!("{node} is {}: {}", progress.status, blocking(node, progress))
 }
 
-/// How far the worker is, for programs.
+/// Returns the JSON view of a worker's status and remaining tasks.
 #[must_use]
 pub fn form(node: &NodeId, progress: &StopProgress) -> Value {
     let task = |task: &StoppingTask| {

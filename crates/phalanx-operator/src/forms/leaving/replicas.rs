@@ -10,13 +10,13 @@ use serde_json::{Value, json};
 use crate::forms::Trouble;
 use crate::{Calls, Client, FailureKind, Liveness};
 
-/// How many shards of a set a message names.
+/// The maximum number of shards per set that a message lists.
 const NAMED_MAX: usize = 10;
 
-/// How many pages of a worker's report are read: enough for every shard of a cluster's 1,000 sets.
+/// The maximum number of pages to read from a worker's replica report: enough for every shard of 1,000 sets.
 const PAGES_MAX: usize = 1_000 * PARTS as usize / NAMES_MAX + 1;
 
-/// Whether a worker with these job classes can store replicas.
+/// Returns whether a worker with these job classes can store replicas.
 #[must_use]
 pub fn stores_replicas(classes: &[ClassId]) -> bool {
     classes.iter().any(|class| &*class.name == Copies::NAME)
@@ -27,9 +27,11 @@ pub fn stores_replicas(classes: &[ClassId]) -> bool {
 pub(super) struct Replicas(BTreeMap<SetName, Vec<Part>>);
 
 impl Replicas {
-    /// The replicas of a worker, according to the control node and, since that may be behind, to the worker itself.
+    /// Returns a worker's replicas according to the control node. If that lists none, checks with the worker
+    /// too, because the control node may be out of date.
     ///
-    /// An empty result is certain: if a node that could know better does not answer, the result is an error.
+    /// An empty result is reliable: if a node that might know of replicas does not respond, this returns an
+    /// error.
     pub(super) async fn of(
         client: &Client,
         calls: &Calls,
@@ -53,7 +55,8 @@ impl Replicas {
         Ok(stored)
     }
 
-    /// The shards with entries on the worker's disk, from the first page of its report that has any.
+    /// Returns the shards that have entries on the worker's disk, from the first page of its report that has
+    /// any.
     async fn stored(worker: &WorkerHandle) -> Result<Self, Trouble> {
         let (mut stored, mut after) = (Self::default(), None);
         for _ in 0..PAGES_MAX {
@@ -68,7 +71,7 @@ impl Replicas {
             }
             after = copies.last().map(|copy| copy.of.clone());
         }
-        Err(Trouble::failed("the worker's report of its replicas is invalid"))
+        Err(Trouble::failed("the worker sent an invalid replica report"))
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -97,9 +100,7 @@ async fn check_control_nodes(client: &mut Client) -> Result<(), Trouble> {
         .iter()
         .filter(|member| matches!(member.liveness, Liveness::Alive | Liveness::Suspect));
     match live.find(|member| silent.contains(&member.node.node)) {
-        Some(member) => {
-            Err(Trouble::failed(format!("the control node {} does not answer", member.node.node)))
-        }
+        Some(member) => Err(Trouble::failed(format!("control node {} does not respond", member.node.node))),
         None => Ok(()),
     }
 }
@@ -113,7 +114,8 @@ impl std::fmt::Display for Replicas {
             let named: Vec<String> = parts.iter().take(NAMED_MAX).map(Part::to_string).collect();
             let more = if parts.len() > NAMED_MAX { ", …" } else { "" };
             let begin = if number == 0 { "" } else { "; " };
-            write!(f, "{begin}{} parts of {set} are left ({}{more})", parts.len(), named.join(", "))?;
+            let (noun, verb) = if parts.len() == 1 { ("shard", "is") } else { ("shards", "are") };
+            write!(f, "{begin}{} {noun} of {set} {verb} left ({}{more})", parts.len(), named.join(", "))?;
         }
         Ok(())
     }
@@ -127,7 +129,7 @@ mod tests {
     fn what_is_left_is_named() {
         let parts: Vec<Part> = Part::all().take(12).collect();
         let left = Replicas([("photos".parse().unwrap(), parts)].into());
-        assert_eq!(left.to_string(), "12 parts of photos are left (0, 1, 2, 3, 4, 5, 6, 7, 8, 9, …)");
+        assert_eq!(left.to_string(), "12 shards of photos are left (0, 1, 2, 3, 4, 5, 6, 7, 8, 9, …)");
         assert_eq!(left.form()["data"]["photos"].as_array().unwrap().len(), 12);
     }
 }

@@ -1,4 +1,4 @@
-//! Why tasks of a worker that is drained do not go elsewhere.
+//! Explains why tasks have not moved off a draining worker.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,17 +11,17 @@ use serde_json::{Value, json};
 use crate::forms::{Trouble, Workers, shown};
 use crate::{AskError, Client, FailureKind, JobDetails};
 
-/// A task that has stayed.
+/// A task that is still running on a draining worker.
 pub struct Staying {
-    /// The task.
+    /// The task's ID.
     pub task: TaskId,
-    /// Which attempt of a job it is.
+    /// The job, instance and attempt that the task belongs to, if any.
     pub instance: Option<Instance>,
-    /// Why.
+    /// A human-readable reason why the task has not moved.
     pub why: String,
 }
 
-/// `job web #3`.
+/// Formats a job instance, such as `job web #3`.
 pub(super) fn job_of(instance: &Instance) -> String {
     format!("job {} {}", instance.job(), instance.name())
 }
@@ -45,7 +45,7 @@ impl Staying {
     }
 }
 
-/// The jobs of which instances are, as far as they are there.
+/// Fetches the jobs that these instances belong to. Omits jobs that no longer exist.
 pub(super) async fn jobs_of(
     client: &mut Client,
     instances: impl Iterator<Item = &Instance>,
@@ -61,62 +61,65 @@ pub(super) async fn jobs_of(
     Ok(jobs)
 }
 
-/// Says of each task that is left why it is.
+/// Explains for each of the tasks why it is still on its draining worker.
 ///
 /// # Errors
-/// No answer.
+/// Fails if the node does not respond.
 pub async fn explain(client: &mut Client, tasks: Vec<TaskInfo>) -> Result<Vec<Staying>, Trouble> {
     let workers = Workers::new(client.nodes().await?);
     let jobs = jobs_of(client, tasks.iter().filter_map(|task| task.instance.as_ref())).await?;
     let why = |instance: &Instance| match jobs.iter().find(|(name, _)| name.as_str() == instance.job()) {
         Some((_, details)) => reason(details, instance, &workers),
-        None => "its job was removed, and it is about to be stopped".to_owned(),
+        None => "will be stopped shortly, because its job was removed".to_owned(),
     };
     let staying = |TaskInfo { task, instance, .. }: TaskInfo| Staying {
         task,
-        why: instance.as_ref().map_or_else(|| "is no job's task".to_owned(), why),
+        why: instance.as_ref().map_or_else(|| "does not belong to a job".to_owned(), why),
         instance,
     };
     Ok(tasks.into_iter().map(staying).collect())
 }
 
-/// The record of an instance by number, where that is at a later attempt.
+/// Returns the record of a numbered instance if it is at a later attempt than `instance`.
 pub(super) fn next_of<'d>(details: &'d JobDetails, instance: &Instance) -> Option<&'d InstanceRecord> {
     let name = InstanceName::Index(instance.name().strip_prefix('#')?.parse().ok()?);
     let record = details.instances.iter().find(|record| record.instance == name)?;
     (record.attempt.0 > instance.attempt()).then_some(record)
 }
 
-/// Why an attempt runs on.
+/// Explains why a job's task is still running on a draining worker.
 fn reason(details: &JobDetails, instance: &Instance, workers: &Workers) -> String {
     let JobSpec { class, requirements, preferences, restart, update, .. } = &details.spec;
     if details.spec.count == Count::PerNode {
-        return "runs on each node, and is stopped after all other work has left".to_owned();
+        return "belongs to a per-node job, and is stopped after all other work has left".to_owned();
     }
     if restart.when == RestartWhen::Never {
-        return "is never started again, and is left to end by itself".to_owned();
+        return "is left to finish, because its restart policy is `never`".to_owned();
     }
     let next = next_of(details, instance);
     if let Some(InstanceRecord { state: InstanceState::Running, place: Some(place), .. }) = next {
-        return format!("ends as soon as the one that has started on {} has run for long enough", place.node);
+        return format!("stops once its replacement on {} has run for long enough", place.node);
     }
     if let Some(full) = next.and_then(InstanceRecord::waits_for) {
-        return format!("no other worker has room: {full}");
+        return format!("no other worker has capacity: {full}");
     }
     let requirements = Requirements { class: Some(class.clone()), ..requirements.clone() };
     if let Err(never) = workers.explain(&requirements, preferences).decision {
-        return format!("no other worker has room: {never}");
+        return format!("no other worker is eligible: {never}");
     }
     match next.and_then(|record| record.ended.iter().rev().find(|ended| !ended.may_run)) {
         Some(ended) => {
             let node = ended.node.as_ref().map_or(String::new(), |node| format!(" on {node}"));
             format!(
-                "did not start elsewhere: attempt {}{node} {}: {}",
+                "did not start on another worker: attempt {}{node} {}: {}",
                 ended.attempt, ended.state, ended.reason
             )
         }
         None => {
-            format!("waits for its turn, {} at a time, or for room on another worker", update.max_parallel)
+            format!(
+                "is waiting for its turn to move ({} at a time), or for capacity on another worker",
+                update.max_parallel
+            )
         }
     }
 }
