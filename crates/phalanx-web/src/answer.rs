@@ -1,4 +1,4 @@
-//! What a request gets: JSON, a page of a list, or why there is none.
+//! Builders for HTTP responses: JSON, list pages and errors.
 
 use axum::body::Body;
 use axum::http::{HeaderValue, StatusCode, header};
@@ -8,23 +8,23 @@ use serde_json::{Value, json};
 
 use crate::query::Query;
 
-/// How many rows of a list come at one time, unless the query says so; and the most that it may say.
+/// The default number of rows in a page. A query may ask for up to `ROWS_MAX`.
 pub(crate) const ROWS_USUAL: usize = 100;
 pub(crate) const ROWS_MAX: usize = 1_000;
 
-/// How many rows the filter of a list has found.
+/// The response header with the number of rows that match a list's filter.
 const TOTAL_COUNT: &str = "total-count";
 
 /// A page of a list.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Rows {
-    /// Each with its key, in the order of these.
+    /// The rows with their pagination keys, sorted by key.
     pub(crate) rows: Vec<(String, Value)>,
-    /// How many the filter finds, where that is known.
+    /// The number of rows that match the filter across all pages, if known.
     pub(crate) total: Option<usize>,
-    /// Whether there are more after the last one.
+    /// Whether another page follows.
     pub(crate) more: bool,
-    /// The nodes that did not answer: what they know is missing.
+    /// The nodes that did not respond, so that their rows are absent.
     pub(crate) silent: Vec<String>,
 }
 
@@ -33,7 +33,7 @@ pub(crate) fn form(value: &Value) -> Response {
         .into_response()
 }
 
-/// A page of a list, with the way to the next one.
+/// Returns the response for a page of a list, with the total count and a `Link` header for the next page.
 pub(crate) fn page(query: &Query, body: &Value, rows: &Rows) -> Response {
     let mut response = form(body);
     let headers = response.headers_mut();
@@ -42,21 +42,21 @@ pub(crate) fn page(query: &Query, body: &Value, rows: &Rows) -> Response {
     }
     if let Some((last, _)) = rows.rows.last().filter(|_| rows.more) {
         let next = format!("<?{}>; rel=\"next\"", query.with("after", last));
-        // An address has no letter that a header must not have.
+        // The URL is percent-encoded, so it is always a valid header value.
         headers.extend(HeaderValue::try_from(next).ok().map(|next| (header::LINK, next)));
     }
     response
 }
 
-pub(crate) fn trouble(trouble: &Trouble) -> Response {
-    let status = match trouble.code {
+pub(crate) fn trouble(error: &Trouble) -> Response {
+    let status = match error.code {
         Code::Usage => StatusCode::BAD_REQUEST,
         Code::NotFound => StatusCode::NOT_FOUND,
         Code::Denied => StatusCode::FORBIDDEN,
         Code::Unreachable => StatusCode::SERVICE_UNAVAILABLE,
         Code::Failed => StatusCode::CONFLICT,
     };
-    refusal(status, trouble.code, &trouble.message)
+    refusal(status, error.code, &error.message)
 }
 
 pub(crate) fn refusal(status: StatusCode, code: Code, words: &str) -> Response {
@@ -65,7 +65,7 @@ pub(crate) fn refusal(status: StatusCode, code: Code, words: &str) -> Response {
     response
 }
 
-/// An answer without a body.
+/// Returns a response with this status and no body.
 pub(crate) fn empty(status: StatusCode) -> Response {
     let mut response = Response::new(Body::empty());
     *response.status_mut() = status;

@@ -1,4 +1,4 @@
-//! A request that was let in, as the functions of the API have it.
+//! The authenticated request that API handlers receive.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use crate::shared::Shared;
 use crate::stream::{Message, send};
 use crate::upload::Upload;
 
-/// What is asked, and by whom.
+/// An authenticated API request, with the server's shared state.
 #[derive(Clone)]
 pub(crate) struct Asked {
     pub(crate) shared: Arc<Shared>,
@@ -29,23 +29,23 @@ pub(crate) struct Asked {
 }
 
 impl Asked {
-    /// A connection to the node, for questions.
+    /// Opens a connection to the node as the request's user.
     pub(crate) async fn client(&self) -> Result<Client, Trouble> {
         self.shared.way.client(&self.pass.visitor).await
     }
 
-    /// A connection for questions, and one for calls.
+    /// Opens a connection to the node, and a gateway for calls to workers.
     pub(crate) async fn both(&self) -> Result<(Client, Calls), Trouble> {
         let client = self.client().await?;
         let calls = client.calls().await?;
         Ok((client, calls))
     }
 
-    /// Answers with a stream, where there is a place for one more.
+    /// Responds with a server-sent event stream. Fails if the limit of concurrent streams is reached.
     pub(crate) fn stream(self, messages: BoxStream<'static, Message>) -> Result<Response, Trouble> {
         let place = self.shared.streams.clone().try_acquire_owned();
         let place = place.map_err(|_| {
-            Trouble::new(Code::Unreachable, "too many pages follow this server: close some of them")
+            Trouble::new(Code::Unreachable, "too many open streams on this server: close some dashboard tabs")
         })?;
         Ok(send(messages, self.pass, place))
     }

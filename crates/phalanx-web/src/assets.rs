@@ -1,4 +1,5 @@
-//! The files of the page, which are in the program. A page may load these and nothing else, and no other page may show it in a frame.
+//! The dashboard's static files, which are embedded in the binary. The content security policy lets the
+//! dashboard load only these, and forbids framing it.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -17,7 +18,7 @@ const POLICY: &str =
 
 macro_rules! files {
     ($($name:literal)*) => {
-        /// Each with its path below `assets`.
+        /// The embedded files, each with its path relative to `assets`.
         const FILES: &[(&str, &[u8])] = &[$(($name, include_bytes!(concat!("../assets/", $name)))),*];
     };
 }
@@ -71,9 +72,9 @@ files! {
     "vendor/preact.js"
 }
 
-/// Of which kind a file is, by its name.
+/// Returns the content type for a file name.
 fn kind(name: &str) -> &'static str {
-    match name.rsplit_once('.').map_or("", |(_, kind)| kind) {
+    match name.rsplit_once('.').map_or("", |(_, extension)| extension) {
         "html" => "text/html; charset=utf-8",
         "js" => "text/javascript; charset=utf-8",
         "css" => "text/css; charset=utf-8",
@@ -84,9 +85,9 @@ fn kind(name: &str) -> &'static str {
     }
 }
 
-/// A file by its path.
+/// Returns the contents of the asset at this path.
 fn find(name: &str) -> Option<Cow<'static, [u8]>> {
-    // Who works on the page sees changes at once.
+    // In debug builds, read from a directory, so that dashboard changes show without a rebuild.
     #[cfg(debug_assertions)]
     if let Some(folder) = std::env::var_os("PHALANX_WEB_ASSETS") {
         let is_below = name.split('/').all(|step| !step.is_empty() && !step.starts_with('.'));
@@ -98,7 +99,7 @@ fn find(name: &str) -> Option<Cow<'static, [u8]>> {
     FILES.iter().find(|(own, _)| *own == name).map(|(_, bytes)| Cow::Borrowed(*bytes))
 }
 
-/// All files that are text, by their paths.
+/// Returns the path and contents of every text asset.
 pub(crate) fn files() -> impl Iterator<Item = (&'static str, String)> {
     FILES.iter().filter_map(|(name, _)| Some((*name, String::from_utf8(find(name)?.into_owned()).ok()?)))
 }
@@ -112,7 +113,7 @@ pub(crate) async fn serve(State(shared): State<Arc<Shared>>, request: Request) -
         name => name,
     };
     let Some(bytes) = find(name) else {
-        return refusal(StatusCode::NOT_FOUND, Code::NotFound, "there is no such file");
+        return refusal(StatusCode::NOT_FOUND, Code::NotFound, "no such file");
     };
     let headers = [
         (header::CONTENT_TYPE, kind(name)),
@@ -120,7 +121,7 @@ pub(crate) async fn serve(State(shared): State<Arc<Shared>>, request: Request) -
         (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
         (header::X_FRAME_OPTIONS, "DENY"),
         (header::REFERRER_POLICY, "no-referrer"),
-        // They change with the program.
+        // The assets change with each upgrade, so browsers must revalidate them.
         (header::CACHE_CONTROL, "no-cache"),
     ];
     let body = match bytes {
@@ -155,6 +156,6 @@ mod tests {
         there.sort();
         let mut names: Vec<&str> = FILES.iter().map(|(name, _)| *name).collect();
         names.sort_unstable();
-        assert_eq!(names, there, "write the names of the folder's files into this file");
+        assert_eq!(names, there, "list every file of the assets directory in `files!`");
     }
 }

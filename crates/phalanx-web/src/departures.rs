@@ -1,4 +1,5 @@
-//! Workers that are being drained or stopped through this server: it goes on when the page that has asked for it is closed.
+//! The drains and stops of workers that were started through this server. They run in the background, and
+//! continue after the requesting page is closed.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -13,22 +14,23 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-/// How many workers are remembered: those that were asked for last.
+/// The number of tracked operations above which the finished ones are discarded.
 const DEPARTURES_MAX: usize = 256;
 
-/// How long the first word of a worker may take.
+/// The timeout for a worker's first progress report.
 const FIRST_WORD: Duration = Duration::from_secs(10);
 
-/// What a worker is to do.
+/// The operation that empties a worker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Order {
-    /// To let its tasks go elsewhere, or end, for so long; then to stop those that are left, with this grace.
+    /// Wait up to `deadline` for the tasks to move or finish. Then, if `grace` is set, stop the remaining
+    /// ones with that grace period.
     Drain { deadline: Duration, grace: Option<Duration>, kind: DrainKind },
-    /// To stop its tasks, which have so long for it.
+    /// Stop the tasks, with `deadline` as their grace period.
     Stop { deadline: Duration },
 }
 
-/// What was said of a worker last.
+/// The latest progress report of a drain or stop, and its outcome.
 #[derive(Debug, Clone, Default)]
 struct Heard {
     form: Value,
@@ -47,11 +49,11 @@ impl Drop for Departure {
     }
 }
 
-/// All of them.
+/// The drain or stop that is running or last ran for each worker.
 #[derive(Default)]
 pub(crate) struct Departures(Mutex<BTreeMap<NodeId, Departure>>);
 
-/// Passes on what is said.
+/// A listener that publishes progress reports on a watch channel.
 struct Teller(watch::Sender<Heard>);
 
 impl Listener for Teller {
@@ -78,7 +80,8 @@ impl Departures {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Tells a worker, and says how far it is at once. A later order takes the place of an earlier one.
+    /// Starts draining or stopping a worker, and returns its first progress report. Cancels any earlier
+    /// operation on that worker.
     pub(crate) async fn begin(&self, client: Client, node: NodeId, order: Order) -> Result<Value, Trouble> {
         let (told, mut heard) = watch::channel(Heard::default());
         let running = tokio::spawn(run(client, node.clone(), order, told));
@@ -97,12 +100,12 @@ impl Departures {
         }
     }
 
-    /// A worker is to take tasks again: nothing more is done to it.
+    /// Cancels the drain or stop of a worker that accepts tasks again.
     pub(crate) fn end(&self, node: &NodeId) {
         drop(self.all().remove(node));
     }
 
-    /// Why a worker did not come to its end, where that is so.
+    /// Returns the error message of the worker's last drain or stop, if it failed.
     pub(crate) fn error(&self, node: &NodeId) -> Option<String> {
         let heard = self.all().get(node)?.heard.borrow().error.clone();
         heard.map(|trouble| trouble.message)
@@ -110,5 +113,5 @@ impl Departures {
 }
 
 fn silent() -> Trouble {
-    Trouble::failed("the worker has not said how far it is; it may come to its end all the same")
+    Trouble::failed("the worker did not report its progress in time; it may still drain or stop")
 }

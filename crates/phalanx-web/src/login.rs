@@ -1,14 +1,14 @@
-//! Who asks: decided for each request, and again while a stream goes on.
+//! Authentication of each request, which is repeated periodically while a stream is open.
 
 use std::sync::Arc;
 
 use axum::http::request::Parts;
 use phalanx_operator::Visitor;
 
-/// Says who a request is from; `None` where it is from no operator.
+/// A function that returns the user who sent a request, or `None` if the request is not authenticated.
 pub(crate) type Login = dyn Fn(&Parts) -> Option<Visitor> + Send + Sync;
 
-/// An operator who was let in.
+/// An authenticated user, with the request head that is needed to authenticate them again.
 #[derive(Clone)]
 pub(crate) struct Pass {
     pub(crate) visitor: Visitor,
@@ -17,19 +17,19 @@ pub(crate) struct Pass {
 }
 
 impl Pass {
-    /// Lets the sender of a request in.
+    /// Authenticates a request. Returns `None` if it is rejected.
     pub(crate) fn check(login: &Arc<Login>, parts: &Parts) -> Option<Self> {
         let visitor = login(parts)?;
         Some(Self { visitor, parts: Arc::new(parts.clone()), login: login.clone() })
     }
 
-    /// Whether the sender would still be let in, with the same rights.
+    /// Returns whether the request would still be authenticated, with the same permissions.
     pub(crate) fn is_good(&self) -> bool {
         (self.login)(&self.parts).is_some_and(|visitor| visitor.rights() == self.visitor.rights())
     }
 }
 
-/// What stands behind `Bearer` in the header of a request.
+/// Returns the bearer token from a request's `Authorization` header.
 #[must_use]
 pub fn bearer(parts: &Parts) -> Option<&str> {
     let value = parts.headers.get(axum::http::header::AUTHORIZATION)?.to_str().ok()?;
@@ -37,7 +37,7 @@ pub fn bearer(parts: &Parts) -> Option<&str> {
     scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
 }
 
-/// Whether two texts are the same, in a time that does not say where they differ.
+/// Compares two strings by their hashes, so that the timing does not reveal where they differ.
 #[must_use]
 pub fn is_same(one: &str, other: &str) -> bool {
     blake3::hash(one.as_bytes()) == blake3::hash(other.as_bytes())

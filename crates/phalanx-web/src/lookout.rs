@@ -1,5 +1,5 @@
-//! All nodes of the cluster, listed once for all who look: a list that is young enough serves the next one too. While no viewer is there,
-//! nothing is asked.
+//! A cache of the cluster's node list that all viewers share. It is refreshed on demand, so no requests are
+//! made while there are no viewers.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use crate::way::Way;
 
-/// What there is.
+/// A snapshot of the cluster's nodes, and of the serving node's status.
 pub(crate) struct Seen {
     pub(crate) status: Status,
     pub(crate) nodes: Nodes,
@@ -20,21 +20,22 @@ pub(crate) struct Seen {
     changes: u64,
 }
 
-/// Who looks.
+/// A cache of the latest [`Snapshot`].
 pub(crate) struct Lookout {
     last: Mutex<Option<Arc<Seen>>>,
-    /// How often something was changed through this server.
+    /// The number of changes that were made through this server.
     changes: watch::Sender<u64>,
 }
 
 impl Seen {
-    /// These nodes, as a worker would see them.
+    /// Creates a test snapshot of these nodes, with the status of a worker.
     #[cfg(test)]
     pub(crate) fn of(nodes: Nodes) -> Self {
         use phalanx::{Boot, Generation, NodeStatus};
         use phalanx_operator::WorkerStatus;
 
-        let node = Boot { node: "w".parse().expect("it is a name"), generation: Generation::from_u64(1) };
+        let node =
+            Boot { node: "w".parse().expect("the name is valid"), generation: Generation::from_u64(1) };
         let status = Status {
             cluster: "media".to_owned(),
             node,
@@ -47,7 +48,7 @@ impl Seen {
         Self { status, nodes, missing: Vec::new(), at: Instant::now(), changes: 0 }
     }
 
-    /// What the node that was asked knows as a control node.
+    /// Returns the control node status of the serving node, or `None` if it is a worker.
     pub(crate) fn control(&self) -> Option<&ControlStatus> {
         match &self.status.part {
             Part::Control(control) => Some(control),
@@ -55,7 +56,7 @@ impl Seen {
         }
     }
 
-    /// Each node once.
+    /// Returns the combined records of each node, by name.
     pub(crate) fn rows(&self) -> Rows<'_> {
         let members: &[Member] = self.control().map_or(&[], |control| &control.members);
         rows(&self.nodes, members, &self.missing)
@@ -67,17 +68,17 @@ impl Lookout {
         Self { last: Mutex::default(), changes: watch::Sender::new(0) }
     }
 
-    /// Something was changed: what was seen before is old.
+    /// Invalidates the cache after a change, and wakes the watchers.
     pub(crate) fn note_change(&self) {
         self.changes.send_modify(|changes| *changes += 1);
     }
 
-    /// Tells of changes.
+    /// Returns a receiver that is notified of each change through this server.
     pub(crate) fn changes(&self) -> watch::Receiver<u64> {
         self.changes.subscribe()
     }
 
-    /// What there is, or was so long ago at most. Those who ask meanwhile wait for the one answer.
+    /// Returns a snapshot that is at most `age_max` old. Concurrent callers share one refresh.
     pub(crate) async fn look(&self, way: &Way, age_max: Duration) -> Result<Arc<Seen>, Trouble> {
         let mut last = self.last.lock().await;
         let changes = *self.changes.borrow();
@@ -91,7 +92,7 @@ impl Lookout {
         let mut client = way.lookout().await?;
         let nodes = client.nodes().await?;
         let status = client.status().await?;
-        // An earlier version ends the connection at this question.
+        // An older node closes the connection on this request.
         let missing = client.missing().await?.unwrap_or_default();
         Ok(last.insert(Arc::new(Seen { status, nodes, missing, at, changes })).clone())
     }

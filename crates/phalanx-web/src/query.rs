@@ -1,11 +1,11 @@
-//! What stands behind the question mark of an address.
+//! Parsing of URL query strings.
 
 use std::fmt::Display;
 use std::str::FromStr;
 
 use phalanx_operator::forms::{Trouble, value_of};
 
-/// Names with their values, of which each may come several times. An empty value is none.
+/// The parameters of a query string. A name may be repeated, and a parameter with an empty value is ignored.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Query(Vec<(String, String)>);
 
@@ -15,12 +15,12 @@ impl Query {
         Self(pairs.filter(|(_, value)| !value.is_empty()).collect())
     }
 
-    /// The first name that is none of these.
+    /// Returns the first parameter name that is not in `known`.
     pub(crate) fn unknown(&self, known: &[&str]) -> Option<&str> {
         self.0.iter().map(|(name, _)| name.as_str()).find(|name| !known.contains(name))
     }
 
-    /// All values of a name.
+    /// Parses all values of a parameter.
     pub(crate) fn all<T: FromStr<Err: Display + 'static>>(&self, name: &str) -> Result<Vec<T>, Trouble> {
         let values = self.0.iter().filter(|(own, _)| own == name);
         values
@@ -28,17 +28,18 @@ impl Query {
             .collect()
     }
 
-    /// The value of a name, if it has one.
+    /// Parses the last value of a parameter. Returns `None` if it is absent.
     pub(crate) fn one<T: FromStr<Err: Display + 'static>>(&self, name: &str) -> Result<Option<T>, Trouble> {
         Ok(self.all(name)?.pop())
     }
 
-    /// The value of a name that must have one.
+    /// Parses the last value of a required parameter.
     pub(crate) fn must<T: FromStr<Err: Display + 'static>>(&self, name: &str) -> Result<T, Trouble> {
-        self.one(name)?.ok_or_else(|| Trouble::usage(format!("{name} is missing: add ?{name}=")))
+        self.one(name)?
+            .ok_or_else(|| Trouble::usage(format!("the parameter {name} is missing: add ?{name}=")))
     }
 
-    /// The same query with another value of a name.
+    /// Returns the encoded query string with one parameter set to a new value.
     pub(crate) fn with(&self, name: &str, value: &str) -> String {
         let others = self.0.iter().filter(|(own, _)| own != name);
         form_urlencoded::Serializer::new(String::new()).extend_pairs(others).append_pair(name, value).finish()

@@ -1,4 +1,4 @@
-//! One question of the API: where it is asked, what it takes, and what answers.
+//! The definition of an API route: its method, path, parameters and handler.
 
 use axum::response::Response;
 use futures_util::future::BoxFuture;
@@ -7,10 +7,10 @@ use phalanx_operator::forms::Trouble;
 
 use crate::asked::Asked;
 
-/// What becomes of a question.
+/// The future that a route's handler returns.
 pub(crate) type Answered = BoxFuture<'static, Result<Response, Trouble>>;
 
-/// What a question does, as HTTP has it.
+/// The HTTP method of a route.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Verb {
     Get,
@@ -30,26 +30,27 @@ impl Verb {
     }
 }
 
-/// A question.
+/// An API route, with its handler and its OpenAPI documentation.
 pub(crate) struct Route {
     pub(crate) verb: Verb,
-    /// Below `v1/`.
+    /// The route's path, relative to `v1/`.
     pub(crate) path: &'static str,
-    /// What it tells or does, in a sentence.
+    /// A one-sentence summary for the OpenAPI document.
     pub(crate) about: &'static str,
-    /// What an operator needs for it at least. The node decides, by its one table of rights.
+    /// The minimum role, for documentation only. The node enforces its own permission table.
     pub(crate) right: Right,
     pub(crate) parameters: &'static [Parameter],
-    /// The most bytes of its body that are held in memory; 0 where it has none.
+    /// The maximum number of body bytes that are held in memory, or 0 if the route takes no body.
     pub(crate) body_max: usize,
-    /// Whether the route moves an object's bytes: its body is an unlimited stream, and a `GET` also answers `HEAD`.
+    /// Whether the route transfers an object's bytes. Its body is then an unlimited stream, and a `GET` route
+    /// also accepts `HEAD`.
     pub(crate) is_transfer: bool,
-    /// What it may answer.
+    /// An example response for the OpenAPI document.
     pub(crate) sample: &'static str,
     pub(crate) run: fn(Asked) -> Answered,
 }
 
-/// Something that a question takes behind its `?`.
+/// A query parameter of a route.
 pub(crate) struct Parameter {
     pub(crate) name: &'static str,
     pub(crate) about: &'static str,
@@ -65,7 +66,7 @@ pub(crate) const fn optional(name: &'static str, about: &'static str) -> Paramet
 }
 
 impl Route {
-    /// A question that only shows something.
+    /// Creates a read-only `GET` route.
     pub(crate) const fn get(
         path: &'static str,
         about: &'static str,
@@ -86,7 +87,7 @@ impl Route {
         }
     }
 
-    /// One that changes something.
+    /// Creates a `POST` route that makes a change.
     pub(crate) const fn post(
         path: &'static str,
         right: Right,
@@ -108,22 +109,22 @@ impl Route {
         }
     }
 
-    /// The same with a body.
+    /// Sets the route's method and its body size limit.
     pub(crate) const fn with_body(self, verb: Verb, body_max: usize) -> Self {
         Self { verb, body_max, ..self }
     }
 
-    /// Marks the route as one that moves an object's bytes.
+    /// Marks the route as one that transfers an object's bytes.
     pub(crate) const fn transfer(self) -> Self {
         Self { is_transfer: true, ..self }
     }
 
-    /// Whether the route answers requests with this method.
+    /// Returns whether the route accepts requests with this method.
     pub(crate) fn accepts(&self, method: &str) -> bool {
         method == self.verb.as_str() || method == "HEAD" && self.verb == Verb::Get && self.is_transfer
     }
 
-    /// Whether it changes something.
+    /// Returns whether the route makes a change, as every method but `GET` does.
     pub(crate) fn is_change(&self) -> bool {
         self.verb != Verb::Get
     }

@@ -1,4 +1,5 @@
-//! All questions of the API in one list, and the way of a request to the one that is meant: through the guards, whatever it asks.
+//! The router, which passes every API request through the origin check, authentication and size limits to its
+//! handler.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,17 +24,17 @@ use crate::shared::Shared;
 use crate::upload::Upload;
 use crate::{api, assets};
 
-/// How long a body may take.
+/// The timeout for reading a request body.
 const BODY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// What the bodies under way may take together, in MiB: who may only read can send them too.
+/// The total memory for request bodies in flight, in MiB. Even read-only users can send bodies.
 pub(crate) const BODIES_MIB_MAX: usize = 256;
 
-/// What pages of other sites may read beside the body.
+/// The response headers that cross-origin pages may read.
 const EXPOSED: HeaderValue =
     HeaderValue::from_static("link, total-count, etag, accept-ranges, content-range, phalanx-stale");
 
-/// Every question of the API.
+/// Returns all routes of the API.
 pub(crate) fn all() -> impl Iterator<Item = &'static Route> {
     api::ROUTES.iter().flat_map(|subject| subject.iter())
 }
@@ -46,7 +47,7 @@ pub(crate) fn router(shared: Arc<Shared>) -> Router {
         .with_state(shared)
 }
 
-/// Answers a request for the API, with the word for browsers whether a page of another site may read it.
+/// Handles an API request: checks its host and origin, dispatches it, and adds the CORS headers.
 async fn answer(State(shared): State<Arc<Shared>>, request: Request) -> Response {
     let site = match shared.sites.check(request.headers()) {
         Ok(site) => site,
@@ -66,7 +67,7 @@ async fn answer(State(shared): State<Arc<Shared>>, request: Request) -> Response
     response
 }
 
-/// What a browser asks before it sends the request of another site's page.
+/// Returns the response to a CORS preflight request.
 fn allowed() -> Response {
     let mut response = empty(StatusCode::NO_CONTENT);
     let headers = response.headers_mut();
@@ -81,7 +82,8 @@ fn allowed() -> Response {
 async fn find(shared: Arc<Shared>, request: Request) -> Response {
     let (parts, body) = request.into_parts();
     let Some(pass) = Pass::check(&shared.login, &parts) else {
-        let words = "this needs a token that counts: `Authorization: Bearer TOKEN`; `phalanx ui` and `phalanx token create` make one";
+        let words = "a valid token is required: send `Authorization: Bearer TOKEN`; get a token from `phalanx \
+             ui` or `phalanx token create`";
         let mut response = refusal(StatusCode::UNAUTHORIZED, Code::Denied, words);
         response.headers_mut().insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
         return response;
@@ -92,11 +94,11 @@ async fn find(shared: Arc<Shared>, request: Request) -> Response {
     }
     let same_path: Vec<&Route> = all().filter(|route| route.path == path).collect();
     if same_path.is_empty() {
-        let words = format!("there is nothing at v1/{path}: v1/openapi.json lists all there is");
+        let words = format!("no route v1/{path}: see v1/openapi.json for all routes");
         return refusal(StatusCode::NOT_FOUND, Code::NotFound, &words);
     }
     let Some(route) = same_path.into_iter().find(|route| route.accepts(parts.method.as_str())) else {
-        let words = format!("v1/{path} is not for {}: see v1/openapi.json", parts.method);
+        let words = format!("v1/{path} does not support {}: see v1/openapi.json", parts.method);
         return refusal(StatusCode::METHOD_NOT_ALLOWED, Code::Usage, &words);
     };
     let query = parts.uri.query().unwrap_or_default().to_owned();
@@ -106,17 +108,17 @@ async fn find(shared: Arc<Shared>, request: Request) -> Response {
     }
 }
 
-/// The place for a body, as if it were as large as it may be.
+/// Reserves memory for a request body of up to `bytes_max` bytes. Fails if too little is left.
 fn room(shared: &Shared, most: usize) -> Result<Option<SemaphorePermit<'_>>, Trouble> {
     let mebibytes = u32::try_from(most.div_ceil(1 << 20)).unwrap_or(u32::MAX);
     if mebibytes == 0 {
         return Ok(None);
     }
-    let full = "too many requests with bodies are under way: repeat this one in a moment";
+    let full = "too many request bodies are in flight: retry in a moment";
     shared.bodies.try_acquire_many(mebibytes).map(Some).map_err(|_| Trouble::new(Code::Unreachable, full))
 }
 
-/// What a question answers that changes nothing.
+/// Calls a read-only route directly, without an HTTP request.
 pub(crate) async fn look(
     shared: Arc<Shared>,
     path: &str,
@@ -124,8 +126,7 @@ pub(crate) async fn look(
     pass: Pass,
 ) -> Result<Response, Trouble> {
     let route = all().find(|route| route.path == path && !route.is_change());
-    let route =
-        route.ok_or_else(|| Trouble::new(Code::NotFound, format!("there is nothing at v1/{path}")))?;
+    let route = route.ok_or_else(|| Trouble::new(Code::NotFound, format!("no route v1/{path}")))?;
     run(shared, route, query, pass, Request::new(Body::empty())).await
 }
 
@@ -140,8 +141,8 @@ async fn run(
     let known: Vec<&str> = route.parameters.iter().map(|parameter| parameter.name).collect();
     if let Some(unknown) = query.unknown(&known) {
         let words = match known.is_empty() {
-            true => format!("{unknown}: v1/{} takes nothing behind its ?", route.path),
-            false => format!("{unknown}: v1/{} takes {}", route.path, known.join(", ")),
+            true => format!("unknown parameter {unknown}: v1/{} takes no parameters", route.path),
+            false => format!("unknown parameter {unknown}: v1/{} takes {}", route.path, known.join(", ")),
         };
         return Err(Trouble::usage(words));
     }
@@ -150,19 +151,19 @@ async fn run(
         true => (Upload::memory_bytes(&body, route.body_max), Upload::new(body), Body::empty()),
         false => (route.body_max, Upload::default(), body),
     };
-    // Held until the answer is there, since the body is.
+    // Hold the reservation until the handler returns, because the body lives that long.
     let _room = room(&shared, memory_bytes)?;
     let body = match route.body_max {
         0 => Bytes::new(),
-        // It says so itself.
+        // The declared length already exceeds the limit.
         most if body.size_hint().lower() > most as u64 => {
-            return Err(Trouble::usage(format!("the body has more than {most} bytes")));
+            return Err(Trouble::usage(format!("the request body is larger than {most} bytes")));
         }
         most => {
             let read = timeout(BODY_TIMEOUT, to_bytes(body, most)).await;
-            let read = read.map_err(|_| Trouble::usage("the body takes too long"))?;
+            let read = read.map_err(|_| Trouble::usage("timed out reading the request body"))?;
             read.map_err(|_| {
-                Trouble::usage(format!("the body has more than {most} bytes, or has broken off"))
+                Trouble::usage(format!("the request body is larger than {most} bytes, or was cut off"))
             })?
         }
     };

@@ -1,5 +1,5 @@
-//! How the cluster was in the last hour, as far as pages have looked at it: one sample each ten seconds, made when a page asks. So nothing is
-//! done while no viewer is there, and what was not looked at is missing.
+//! The metric history of the last hour, for the dashboard's charts. A sample is taken at most every ten
+//! seconds, and only on request, so periods without viewers cost nothing and have no samples.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -19,28 +19,28 @@ use crate::shares::Shares;
 
 const EVERY: Duration = Duration::from_secs(10);
 
-/// An hour of them.
+/// The number of samples that cover one hour.
 const SAMPLES_MAX: usize = 360;
 
-/// Of how many single nodes samples are kept: those that were asked for last.
+/// The maximum number of nodes that have their own series. The most recently requested ones are kept.
 const NODES_MAX: usize = 64;
 
-/// How long a control node may take to say its metrics.
+/// The timeout for querying a control node's metrics.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(2);
 
-/// How it was at one moment.
+/// The metrics of the cluster at one point in time.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Sample {
     pub(crate) all: Point,
-    /// The share of each control node.
+    /// The number of ring partitions that each control node owns.
     pub(crate) partitions: BTreeMap<NodeId, u64>,
     nodes: BTreeMap<NodeId, Point>,
 }
 
-/// What is shown of a moment, of all nodes or of one.
+/// The chart values of one sample, for the whole cluster or for one node.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub(crate) struct Point {
-    /// Each second, since the sample before.
+    /// The calls per second since the previous sample.
     pub(crate) calls: Option<f64>,
     pub(crate) failures: Option<f64>,
     tasks: u64,
@@ -49,7 +49,7 @@ pub(crate) struct Point {
     memory_percent: Option<f64>,
 }
 
-/// What counters have shown.
+/// The values of a control node's call counters.
 #[derive(Debug, Clone, Copy, Default)]
 struct Counts {
     calls: f64,
@@ -58,19 +58,19 @@ struct Counts {
 
 #[derive(Default)]
 struct Kept {
-    /// The newest last; `None` where no page has looked.
+    /// The samples, oldest first. `None` marks an interval without viewers.
     samples: VecDeque<Option<Arc<Sample>>>,
     last: Option<(Instant, BTreeMap<NodeId, Counts>)>,
     shares: Shares,
-    /// The nodes of which samples are wanted, the last one at the end.
+    /// The nodes that have their own series, least recently requested first.
     wanted: VecDeque<NodeId>,
 }
 
-/// The samples of the last hour.
+/// The metric samples of the last hour.
 #[derive(Default)]
 pub(crate) struct Samples(Mutex<Kept>);
 
-/// The sum of all series of a family.
+/// Returns the sum of all series of the metric `name`.
 fn sum(families: &[MetricFamily], name: &str) -> f64 {
     let series = families.iter().filter(|family| family.name == name).flat_map(|family| &family.series);
     let number = |value: &MetricValue| if let MetricValue::Number(number) = value { *number } else { 0.0 };
@@ -104,14 +104,15 @@ impl Point {
     }
 }
 
-/// How many calls and failures there were each second since the sample before. A node that has started anew counts from nothing.
+/// Returns the calls and failures per second between two readings. A counter that has decreased belongs to a
+/// restarted node, and counts from zero.
 fn pace(before: Counts, now: Counts, seconds: f64) -> (f64, f64) {
     let each = |before: f64, now: f64| if now >= before { (now - before) / seconds } else { now / seconds };
     (each(before.calls, now.calls), each(before.failures, now.failures))
 }
 
 impl Samples {
-    /// The newest sample, which is made now where the last one is old.
+    /// Returns the latest sample, or takes a new one if that is older than `INTERVAL`.
     pub(crate) async fn look(&self, shared: &Shared, seen: &Seen) -> Result<Arc<Sample>, Trouble> {
         let mut kept = self.0.lock().await;
         let age = kept.last.as_ref().map(|(at, _)| at.elapsed());
@@ -123,7 +124,7 @@ impl Samples {
         let counts = ask(shared, seen).await?;
         let partitions = kept.shares.of(seen.control().map_or(&[], |control| &control.members));
         let sample = kept.sample(seen, &counts, partitions);
-        // What lies between was not looked at.
+        // Mark the intervals since the last sample as missing.
         let steps = age.map_or(1, |age| age.as_secs() / EVERY.as_secs()).max(1);
         let missed = usize::try_from(steps - 1).unwrap_or(SAMPLES_MAX).min(SAMPLES_MAX);
         kept.samples.extend(std::iter::repeat_n(None, missed));
@@ -134,7 +135,8 @@ impl Samples {
         Ok(sample)
     }
 
-    /// The series of all nodes, or of one: of that from now on, if it was not asked for before.
+    /// Returns the series of the whole cluster, or of one node, as JSON. A node's series starts when it is
+    /// first requested.
     pub(crate) async fn shown(&self, node: Option<&NodeId>) -> Value {
         let mut kept = self.0.lock().await;
         if let Some(node) = node {
@@ -192,7 +194,7 @@ impl Kept {
     }
 }
 
-/// What the control nodes have counted. One that does not answer is left out.
+/// Queries the call counters of the live control nodes. Omits those that do not respond.
 async fn ask(shared: &Shared, seen: &Seen) -> Result<BTreeMap<NodeId, Counts>, Trouble> {
     let members = seen.control().map_or(&[][..], |control| &control.members);
     let lives = |liveness| matches!(liveness, Liveness::Alive | Liveness::Suspect);

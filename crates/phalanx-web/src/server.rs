@@ -1,4 +1,4 @@
-//! Serves a router over TCP, with a bound for everything that a client may take its time with.
+//! An HTTP server with limits on connections, buffers and slow clients.
 
 use std::io;
 use std::net::SocketAddr;
@@ -16,22 +16,22 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Sleep, sleep};
 
-/// How many connections are served at one time. Browsers have six each.
+/// The maximum number of concurrent connections. A browser opens up to six.
 const CONNECTIONS_MAX: usize = 512;
 
-/// How long the head of a request may take, and how long a connection may rest between two.
+/// The timeout for reading a request's headers, which also limits the idle time between requests.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// How long the head of a request may be, and how much of an answer waits for its reader.
+/// The maximum size of a request's headers, and of a connection's write buffer.
 const BUFFER_BYTES_MAX: usize = 64 << 10;
 
-/// How long a client may read nothing of what is there for it.
+/// How long a write may be blocked by a client that does not read.
 const STUCK_MAX: Duration = Duration::from_secs(30);
 
-/// How long no connection is taken after the system had none to give.
+/// The delay before accepting again after an accept error.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// From where a request has come, in its extensions.
+/// The client's address, stored in a request's extensions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Peer(pub(crate) SocketAddr);
 
@@ -43,29 +43,30 @@ pub struct HttpServer {
 }
 
 impl HttpServer {
-    /// Listens at an address.
+    /// Binds a listening socket to `address`.
     ///
     /// # Errors
-    /// What the system says.
+    /// Returns the I/O error if the address cannot be bound.
     pub async fn bind(address: SocketAddr) -> io::Result<Self> {
         Ok(Self { listener: TcpListener::bind(address).await?, open: watch::Sender::new(0) })
     }
 
-    /// Where it listens.
+    /// Returns the address that the server listens on.
     ///
     /// # Errors
-    /// What the system says.
+    /// Returns the I/O error if the socket's address cannot be read.
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
         self.listener.local_addr()
     }
 
-    /// How many connections are open, from now on.
+    /// Returns a receiver that tracks the number of open connections.
     #[must_use]
     pub fn connections(&self) -> watch::Receiver<usize> {
         self.open.subscribe()
     }
 
-    /// Serves for as long as it is polled; dropping the future ends every connection. One that is too many waits until another ends.
+    /// Serves `router` until the future is dropped, which closes every connection. At the connection limit,
+    /// new clients wait until another connection closes.
     pub async fn serve(self, router: Router) {
         let mut connections = JoinSet::new();
         loop {
@@ -79,7 +80,7 @@ impl HttpServer {
                         connections.spawn(converse(stream, router.clone().layer(Extension(Peer(peer)))));
                     }
                     Err(error) => {
-                        tracing::warn!(%error, "cannot accept a connection over HTTP now");
+                        tracing::warn!(%error, "cannot accept an HTTP connection");
                         sleep(ACCEPT_PAUSE).await;
                     }
                 },
@@ -91,22 +92,23 @@ impl HttpServer {
 async fn converse(stream: TcpStream, router: Router) {
     let mut http = http1::Builder::new();
     http.timer(TokioTimer::new()).header_read_timeout(HEAD_TIMEOUT).max_buf_size(BUFFER_BYTES_MAX);
-    // Small messages of streams are not to wait for more.
+    // Disable Nagle's algorithm, so that small stream messages are sent at once.
     let _ = stream.set_nodelay(true);
     let io = TokioIo::new(Impatient { stream, stuck: None });
     if let Err(error) = http.serve_connection(io, TowerToHyperService::new(router)).await {
-        tracing::debug!(%error, "a connection over HTTP has ended");
+        tracing::debug!(%error, "HTTP connection ended");
     }
 }
 
-/// A connection that ends when its client reads nothing for too long.
+/// A TCP stream whose writes fail if the client does not read for `WRITE_TIMEOUT`.
 struct Impatient {
     stream: TcpStream,
     stuck: Option<Pin<Box<Sleep>>>,
 }
 
 impl Impatient {
-    /// What came of writing, or that the time for it is over.
+    /// Passes on the result of a write, or returns a timeout error once writes have been blocked for too
+    /// long.
     fn check<T>(&mut self, context: &mut Context<'_>, written: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
         if written.is_ready() {
             self.stuck = None;

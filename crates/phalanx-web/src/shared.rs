@@ -1,4 +1,4 @@
-//! What all requests share.
+//! The state that all requests share.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use crate::samples::Samples;
 use crate::site::Sites;
 use crate::way::Way;
 
-/// One for each router.
+/// The state that all requests to one router share.
 pub(crate) struct Shared {
     pub(crate) way: Way,
     pub(crate) login: Arc<Login>,
@@ -20,6 +20,6 @@ pub(crate) struct Shared {
     pub(crate) samples: Samples,
     pub(crate) departures: Departures,
     pub(crate) streams: Arc<Semaphore>,
-    /// What bodies may take, in MiB.
+    /// The memory budget for request bodies, with one permit per MiB.
     pub(crate) bodies: Semaphore,
 }

@@ -1,5 +1,5 @@
-//! Which part of all partitions each control node owns. It follows from the roster, as each control node computes it for itself: so one that
-//! answers late has its share too.
+//! Computes how many ring partitions each control node owns. The result follows from the roster, so it also
+//! covers a node that is slow to respond.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use phalanx_base::{AddressList, RosterEntry, RosterState, RosterView};
 use phalanx_operator::{Liveness, Member, MemberState};
 use phalanx_placement::Placement;
 
-/// The last answer, since the roster changes seldom.
+/// A cache of the partition placement, because the roster rarely changes.
 #[derive(Debug, Default)]
 pub(crate) struct Shares {
     roster: RosterView,
@@ -16,7 +16,8 @@ pub(crate) struct Shares {
 }
 
 impl Shares {
-    /// The partitions of each of these control nodes. One that is down has none: others stand in for it.
+    /// Returns the number of partitions of each live control node. A node that is down is omitted, because
+    /// its partitions have failed over.
     pub(crate) fn of(&mut self, members: &[Member]) -> BTreeMap<NodeId, u64> {
         let roster = RosterView::new(members.iter().filter_map(entry).collect());
         if self.roster != roster {
@@ -29,7 +30,8 @@ impl Shares {
     }
 }
 
-/// What counts for the placement.
+/// Converts a member to a roster entry with the fields that affect placement. Returns `None` if it is not in
+/// the roster.
 fn entry(member: &Member) -> Option<RosterEntry> {
     let state = match member.state? {
         MemberState::Joining => RosterState::Joining,

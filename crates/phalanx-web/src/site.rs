@@ -1,21 +1,21 @@
-//! Which web pages may ask: those of this server, and of sites that the program names. No other page can make a browser do it, not even
-//! one whose name server says that its name is this machine.
+//! Host and origin checks. Only pages of this server and of the configured origins may use the API, which
+//! also defends against DNS rebinding.
 
 use std::net::{IpAddr, SocketAddr};
 
 use axum::http::{HeaderMap, HeaderValue, header};
 use phalanx::WebOrigin;
 
-/// The sites whose pages may ask.
+/// The other origins whose pages may use the API.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Sites(Vec<WebOrigin>);
 
-/// Why a request is refused.
+/// The reason why a request fails the host and origin check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Foreign {
-    /// It is for a name that could be made to mean any machine.
+    /// The `Host` header has an unknown name, which could be a DNS rebinding attack.
     Host,
-    /// A page of another site has sent it.
+    /// The `Origin` header names an origin that is not allowed.
     Page,
 }
 
@@ -23,9 +23,10 @@ impl Foreign {
     pub(crate) fn words(self) -> &'static str {
         match self {
             Self::Host => {
-                "this server is not known by the name in the request: use its address, or name the site in http-origins"
+                "the request's host name is not allowed: use the server's IP address, or add the origin \
+                 to http-origins"
             }
-            Self::Page => "a page of another site has sent this: name that site in http-origins if it may",
+            Self::Page => "cross-origin request refused: to allow it, add the page's origin to http-origins",
         }
     }
 }
@@ -35,7 +36,8 @@ impl Sites {
         Self(sites)
     }
 
-    /// Whether a request may be answered; with the site that its page is of, where that is another one.
+    /// Checks a request's `Host` and `Origin` headers. Returns the origin if the request is an allowed
+    /// cross-origin one.
     pub(crate) fn check(&self, headers: &HeaderMap) -> Result<Option<HeaderValue>, Foreign> {
         let text = |name| headers.get(name).map(|value: &HeaderValue| value.to_str().unwrap_or_default());
         let host = text(header::HOST).unwrap_or_default();
@@ -56,12 +58,12 @@ impl Sites {
     }
 }
 
-/// Whether a site is at this host and port. The scheme is no matter: a proxy may have the certificate.
+/// Returns whether `origin` has this host and port. The scheme is ignored, because a proxy may terminate TLS.
 fn is_at(origin: &str, host: &str) -> bool {
     origin.split_once("://").is_some_and(|(_, of_page)| of_page.eq_ignore_ascii_case(host))
 }
 
-/// Whether no other site can make this host mean this machine: a name is what its owner's name server says.
+/// Returns whether `host` is an IP address or `localhost`, which DNS rebinding cannot redirect.
 fn is_certain(host: &str) -> bool {
     let is_address =
         host.parse::<SocketAddr>().is_ok() || host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();

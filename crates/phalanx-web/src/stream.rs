@@ -1,4 +1,4 @@
-//! Server-sent streams: one line of JSON each message, and a sign of life where there is nothing to say.
+//! Server-sent event streams, with one line of JSON per message and keep-alive comments while idle.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -16,13 +16,13 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::login::Pass;
 
-/// How often a stream says that it lives, and looks whether its reader may still read it.
+/// The interval at which a stream authenticates its client again, and sends a keep-alive if it is idle.
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 
-/// What a stream tells.
+/// One message of a server-sent event stream.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Message {
-    /// Of which kind; `None` for the usual one.
+    /// The event type, or `None` for the default type.
     pub(crate) event: Option<&'static str>,
     pub(crate) data: Value,
 }
@@ -36,21 +36,21 @@ impl Message {
         Self { event: Some(event), data }
     }
 
-    /// The last message of a stream that cannot go on.
-    #[cfg_attr(not(feature = "process"), expect(dead_code, reason = "only logs of programs break off so"))]
+    /// Creates the final message of a stream that has failed.
+    #[cfg_attr(not(feature = "process"), expect(dead_code, reason = "only program logs end with an error"))]
     pub(crate) fn trouble(trouble: &Trouble) -> Self {
         Self::of("error", json!({"error": trouble.message, "code": trouble.code.number()}))
     }
 
     fn text(&self) -> String {
-        // JSON on one line has no line end in it.
+        // Compact JSON contains no newline, so it fits in one `data` field.
         let event = self.event.map(|event| format!("event: {event}\n")).unwrap_or_default();
         format!("{event}data: {}\n\n", self.data)
     }
 }
 
-/// Sends messages as long as they come, and their reader may have them. The reader's pace is theirs: nothing is made ready that is not
-/// asked for.
+/// Returns a response that streams `messages` until they end or the client's authentication is no longer
+/// valid. Messages are produced only as fast as the client reads them.
 pub(crate) fn send(
     messages: BoxStream<'static, Message>,
     pass: Pass,
@@ -73,7 +73,7 @@ pub(crate) fn send(
     let headers = [
         (header::CONTENT_TYPE, "text/event-stream"),
         (header::CACHE_CONTROL, "no-store"),
-        // What a proxy such as nginx must not gather.
+        // Keeps a proxy such as nginx from buffering the stream.
         (header::HeaderName::from_static("x-accel-buffering"), "no"),
     ];
     (headers, Body::from_stream(pieces)).into_response()

@@ -1,4 +1,5 @@
-//! Tokens of operators, as control nodes make them. The seal of each is checked once; whether a token counts, each time.
+//! Authentication with the tokens that control nodes issue. A token's signature is verified once and cached,
+//! but its validity is checked on every request.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
@@ -12,28 +13,28 @@ use tokio::time::Instant;
 use crate::login::bearer;
 use crate::server::Peer;
 
-/// How many seals are remembered.
+/// The maximum number of verified tokens in the cache.
 const KNOWN_MAX: usize = 1_024;
 
-/// How many unknown seals are checked in a second: each takes tens of microseconds.
+/// The maximum number of signature verifications per second. Each takes tens of microseconds.
 const CHECKED_MAX: u32 = 50;
 const SECOND: Duration = Duration::from_secs(1);
 
-/// What lets operators in by their tokens.
+/// An authenticator for operators' bearer tokens.
 pub(crate) struct Tokens {
     passports: Passports,
     state: Mutex<State>,
 }
 
 struct State {
-    /// By the hash of the text, so that none is kept.
+    /// The verified tokens, keyed by hash so that no secret is kept in memory.
     known: BTreeMap<[u8; blake3::OUT_LEN], OperatorToken>,
     second: Instant,
     checked: u32,
 }
 
 impl State {
-    /// Whether one more unknown seal may be checked now.
+    /// Counts one signature verification, and returns whether it is within the rate limit.
     fn may_check(&mut self) -> bool {
         if self.second.elapsed() >= SECOND {
             (self.second, self.checked) = (Instant::now(), 0);
@@ -63,7 +64,7 @@ impl Tokens {
         Some(token)
     }
 
-    /// The operator whose token a request shows, if that counts.
+    /// Returns the user of the request's bearer token, if the token is valid.
     pub(crate) fn visitor(&self, head: &Parts) -> Option<Visitor> {
         let token = self.read(bearer(head)?)?;
         self.passports.check_token(&token).ok()?;

@@ -12,7 +12,7 @@ use tokio::time::{Instant, timeout};
 /// How long the server waits for each mebibyte, so that a slow client cannot hold its share of memory forever.
 const MEBIBYTE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The memory taken by a body that is too large to be collected, and is passed on as it arrives.
+/// The memory to reserve for a body that is too large to buffer, and is relayed as it arrives.
 const RELAY_BYTES: usize = 8 << 20;
 
 /// A body that has not been read yet. Clones share it.
@@ -24,7 +24,7 @@ impl Upload {
         Self(Arc::new(Mutex::new(body)))
     }
 
-    /// The memory to reserve for a body, if up to `buffer_bytes` of it are collected.
+    /// Returns the memory to reserve for a body, of which up to `buffer_bytes` are buffered.
     pub(crate) fn memory_bytes(body: &Body, buffer_bytes: usize) -> usize {
         match body.size_hint().exact().map(usize::try_from) {
             Some(Ok(length)) if length <= buffer_bytes => length,
@@ -33,7 +33,7 @@ impl Upload {
         }
     }
 
-    /// Takes the body: its announced length, and its chunks.
+    /// Takes the body, and returns its declared length and its chunks.
     pub(crate) fn take(&self) -> (Option<u64>, impl Stream<Item = io::Result<Bytes>> + Send + use<>) {
         let body = std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner));
         let length = body.size_hint().exact();

@@ -1,4 +1,4 @@
-//! The way to a node, for each request.
+//! How request handlers connect to a node.
 
 use std::sync::Arc;
 
@@ -7,20 +7,20 @@ use phalanx::{Right, Rights};
 use phalanx_operator::forms::Trouble;
 use phalanx_operator::{Client, Door, Visitor};
 
-/// Connects to a node, as the one user who runs this program.
+/// A function that connects to a node with the credentials of the user who runs this process.
 pub(crate) type Connect = dyn Fn() -> BoxFuture<'static, Result<Client, Trouble>> + Send + Sync;
 
-/// How requests reach a node.
+/// The way in which request handlers reach the node.
 #[derive(Clone)]
 pub(crate) enum Way {
-    /// It runs in this process, and knows who asks.
+    /// The node runs in this process, and authorizes each user individually.
     Door(Door),
-    /// It is elsewhere. All who ask are the user of this program.
+    /// The node is in another process. Every request acts as the user who runs this one.
     Connect(Arc<Connect>),
 }
 
 impl Way {
-    /// A connection for an operator.
+    /// Opens a connection to the node for a user.
     pub(crate) async fn client(&self, visitor: &Visitor) -> Result<Client, Trouble> {
         match self {
             Self::Door(door) => Ok(door.client(visitor.clone()).await?),
@@ -28,7 +28,7 @@ impl Way {
         }
     }
 
-    /// A connection for what is looked up once for all who ask: each of them may see it.
+    /// Opens a read-only connection for the cached data that all users share and may see.
     pub(crate) async fn lookout(&self) -> Result<Client, Trouble> {
         self.client(&Visitor::new("http", Rights::new(Right::Read))).await
     }

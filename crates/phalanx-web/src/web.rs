@@ -1,4 +1,4 @@
-//! What a program mounts, or serves.
+//! The builder for the HTTP API and the dashboard, which an application mounts or serves.
 
 use std::sync::Arc;
 
@@ -21,11 +21,11 @@ use crate::site::Sites;
 use crate::tokens::Tokens;
 use crate::way::Way;
 
-/// How many streams are read at one time: each tab that is looked at has one.
+/// The maximum number of concurrent streams. Each visible dashboard tab has one.
 const STREAMS_MAX: usize = 256;
 
-/// The HTTP API of a cluster, and its page.
-#[must_use = "it answers once its router is served"]
+/// The HTTP API and dashboard of a cluster.
+#[must_use = "does nothing until its router is served"]
 pub struct Web {
     way: Way,
     login: Arc<Login>,
@@ -33,8 +33,10 @@ pub struct Web {
 }
 
 impl Web {
-    /// Of a node that runs in this program. It lets in who has a token of the cluster, as `phalanx token create` makes them, unless
-    /// [`access`](Self::access) says otherwise; at a worker, which knows no tokens, no operator.
+    /// Creates the API for a node that runs in this process.
+    ///
+    /// By default, it admits holders of a token from `phalanx token create`. Use [`access`](Self::access) to
+    /// authenticate users differently. A worker cannot verify tokens, so by default it admits no one.
     pub fn new(node: impl Into<Door>) -> Self {
         let door = node.into();
         let login: Arc<Login> = match door.node() {
@@ -47,7 +49,8 @@ impl Web {
         Self { way: Way::Door(door), login, origins: Vec::new() }
     }
 
-    /// Of a node elsewhere, to which the user of this program can connect.
+    /// Creates the API for a node in another process. `connect` opens a connection to it as the user who runs
+    /// this process.
     #[doc(hidden)]
     pub fn through(
         connect: impl Fn() -> BoxFuture<'static, Result<Client, Trouble>> + Send + Sync + 'static,
@@ -55,25 +58,27 @@ impl Web {
         Self { way: Way::Connect(Arc::new(connect)), login: Arc::new(|_: &Parts| None), origins: Vec::new() }
     }
 
-    /// Lets in whom `login` knows: it looks at the head of each request, and says who has sent it and what they may do. For `None` the
-    /// request is refused. It is asked again every five seconds while a stream goes on.
+    /// Replaces the authentication. `authenticator` receives the head of each request, and returns the user
+    /// with their permissions, or `None` to reject the request. It is called again every five seconds while a
+    /// stream is open.
     pub fn access(mut self, login: impl Fn(&Parts) -> Option<Visitor> + Send + Sync + 'static) -> Self {
         self.login = Arc::new(login);
         self
     }
 
-    /// Lets pages of these other sites ask too, and answers requests for the names of these sites.
+    /// Allows cross-origin requests from these origins, and accepts their host names in the `Host` header.
     pub fn origins(mut self, origins: impl IntoIterator<Item = WebOrigin>) -> Self {
         self.origins = origins.into_iter().collect();
         self
     }
 
-    /// What answers: the page at `/`, and the API below `/v1`. All addresses in both are relative, so that it may be nested.
+    /// Returns the router, with the dashboard at `/` and the API under `/v1`. All URLs in both are relative,
+    /// so the router can be nested.
     pub fn router(self) -> Router {
         routes::router(self.shared())
     }
 
-    /// The same, with what makes records of it.
+    /// Like [`router`](Self::router), but also returns a [`Recorder`] that shares its state.
     #[doc(hidden)]
     pub fn recorded(self) -> (Router, Recorder) {
         let shared = self.shared();

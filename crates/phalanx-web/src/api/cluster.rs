@@ -1,4 +1,4 @@
-//! What changes which nodes there are, and tells all of them something.
+//! Routes that change the cluster's membership, or broadcast a message.
 
 use axum::response::Response;
 use phalanx::{Address, NodeId, Right};
@@ -14,15 +14,18 @@ pub(super) const ROUTES: &[Route] = &[
     Route::post(
         "cluster/join",
         Right::Admin,
-        "Link the node that answers to others; their clusters become one",
-        &[needed("address", "A control node to link to, or a worker to take in. May come several times")],
+        "Connect the serving node to other nodes, merging their clusters",
+        &[needed(
+            "address",
+            "The address of a control node to connect to, or of a worker to add. Can be repeated",
+        )],
         r#"[{"address": "control-2:7000", "node": "control-2", "error": null}]"#,
         |asked| Box::pin(join(asked)),
     ),
     Route::post(
         "cluster/leave",
         Right::Admin,
-        "Make the node that answers leave its cluster in order, and end",
+        "Make the serving node leave its cluster gracefully and exit",
         &[],
         r#"{"node": "control-1", "left": true}"#,
         |asked| Box::pin(leave(asked)),
@@ -30,15 +33,15 @@ pub(super) const ROUTES: &[Route] = &[
     Route::post(
         "cluster/remove",
         Right::Admin,
-        "Remove a control node that will not come back",
-        &[needed("name", "The control node")],
+        "Remove a control node that will not return",
+        &[needed("name", "The name of the control node")],
         r#"{"node": "control-3", "removed": true}"#,
         |asked| Box::pin(remove(asked)),
     ),
     Route::post(
         "cluster/publish",
         Right::Admin,
-        "Tell all nodes of the cluster something: the body is the message",
+        "Broadcast the request body as a message to all nodes of the cluster",
         &[needed("name", "The name of the message")],
         r#"{"name": "hello", "payload_bytes": 5}"#,
         |asked| Box::pin(publish(asked)),
@@ -56,7 +59,7 @@ async fn leave(asked: Asked) -> Result<Response, Trouble> {
     let mut client = asked.client().await?;
     let node = client.status().await?.node.node;
     client.leave().await?;
-    // It may be the node that serves this: its answer must not wait for its end.
+    // Do not wait for the node to exit, because it may be serving this request.
     Ok(form(&json!({"node": node.as_str(), "left": true})))
 }
 

@@ -1,4 +1,4 @@
-//! Data with copies: sets, and the objects in them.
+//! Routes for replicated object storage: sets and their objects.
 
 use std::fmt;
 use std::str::FromStr;
@@ -23,13 +23,13 @@ const WRITE_CONDITIONS: [HeaderName; 4] =
 pub(super) const ROUTES: &[Route] = &[
     Route::get(
         "data",
-        "The sets of data; with a place the objects there, in the order of their names",
+        "List the data sets, or with `place` the objects in a set or directory, sorted by name",
         &[
-            optional("place", "A set, or a folder in it, such as photos/2026"),
-            optional("after", "Only objects behind this name"),
+            optional("place", "A set, or a directory in it, such as photos/2026"),
+            optional("after", "The pagination cursor: only objects that sort after this name"),
             optional(
                 "delimiter",
-                "With /, each subdirectory is one row with the key prefix, in place of its objects",
+                "Set to / to list each subdirectory as one row with the key `prefix`, instead of its objects",
             ),
             LIMIT,
         ],
@@ -38,7 +38,7 @@ pub(super) const ROUTES: &[Route] = &[
     ),
     Route::get(
         "data/object",
-        "The bytes of an object; supports HEAD, Range, If-Range, If-Match and If-None-Match",
+        "Download an object. Supports HEAD, Range, If-Range, If-Match and If-None-Match",
         &[needed("name", "The object, as SET/NAME")],
         r#""any bytes""#,
         |asked| Box::pin(read(asked)),
@@ -47,7 +47,7 @@ pub(super) const ROUTES: &[Route] = &[
     Route::post(
         "data",
         Right::Run,
-        "Write an object: the body, of any size",
+        "Upload the request body, of any size, as an object",
         &[needed("name", "The object, as SET/NAME")],
         r#"{"name": "2026/cat.jpg", "bytes": 17, "workers": ["worker-1", "worker-2"]}"#,
         |asked| Box::pin(write(asked)),
@@ -65,7 +65,7 @@ pub(super) const ROUTES: &[Route] = &[
     .with_body(Verb::Delete, 0),
 ];
 
-/// A set, and what stands behind its first slash.
+/// A set and a path within it, parsed from `SET` or `SET/PATH`.
 struct Place {
     set: SetName,
     path: String,
@@ -137,11 +137,11 @@ async fn list(asked: Asked) -> Result<Response, Trouble> {
     Ok(page(&asked.query, &objects, &rows))
 }
 
-/// The set of an object, and its name.
+/// Returns the set and the object name that the `name` parameter refers to.
 async fn object(asked: &Asked) -> Result<(DataSet, String), Trouble> {
     let place = asked.query.must::<Place>("name")?;
     if place.path.is_empty() || place.path.ends_with('/') {
-        return Err(Trouble::usage(format!("{place} is no object: give SET/NAME")));
+        return Err(Trouble::usage(format!("{place} is not an object name: use SET/NAME")));
     }
     let (_, calls) = asked.both().await?;
     Ok((calls.data(place.set), place.path))
@@ -152,7 +152,7 @@ async fn read(asked: Asked) -> Result<Response, Trouble> {
     download::respond(&asked.method, &asked.headers, set.open(&name).await?).await
 }
 
-/// The response to a write that has a condition.
+/// Returns an error response if the write has a conditional or range header.
 fn refuse_conditional(asked: &Asked) -> Option<Response> {
     let name = WRITE_CONDITIONS.into_iter().find(|name| asked.headers.contains_key(name))?;
     let message =

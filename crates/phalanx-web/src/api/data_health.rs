@@ -10,8 +10,8 @@ use crate::route::{Route, needed};
 
 pub(super) const ROUTES: &[Route] = &[Route::get(
     "data/health",
-    "The state of a set, its unavailable shards, and what each worker holds of it",
-    &[needed("set", "The set")],
+    "Get a set's health: its state, its unavailable shards, and the replicas on each worker",
+    &[needed("set", "The name of the set")],
     r#"{"set": "photos", "state": "degraded", "parts": 64, "parts_whole": 60, "unavailable": [], "workers": [{"node": "worker-1", "filling": 4}]}"#,
     |asked| Box::pin(health(asked)),
 )];

@@ -1,4 +1,4 @@
-//! How the node finds control nodes.
+//! The route that reports a node's discovery results.
 
 use axum::response::Response;
 use phalanx_operator::forms::{Trouble, status};
@@ -10,7 +10,8 @@ use crate::route::Route;
 
 pub(super) const ROUTES: &[Route] = &[Route::get(
     "discovery",
-    "What each way of discovery has found last, and which control nodes answer there",
+    "Get the latest result of each discovery strategy, and the control nodes that responded at the \
+     discovered addresses",
     &[],
     r#"{"discovery": [{"name": "dns", "found": 3, "error": null}], "sockets": []}"#,
     |asked| Box::pin(discovery(asked)),

@@ -11,10 +11,10 @@ use phalanx_operator::forms::{Code, Trouble};
 
 use crate::answer::{empty, refusal};
 
-/// Set when too few in-sync replicas answered to rule out a newer write.
+/// The response header that is set when too few in-sync replicas responded to rule out a newer write.
 const STALE: HeaderName = HeaderName::from_static("phalanx-stale");
 
-/// What a request's headers select of an object.
+/// The response that a request's conditional and range headers call for.
 #[derive(Debug, PartialEq, Eq)]
 enum Selection {
     Whole,
@@ -54,7 +54,7 @@ pub(super) async fn respond(
         Selection::PreconditionFailed => refusal(
             StatusCode::PRECONDITION_FAILED,
             Code::Failed,
-            "the object does not have the ETag in If-Match",
+            "the object's ETag does not match If-Match",
         ),
     };
     set(&mut response, header::ETAG, &etag);
@@ -80,7 +80,7 @@ async fn content(method: &Method, reading: Reading, range: Range<u64>) -> Result
         *response.body_mut() = Body::from_stream(stream::iter(first.map(Ok)).chain(rest));
     }
     response.headers_mut().insert(header::CONTENT_LENGTH, length.into());
-    // No browser may show what others have uploaded as a page of this site.
+    // Browsers must never render uploaded content as a page of this origin.
     set(&mut response, header::CONTENT_TYPE, "application/octet-stream");
     set(&mut response, header::CONTENT_DISPOSITION, "attachment");
     Ok(response)
@@ -111,7 +111,8 @@ fn select(method: &Method, request: &HeaderMap, etag: &str, length: u64) -> Sele
     }
 }
 
-/// The offsets that a `Range` header selects. Returns `None` for a header to ignore: malformed, or with several ranges.
+/// Returns the offsets that a `Range` header selects, or `None` if the header must be ignored because it is
+/// malformed or has several ranges.
 fn byte_range(header: &str, length: u64) -> Option<Range<u64>> {
     let (first, last) = header.strip_prefix("bytes=")?.trim().split_once('-')?;
     let number = |digits: &str| {

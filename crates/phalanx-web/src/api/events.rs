@@ -1,4 +1,4 @@
-//! Events of all control nodes: what is remembered, and then what happens.
+//! The event stream route, which merges the past and live events of all control nodes.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -18,31 +18,33 @@ use crate::asked::Asked;
 use crate::route::{Route, optional};
 use crate::stream::Message;
 
-/// How many events each node tells at most of what it remembers.
+/// The maximum number of past events to fetch from each node.
 const NEWEST: u32 = 1_000;
 
-/// For how long events are gathered before they are told in their order.
+/// How long events are batched before they are sorted and sent.
 const GATHERED_FOR: Duration = Duration::from_millis(100);
 
-/// For how long a question waits for something to happen.
+/// How long a poll waits for a new event.
 const WAIT: Duration = Duration::from_secs(20);
 
-/// How often the list of control nodes is read again.
+/// The interval for refreshing the list of control nodes.
 const MEMBERS_PAUSE: Duration = Duration::from_secs(5);
 
-/// The pause before a node is asked again that has not answered, or does not know the question.
+/// The backoff before polling a node that did not respond. `UPGRADE_BACKOFF` applies to one that is too old
+/// for the request.
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
 const UPGRADE_PAUSE: Duration = Duration::from_secs(60);
 
 pub(super) const ROUTES: &[Route] = &[Route::get(
     "events",
-    "What has happened, and what happens from now on: each thing once, in the order of its time",
+    "Stream past and new cluster events in time order, without duplicates",
     &[
         optional(
             "since",
-            "A span such as 10m, a time, or the number of an event of the node that answers; by default only what is new",
+            "A duration such as 10m, a time, or an event number of the serving node. By default, only \
+             new events are sent",
         ),
-        optional("follow", "false: end after what is known"),
+        optional("follow", "Set to false to end the stream after the past events"),
     ],
     "data: {\"number\": 7, \"time\": \"2026-05-01T12:00:00.000Z\", \"event\": \"up\", \"node\": \"control-2\", \"told_by\": \"control-1\"}",
     |asked| Box::pin(events(asked)),
@@ -50,11 +52,11 @@ pub(super) const ROUTES: &[Route] = &[Route::get(
 
 type Answer = (NodeId, Result<EventPage, Failure>);
 
-/// How far each control node was heard.
+/// The state of one event stream, which polls every control node from its own cursor.
 struct Following {
     client: Client,
     calls: Calls,
-    /// Only this node's events, after the one of this number.
+    /// If set, only this node's events are streamed, starting after this event number.
     alone: Option<(NodeId, u64)>,
     within: Duration,
     goes_on: bool,
@@ -64,7 +66,7 @@ struct Following {
     asked: BTreeSet<NodeId>,
     asking: FuturesUnordered<BoxFuture<'static, Answer>>,
     gathered: Vec<(Boot, Vec<ToldEvent>)>,
-    /// When the gathered ones are told: not before each node has told what it remembers.
+    /// When the current batch is due to be sent, or `None` if it is empty.
     tell_at: Option<Instant>,
     repeats: Repeats,
     looks: tokio::time::Interval,
@@ -102,7 +104,7 @@ impl Following {
         Ok(following)
     }
 
-    /// Reads which control nodes there are, and asks those that were not asked yet.
+    /// Refreshes the list of control nodes, and starts polling those that have no poll in flight.
     async fn look(&mut self) -> Result<(), Trouble> {
         let status = self.client.status().await?;
         let lives = |liveness| matches!(liveness, Liveness::Alive | Liveness::Suspect);
@@ -156,13 +158,13 @@ impl Following {
             Err(failure) if failure.kind == FailureKind::NotUnderstood => (self.goes_on, UPGRADE_PAUSE),
             Err(_) => (self.goes_on, RETRY_PAUSE),
         };
-        // One that is no member any more is asked when it is one again.
+        // A node that is no longer a live member is polled again when it returns.
         if goes_on && self.members.contains(&node) {
             self.ask(node, pause);
         }
     }
 
-    /// What happens next; `None` when that was all.
+    /// Waits for the next batch of messages. Returns `None` at the end of the stream.
     async fn next(&mut self) -> Option<VecDeque<Message>> {
         loop {
             let tell_at = self.tell_at;
@@ -178,7 +180,7 @@ impl Following {
         }
     }
 
-    /// What was gathered, in its order, and each thing once.
+    /// Returns the batched events as messages, in time order and without duplicates.
     fn told(&mut self) -> VecDeque<Message> {
         self.tell_at = None;
         let (mut merge, mut tellers) = (Merge::default(), Vec::<Boot>::new());

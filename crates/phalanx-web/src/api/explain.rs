@@ -1,4 +1,4 @@
-//! Where a task would run, and why not elsewhere.
+//! The route that explains a scheduling decision.
 
 use axum::response::Response;
 use phalanx::Metric;
@@ -15,19 +15,19 @@ use crate::route::{Route, optional};
 
 pub(super) const ROUTES: &[Route] = &[Route::get(
     "explain",
-    "Where a task would run, and why not on the other workers",
+    "Explain which worker would run a task, and why the others would not",
     &[
-        optional("class", "The job class that the worker must run: process/1 by default"),
-        optional("where", "Labels that the worker must have, such as gpu && zone=a"),
-        optional("near", "An object of data that the worker must have, as SET/NAME"),
+        optional("class", "The job class that the worker must run. Defaults to process/1"),
+        optional("where", "A selector that the worker's labels must match, such as gpu && zone=a"),
+        optional("near", "A data object of which the worker must hold a replica, as SET/NAME"),
         optional(
             "prefer",
-            "Labels that make a worker better, and by how much: zone=a:50. May come several times",
+            "A selector for preferred workers and its weight, such as zone=a:50. Can be repeated",
         ),
-        optional("rank", "Which worker comes first: least-loaded, pack, weighted or random"),
-        optional("by", "The usage that ranks them: mix, memory, cpu, load or disk"),
-        optional("tasks_max", "Most tasks that the worker may run, the new one included"),
-        optional("used_max", "Highest usage that the worker may have, in percent"),
+        optional("rank", "How to rank the eligible workers: least-loaded, pack, weighted or random"),
+        optional("by", "The resource usage to rank workers by: mix, memory, cpu, load or disk"),
+        optional("tasks_max", "The maximum number of tasks on the worker, including the new one"),
+        optional("used_max", "The worker's maximum resource usage, in percent"),
     ],
     r#"{"chosen": "worker-1", "never": null, "workers": [{"node": "worker-1", "place": 1, "score": 0.9}], "waiting": []}"#,
     |asked| Box::pin(explain(asked)),
@@ -46,12 +46,12 @@ fn choice(query: &Query) -> Result<Choice, Trouble> {
     })
 }
 
-/// The workers, with the word of which have an object of data.
+/// Returns the workers to choose from, with those marked that hold a replica of `object`.
 async fn workers(calls: &Calls, nodes: Nodes, object: Option<String>) -> Result<Workers, Trouble> {
     let workers = Workers::new(nodes);
     let Some(object) = object else { return Ok(workers) };
     let (set, name) = object_of(&object).map_err(Trouble::usage)?;
-    // Where it is not known each worker lacks it.
+    // If the object cannot be located, no worker counts as holding it.
     match calls.data(set).whereabouts(name.as_str()).await {
         Ok(at) => Ok(workers.near(&object, &at.workers)),
         Err(_) => Ok(workers),

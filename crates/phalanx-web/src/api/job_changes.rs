@@ -1,4 +1,4 @@
-//! What changes a job.
+//! Routes that create, change and remove jobs.
 
 use axum::response::Response;
 use phalanx::{Count, JobName, JobSpec, Right};
@@ -9,9 +9,9 @@ use crate::answer::form;
 use crate::asked::Asked;
 use crate::route::{Parameter, Route, Verb, needed};
 
-const NAME: Parameter = needed("name", "The job");
+const NAME: Parameter = needed("name", "The name of the job");
 
-/// The largest file: a job of more is refused in any case.
+/// The maximum size of a job file. A larger job would be rejected anyway.
 const FILE_BYTES_MAX: usize = 64 << 10;
 
 const APPLIED: &str = r#"{"name": "shop/web", "version": 2, "task_version": 1}"#;
@@ -20,19 +20,14 @@ pub(super) const ROUTES: &[Route] = &[
     Route::post(
         "job/scale",
         Right::Run,
-        "Change the number of tasks of a job",
-        &[NAME, needed("to", "The new number")],
+        "Change the number of instances of a job",
+        &[NAME, needed("to", "The new number of instances")],
         APPLIED,
         |asked| Box::pin(scale(asked)),
     ),
-    Route::post(
-        "job/stop",
-        Right::Run,
-        "Stop the tasks of a job, and keep the job",
-        &[NAME],
-        APPLIED,
-        |asked| Box::pin(stop(asked)),
-    ),
+    Route::post("job/stop", Right::Run, "Stop a job's tasks, but keep the job", &[NAME], APPLIED, |asked| {
+        Box::pin(stop(asked))
+    }),
     Route::post(
         "job/start",
         Right::Run,
@@ -52,7 +47,7 @@ pub(super) const ROUTES: &[Route] = &[
     Route::post(
         "job",
         Right::Run,
-        "Create a job, or update the job of that name: the body is the file of `phalanx job apply`",
+        "Create or update a job. The request body is a job file, as for `phalanx job apply`",
         &[],
         APPLIED,
         |asked| Box::pin(apply(asked)),
@@ -61,7 +56,7 @@ pub(super) const ROUTES: &[Route] = &[
     Route::post(
         "job",
         Right::Run,
-        "Stop the tasks of a job, and remove the job",
+        "Stop a job's tasks and remove the job",
         &[NAME],
         r#"{"name": "shop/web", "gone": false}"#,
         |asked| Box::pin(remove(asked)),
@@ -70,7 +65,8 @@ pub(super) const ROUTES: &[Route] = &[
 ];
 
 async fn apply(asked: Asked) -> Result<Response, Trouble> {
-    let text = std::str::from_utf8(&asked.body).map_err(|_| Trouble::usage("the file of a job is text"))?;
+    let text =
+        std::str::from_utf8(&asked.body).map_err(|_| Trouble::usage("the job file is not valid UTF-8"))?;
     let table = text.parse().map_err(|error: toml::de::Error| Trouble::usage(error.message()))?;
     let spec = job_of(table).map_err(|mistakes| Trouble::usage(mistakes.join("\n")))?;
     Ok(applied(&asked.client().await?.apply_job(spec).await?))
@@ -80,7 +76,8 @@ fn applied(spec: &JobSpec) -> Response {
     form(&json!({"name": spec.name.as_str(), "version": spec.version, "task_version": spec.task_version}))
 }
 
-/// Changes what is there. What another operator changes at the same moment may be overwritten.
+/// Reads a job's spec, modifies it and applies it. This may overwrite a concurrent change by another
+/// operator.
 async fn change(
     asked: &Asked,
     change: impl FnOnce(&mut JobSpec) -> Result<(), Trouble>,
@@ -97,7 +94,7 @@ async fn scale(asked: Asked) -> Result<Response, Trouble> {
         if spec.count == Count::PerNode {
             let name = &spec.name;
             return Err(Trouble::failed(format!(
-                "{name} has one task on each node that matches: apply it with a count to scale it"
+                "cannot scale {name}, because it is a per-node job: apply it with a numeric count instead"
             )));
         }
         spec.count = Count::Exactly(to);

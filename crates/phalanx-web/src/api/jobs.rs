@@ -1,4 +1,4 @@
-//! Jobs: the list of all, and one of them.
+//! Routes that list jobs and describe one job.
 
 use axum::response::Response;
 use phalanx::JobName;
@@ -13,23 +13,23 @@ use crate::route::{Parameter, Route, needed, optional};
 
 pub(super) const FILTER: [Parameter; 4] = [
     optional("status", "Only jobs in this state, such as placed"),
-    optional("class", "Only jobs whose tasks are of this class, such as process/1"),
-    optional("after", "Only those behind this name"),
+    optional("class", "Only jobs of this job class, such as process/1"),
+    optional("after", "The pagination cursor: only jobs that sort after this name"),
     LIMIT,
 ];
 
 pub(super) const ROUTES: &[Route] = &[
     Route::get(
         "jobs",
-        "The jobs of the cluster, in the order of their names",
+        "List the jobs of the cluster, sorted by name",
         &FILTER,
         r#"[{"name": "shop/web", "status": "placed", "running": 3, "desired": 3, "class": "process/1", "version": 1, "waits": null}]"#,
         |asked| Box::pin(list(asked)),
     ),
     Route::get(
         "job",
-        "All that is known of a job",
-        &[needed("name", "The job")],
+        "Get a job's spec, status and instances",
+        &[needed("name", "The name of the job")],
         r#"{"name": "shop/web", "status": "placed", "instances": []}"#,
         |asked| Box::pin(describe(asked)),
     ),
@@ -44,7 +44,7 @@ pub(super) fn body(rows: &Rows) -> Value {
     rows.rows.iter().map(|(_, row)| row.clone()).collect()
 }
 
-/// The page of the list that a query means.
+/// Returns the page of the job list that the request's query selects.
 pub(super) async fn rows(asked: &Asked) -> Result<Rows, Trouble> {
     let query = &asked.query;
     let (status, class) = (query.one::<String>("status")?, query.one::<String>("class")?);

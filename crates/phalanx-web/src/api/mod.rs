@@ -1,4 +1,4 @@
-//! What the API answers, a file for each noun. Each has its part of the list of routes.
+//! The API's handlers, with one module per resource. Each module defines its own routes.
 
 mod cluster;
 mod data;
@@ -25,7 +25,7 @@ use serde_json::{Map, Value, json};
 use crate::route::Route;
 use crate::routes::all;
 
-/// Every question.
+/// All routes of the API, grouped by module.
 pub(crate) const ROUTES: &[&[Route]] = &[
     status::ROUTES,
     overview::ROUTES,
@@ -47,7 +47,7 @@ pub(crate) const ROUTES: &[&[Route]] = &[
     cluster::ROUTES,
 ];
 
-/// The API as OpenAPI 3.1 describes it, made of the same list.
+/// Returns the OpenAPI 3.1 document, which is generated from the route table.
 pub(crate) fn description() -> Value {
     let mut paths = Map::new();
     for route in all() {
@@ -59,7 +59,8 @@ pub(crate) fn description() -> Value {
         "info": {
             "title": "Phalanx",
             "version": env!("CARGO_PKG_VERSION"),
-            "description": "Each answer is what the command of the same name prints with `-o json`. Keys are added over time, and never change.",
+            "description": "Each response is the JSON that the CLI command of the same name prints with `-o json`. \
+                 Keys may be added, but existing ones never change.",
         },
         "servers": [{"url": "."}],
         "security": [{"token": []}],
@@ -82,12 +83,13 @@ fn operation(route: &Route) -> Value {
     let sample = serde_json::from_str(route.sample).unwrap_or_else(|_| Value::from(route.sample));
     let mut operation = json!({
         "summary": route.about,
-        "description": format!("Needs the right `{}`.", route.right),
+        "description": format!("Requires at least the `{}` role.", route.right),
         "parameters": route.parameters.iter().map(parameter).collect::<Vec<_>>(),
         "responses": {
-            "200": {"description": "It was done.", "content": {kind: {"example": sample}}},
+            "200": {"description": "The request succeeded.", "content": {kind: {"example": sample}}},
             "default": {
-                "description": "Why it was not done: words for people, and the exit code of the command.",
+                "description": "The request failed. `error` is a human-readable message, and `code` is the exit \
+                     code of the equivalent CLI command.",
                 "content": {"application/json": {"example": {"error": "the cluster has no node worker-9", "code": 3}}},
             },
         },
@@ -115,7 +117,7 @@ mod tests {
                 "{name}: {}",
                 route.sample
             );
-            assert!(names.insert(name.clone()), "{name} is there twice");
+            assert!(names.insert(name.clone()), "{name} is defined twice");
         }
         let described = description();
         let places = described["paths"].as_object().map(|paths| paths.values().filter_map(Value::as_object));

@@ -1,4 +1,4 @@
-//! What changes a node: whether it takes tasks, its labels, and its end.
+//! Routes that change a node: its status, its labels, and draining or stopping it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use crate::departures::Order;
 use crate::query::Query;
 use crate::route::{Parameter, Route, needed, optional};
 
-const NAME: Parameter = needed("name", "The node");
+const NAME: Parameter = needed("name", "The name of the node");
 
 const PROGRESS: &str = r#"{"status": "standby", "tasks": 1, "told": 0, "blocking": [{"task": "worker-1/control-1@1a2b#7", "class": "process/1", "ends_in_ms": null}]}"#;
 
@@ -31,7 +31,7 @@ pub(super) const ROUTES: &[Route] = &[
     Route::post(
         "node/standby",
         Right::Admin,
-        "Make a worker refuse new tasks; running tasks go on",
+        "Make a worker refuse new tasks. Running tasks continue",
         &[NAME],
         r#"{"node": "worker-1", "status": "standby"}"#,
         |asked| Box::pin(turn(asked, false)),
@@ -39,13 +39,17 @@ pub(super) const ROUTES: &[Route] = &[
     Route::post(
         "node/drain",
         Right::Admin,
-        "Drain a worker: tasks of jobs and data move to other workers, all other tasks run to their end. It goes on when it is answered",
+        "Start draining a worker: job tasks and replicas move to other workers, and other tasks run to \
+         completion. The drain continues after the response",
         &[
             NAME,
-            optional("deadline", "The time that its tasks may run on: 10m by default"),
-            optional("force", "true: stop the tasks that still run at the deadline"),
-            optional("grace", "With force, the time that they have to stop: 30s by default"),
-            optional("persist", "true: keep the worker drained across its restarts, until node/ready"),
+            optional("deadline", "How long the worker's tasks may keep running. Defaults to 10m"),
+            optional("force", "Set to true to stop the tasks that are still running at the deadline"),
+            optional("grace", "With force, the grace period for stopping the tasks. Defaults to 30s"),
+            optional(
+                "persist",
+                "Set to true to keep the worker drained across restarts, until node/ready is called",
+            ),
         ],
         PROGRESS,
         |asked| Box::pin(drain(asked)),
@@ -53,14 +57,14 @@ pub(super) const ROUTES: &[Route] = &[
     Route::post(
         "node/stop",
         Right::Admin,
-        "Stop a worker and its tasks. It goes on when it is answered",
-        &[NAME, optional("deadline", "The time that its tasks have to stop: 30s by default")],
+        "Start stopping a worker and its tasks. The operation continues after the response",
+        &[NAME, optional("deadline", "The grace period for stopping the worker's tasks. Defaults to 30s")],
         PROGRESS,
         |asked| Box::pin(stop(asked)),
     ),
     Route::get(
         "node/progress",
-        "How far a worker is that is drained or stopped, and why tasks stay",
+        "Get the progress of a draining or stopping worker, and why its remaining tasks have not moved",
         &[NAME],
         r#"{"status": "standby", "tasks": 0, "told": 0, "blocking": [], "error": null}"#,
         |asked| Box::pin(progress(asked)),
@@ -68,15 +72,16 @@ pub(super) const ROUTES: &[Route] = &[
     Route::post(
         "node/label",
         Right::Admin,
-        "Change the labels of a node, for good or until it restarts",
+        "Change a node's labels, permanently or until it restarts",
         &[
             NAME,
             optional(
                 "change",
-                "NAME, KEY=VALUE or NAME;KEY=VALUE; to remove one, NAME- or NAME;KEY-. May come several times",
+                "NAME, KEY=VALUE or NAME;KEY=VALUE to set a label, and NAME- or NAME;KEY- to remove \
+                 one. Can be repeated",
             ),
-            optional("until_restart", "true: only until the node restarts"),
-            optional("reset", "true: remove all labels that were set for good"),
+            optional("until_restart", "Set to true to keep the change only until the node restarts"),
+            optional("reset", "Set to true to remove all permanent label changes"),
         ],
         r#"{"node": "worker-1", "labels": "core;group=a"}"#,
         |asked| Box::pin(label(asked)),
@@ -84,7 +89,7 @@ pub(super) const ROUTES: &[Route] = &[
     Route::post(
         "node/forget",
         Right::Admin,
-        "Forget a worker that will not come back",
+        "Forget a disconnected worker that will not return",
         &[NAME],
         r#"{"node": "worker-1", "forgotten": true}"#,
         |asked| Box::pin(forget(asked)),
@@ -153,19 +158,19 @@ async fn label(asked: Asked) -> Result<Response, Trouble> {
         return Ok(form(&json!({"node": name.as_str(), "reset": true})));
     }
     if changes.is_empty() {
-        return Err(Trouble::usage("change is missing: add ?change=gpu, or ?reset=true"));
+        return Err(Trouble::usage("the parameter change is missing: add ?change=gpu, or ?reset=true"));
     }
     let worker = calls.worker(&name);
     let before = worker.labels().await?;
     let labels =
         changes.iter().try_fold(before, |labels, change| change.apply(labels)).map_err(Trouble::usage)?;
     if !query.one("until_restart")?.unwrap_or(false) {
-        // A drain is no permanent label.
+        // The draining label must not become permanent.
         let mut permanent = labels.clone();
         permanent.remove(Labels::DRAINING);
         client.set_labels(name.clone(), Some(permanent)).await?;
     }
-    // The control node that hosts it does so too a moment later: now, so that the next question sees it.
+    // The worker's owner also applies the labels shortly. Setting them now makes the next request see them.
     worker.set_labels(labels.clone()).await?;
     Ok(form(&json!({"node": name.as_str(), "labels": labels.to_string()})))
 }

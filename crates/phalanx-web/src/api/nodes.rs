@@ -1,4 +1,4 @@
-//! Nodes: the list of all, and one of them.
+//! Routes that list nodes and describe one node.
 
 use std::ops::Bound;
 use std::time::Duration;
@@ -16,28 +16,28 @@ use crate::query::Query;
 use crate::route::{Parameter, Route, needed, optional};
 
 pub(super) const FILTER: [Parameter; 5] = [
-    optional("where", "Only nodes whose labels meet this selector, such as gpu && zone=a"),
+    optional("where", "Only nodes whose labels match this selector, such as gpu && zone=a"),
     optional("status", "Only nodes in this state, such as ready"),
     optional("owner", "Only workers that this control node hosts"),
-    optional("after", "Only those behind this name"),
+    optional("after", "The pagination cursor: only nodes that sort after this name"),
     LIMIT,
 ];
 
-/// How old a list may be that is asked for once.
+/// The maximum age of the cached node list for a one-off request.
 const AGE_MAX: Duration = Duration::from_secs(1);
 
 pub(super) const ROUTES: &[Route] = &[
     Route::get(
         "nodes",
-        "All nodes of the cluster, missing ones too, in the order of their names",
+        "List all nodes of the cluster, including missing workers, sorted by name",
         &FILTER,
         r#"{"nodes": [{"node": "worker-1", "role": "worker", "state": "ready"}], "silent": []}"#,
         |asked| Box::pin(list(asked)),
     ),
     Route::get(
         "node",
-        "All that is known of a node",
-        &[needed("name", "The node")],
+        "Get a node's status, labels and tasks",
+        &[needed("name", "The name of the node")],
         r#"{"node": "worker-1", "role": "worker", "state": "ready", "tasks": []}"#,
         |asked| Box::pin(describe(asked)),
     ),
@@ -53,7 +53,7 @@ pub(super) fn body(rows: &Rows) -> Value {
     json!({"nodes": nodes, "silent": rows.silent})
 }
 
-/// What a query wants of nodes.
+/// The filter and pagination parameters of a node list request.
 #[derive(Debug, Default)]
 struct Wanted {
     selector: Option<Selector>,
@@ -83,7 +83,7 @@ impl Wanted {
             && self.status.as_ref().is_none_or(|status| known.state().as_ref() == Some(status))
     }
 
-    /// The page that is meant.
+    /// Returns the page of matching nodes.
     fn page(&self, seen: &Seen) -> Rows {
         let mut found = seen.rows();
         found.retain(|_, known| self.has(known));
@@ -96,7 +96,7 @@ impl Wanted {
     }
 }
 
-/// The page of the list that a query means.
+/// Returns the page of the node list that the request's query selects.
 pub(super) async fn rows(asked: &Asked, age_max: Duration) -> Result<Rows, Trouble> {
     let wanted = Wanted::read(&asked.query)?;
     Ok(wanted.page(&*asked.shared.lookout.look(&asked.shared.way, age_max).await?))

@@ -1,4 +1,4 @@
-//! The cluster at a glance, and how it was in the last hour.
+//! Routes for the cluster overview and the metrics of the last hour.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,21 +15,22 @@ use crate::lookout::Seen;
 use crate::route::{Route, optional};
 use crate::samples::Sample;
 
-/// How old the list of nodes may be.
+/// The maximum age of the cached node list.
 const AGE_MAX: Duration = Duration::from_millis(2_500);
 
 pub(super) const ROUTES: &[Route] = &[
     Route::get(
         "overview",
-        "The cluster at a glance: nodes, tasks and jobs by state, calls, and the share of each control node",
+        "Get a cluster summary: node, task and job counts, call rates, and each control node's partitions",
         &[],
         r#"{"cluster": "media", "majority": true, "nodes": {"ready": 12}, "tasks": 40, "jobs": {"placed": 2}, "controls": []}"#,
         |asked| Box::pin(overview(asked)),
     ),
     Route::get(
         "metrics",
-        "How the cluster was in the last hour, as far back as a page has looked at it; the newest sample stands last",
-        &[optional("node", "One node, instead of all")],
+        "Get the metric samples of the last hour, oldest first. Samples are taken only while a client \
+         polls this route or the overview",
+        &[optional("node", "Only the samples of this node, instead of the whole cluster")],
         r#"{"every_seconds": 10, "series": {"calls": [1.5], "failures": [0.0], "tasks": [40], "workers": [12], "cpu_percent": [7], "memory_percent": [41]}}"#,
         |asked| Box::pin(metrics(asked)),
     ),

@@ -1,4 +1,4 @@
-//! How the cluster is: its state, and what is wrong with it.
+//! Routes for a node's status and the cluster's diagnostic findings.
 
 use axum::response::Response;
 use phalanx_operator::examine;
@@ -11,14 +11,14 @@ use crate::route::Route;
 pub(super) const ROUTES: &[Route] = &[
     Route::get(
         "status",
-        "How the node that answers is, and how it sees the cluster",
+        "Get the serving node's status and its view of the cluster",
         &[],
         r#"{"cluster": "media", "node": "control-1", "ready": true}"#,
         |asked| Box::pin(status(asked)),
     ),
     Route::get(
         "findings",
-        "What is wrong with the cluster, why, and what to do",
+        "Diagnose the cluster, and list each problem with its remedy",
         &[],
         r#"[{"finding": "no-majority", "about": null, "past": false, "text": "…", "remedy": "…"}]"#,
         |asked| Box::pin(findings(asked)),

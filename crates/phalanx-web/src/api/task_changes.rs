@@ -1,4 +1,4 @@
-//! What tells a task something: to end, or a signal for its program.
+//! Routes that stop, kill or signal a task.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use crate::answer::form;
 use crate::asked::Asked;
 use crate::route::{Parameter, Route, needed, optional};
 
-const TASK: Parameter = needed("task", "The task: its name, the beginning of it, or the number behind its #");
+const TASK: Parameter = needed("task", "The task's full name, a prefix of it, or the number after its #");
 
 const ENDED: &str = r#"{"task": "worker-1/control-1@1a2b#7", "state": "killed", "end": "it was stopped"}"#;
 
@@ -19,20 +19,28 @@ pub(super) const ROUTES: &[Route] = &[
     Route::post(
         "task/stop",
         Right::Run,
-        "Stop a task, and kill it when its time is over; answers when it has ended",
-        &[TASK, optional("grace", "The time that it has to stop: 10s by default")],
+        "Stop a task, and kill it after the grace period. Responds when the task has ended",
+        &[TASK, optional("grace", "The grace period before the task is killed. Defaults to 10s")],
         ENDED,
         |asked| Box::pin(stop(asked)),
     ),
-    Route::post("task/kill", Right::Run, "Kill a task; answers when it has ended", &[TASK], ENDED, |asked| {
-        Box::pin(kill(asked))
-    }),
+    Route::post(
+        "task/kill",
+        Right::Run,
+        "Kill a task. Responds when the task has ended",
+        &[TASK],
+        ENDED,
+        |asked| Box::pin(kill(asked)),
+    ),
     #[cfg(feature = "process")]
     Route::post(
         "task/signal",
         Right::Run,
-        "Send a signal to the program of a task",
-        &[TASK, needed("signal", "The signal, by name or number; the program's whole process group gets it")],
+        "Send a signal to a task's program",
+        &[
+            TASK,
+            needed("signal", "The signal's name or number. It is sent to the program's whole process group"),
+        ],
         r#"{"task": "worker-1/control-1@1a2b#7"}"#,
         |asked| Box::pin(signal(asked)),
     ),

@@ -1,4 +1,4 @@
-//! What a program has written, and goes on to write.
+//! The route that streams a program's output.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -14,33 +14,33 @@ use crate::asked::Asked;
 use crate::route::{Route, needed, optional};
 use crate::stream::Message;
 
-/// How long a question for output waits.
+/// How long a poll waits for new output.
 const PAGE_WAIT: Duration = Duration::from_secs(10);
 
-/// How long output is waited for while links and owners change.
+/// How long a request for output is retried while links and owners change.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 pub(super) const ROUTES: &[Route] = &[Route::get(
     "task/log",
-    "What a program has written; with follow also what it will write, until it has ended",
+    "Stream a program's output so far, and with `follow` its new output until it exits",
     &[
-        needed("task", "The task"),
-        optional("follow", "true: go on until the program has ended"),
-        optional("since", "Where to begin, in bytes of both streams together"),
+        needed("task", "The task's full name, a prefix of it, or the number after its #"),
+        optional("follow", "Set to true to keep streaming until the program exits"),
+        optional("since", "The byte offset to start from, counting stdout and stderr together"),
     ],
     "data: {\"offset\": 0, \"stream\": \"stdout\", \"text\": \"good morning\\n\", \"hex\": null}",
     |asked| Box::pin(log(asked)),
 )];
 
-/// A log, as far as it was read.
+/// A reader of a task's log, with its current offset.
 struct Log {
     worker: WorkerHandle,
     task: TaskId,
     from: u64,
     goes_on: bool,
-    /// Whether all was read that there is now.
+    /// Whether the reader has caught up with the output so far.
     is_at_end: bool,
-    /// Whether nothing more will come.
+    /// Whether the log has ended, so that no more output will come.
     has_ended: bool,
 }
 
@@ -49,14 +49,14 @@ fn trouble(error: &ProgramError) -> Trouble {
 }
 
 impl Log {
-    /// The next page.
+    /// Fetches the next page of the log, and returns it as stream messages.
     async fn next(&mut self) -> Result<VecDeque<Message>, Trouble> {
         let mut messages = VecDeque::new();
         let wait = if self.goes_on { PAGE_WAIT } else { Duration::ZERO };
         let page =
             follow(&self.worker, &self.task, self.from, wait).await.map_err(|error| trouble(&error))?;
         if let Some(gap) = page.gap {
-            // A worker that cannot say it has told the rest all the same.
+            // If the worker cannot explain the gap, still deliver the rest of the page.
             let why =
                 why_missing(&self.worker, &self.task, gap.to.saturating_sub(1)).await.unwrap_or_default();
             messages.push_back(Message::new(gap_form(gap, &why.map_or(Why::Dropped, Why::Disk))));
@@ -95,7 +95,7 @@ async fn log(asked: Asked) -> Result<Response, Trouble> {
         is_at_end: false,
         has_ended: false,
     };
-    // What there is comes at once, or why there is nothing.
+    // Fetch the first page without waiting, so that an error becomes the response's status.
     let first = log.next().await?;
     log.goes_on = goes_on;
     let later = unfold(log, |mut log| async move {

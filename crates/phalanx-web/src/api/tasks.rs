@@ -1,4 +1,4 @@
-//! Tasks: the list of all, and one of them.
+//! Routes that list tasks and describe one task.
 
 use std::time::Duration;
 
@@ -18,34 +18,35 @@ use crate::asked::Asked;
 use crate::query::Query;
 use crate::route::{Parameter, Route, needed, optional};
 
-/// Up to how many workers are all asked. Of more only those that have said that they run something.
+/// The maximum number of workers that are all queried. Beyond it, a list of running tasks skips the workers
+/// that last reported none.
 const WORKERS_ALL_MAX: usize = 256;
 
-/// How old the list of workers may be.
+/// The maximum age of the cached worker list.
 const AGE_MAX: Duration = Duration::from_secs(1);
 
 pub(super) const FILTER: [Parameter; 7] = [
-    optional("where", "Only tasks of workers whose labels meet this selector"),
-    optional("node", "Only tasks of this worker"),
+    optional("where", "Only tasks on workers whose labels match this selector"),
+    optional("node", "Only tasks on this worker"),
     optional("class", "Only tasks of this job class, such as process/1, or process for all its versions"),
     optional("status", "Only tasks in this state, such as running"),
-    optional("all", "true: also ended tasks that their workers remember"),
-    optional("after", "Only those behind this task"),
+    optional("all", "Set to true to include finished tasks that their workers still have a record of"),
+    optional("after", "The pagination cursor: only tasks that sort after this full task name"),
     LIMIT,
 ];
 
 pub(super) const ROUTES: &[Route] = &[
     Route::get(
         "tasks",
-        "The tasks of the cluster, in the order of their workers",
+        "List the tasks of the cluster, sorted by worker",
         &FILTER,
         r#"{"tasks": [{"task": "worker-1/control-1@1a2b#7", "node": "worker-1", "class": "process/1", "state": "running"}], "silent": []}"#,
         |asked| Box::pin(list(asked)),
     ),
     Route::get(
         "task",
-        "All that is known of a task",
-        &[needed("task", "The task: its name, the beginning of it, or the number behind its #")],
+        "Get a task's state, command line, exit status and last output",
+        &[needed("task", "The task's full name, a prefix of it, or the number after its #")],
         r#"{"task": "worker-1/control-1@1a2b#7", "node": "worker-1", "class": "process/1", "state": "running", "log": []}"#,
         |asked| Box::pin(describe(asked)),
     ),
@@ -61,7 +62,7 @@ pub(super) fn body(rows: &Rows) -> Value {
     json!({"tasks": tasks, "silent": rows.silent})
 }
 
-/// What a query wants of tasks.
+/// The filter and cursor of a task list request.
 struct Wanted {
     selector: Option<Selector>,
     node: Option<NodeId>,
@@ -75,7 +76,7 @@ impl Wanted {
     fn read(query: &Query) -> Result<Self, Trouble> {
         let after: Option<TaskName> = query.one("after")?;
         let whole = |name: TaskName| {
-            name.whole().ok_or_else(|| Trouble::usage("after: give the whole name of a task"))
+            name.whole().ok_or_else(|| Trouble::usage("after: give the full name of a task"))
         };
         Ok(Self {
             selector: query.one("where")?,
@@ -100,13 +101,14 @@ impl Wanted {
             && self.after.as_ref().is_none_or(|(node, task)| (worker, &row.task) > (node, task))
     }
 
-    /// Whether the workers' own counts say how many there are.
+    /// Returns whether the task counts that workers report add up to this filter's total.
     fn is_counted(&self) -> bool {
         self.class.is_none() && self.status.is_none() && self.which == Which::Running
     }
 }
 
-/// The page of the list that a query means: no more workers are asked than fill it.
+/// Returns the page of the task list that the request's query selects. Stops querying workers once the page
+/// is full.
 pub(super) async fn rows(asked: &Asked, age_max: Duration) -> Result<Rows, Trouble> {
     let (wanted, limit) = (Wanted::read(&asked.query)?, limit(&asked.query)?);
     let seen = asked.shared.lookout.look(&asked.shared.way, age_max).await?;
@@ -141,7 +143,7 @@ pub(super) async fn rows(asked: &Asked, age_max: Duration) -> Result<Rows, Troub
         }
     }
     page.more = page.rows.len() > limit;
-    // What was seen to its end is counted here: workers tell their counts some seconds late.
+    // If the page has the whole list, count its rows, because workers report their counts a few seconds late.
     page.total = match (page.more, &wanted.after) {
         (false, None) => Some(page.rows.len()),
         _ if wanted.is_counted() => Some(counted),
@@ -158,7 +160,7 @@ async fn describe(asked: Asked) -> Result<Response, Trouble> {
     let worker = calls.worker(&node);
     let details = worker.task_details(&task).await?;
     let details = details
-        .ok_or_else(|| Trouble::new(Code::NotFound, format!("{node} has no task {name} (any more)")))?;
+        .ok_or_else(|| Trouble::new(Code::NotFound, format!("{node} has no record of the task {name}")))?;
     let (program, ending) = more(&worker, &details).await;
     Ok(form(&described(&node, &details, &program, ending.as_ref())))
 }

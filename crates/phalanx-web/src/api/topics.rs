@@ -1,4 +1,4 @@
-//! Topics: who subscribes, and what is said.
+//! Routes that list subscriptions, and subscribe and publish to topics.
 
 use std::time::Duration;
 
@@ -17,23 +17,24 @@ use crate::asked::Asked;
 use crate::route::{Route, Verb, needed, optional};
 use crate::stream::Message;
 
-/// The largest message of an operator. Programs and MQTT clients may send larger ones.
+/// The maximum payload that an operator can publish. Applications and MQTT clients may send larger ones.
 const PAYLOAD_BYTES_MAX: usize = 60 << 10;
 
 pub(super) const ROUTES: &[Route] = &[
     Route::get(
         "topics",
-        "Who subscribes, and what control nodes have counted",
+        "List the subscribed topic filters, and each control node's message counters",
         &[],
         r#"{"filters": [{"filter": "plant/+/heat", "subscribers": 2, "nodes": []}], "nodes": [], "silent": []}"#,
         |asked| Box::pin(list(asked)),
     ),
     Route::get(
         "topics/messages",
-        "What is said on topics from now on, and what is retained of them",
+        "Stream the retained and new messages of the matching topics",
         &[needed(
             "filter",
-            "The topics: + stands for one level, and # at the end for all that follow. May come several times",
+            "A topic filter, in which + matches one level and a final # matches all remaining levels. \
+             Can be repeated",
         )],
         "data: {\"topic\": \"plant/7/heat\", \"payload\": \"21.5\", \"payload_hex\": null, \"retained\": true, \"qos\": 1, \"missed\": 0}",
         |asked| Box::pin(subscribe(asked)),
@@ -41,12 +42,16 @@ pub(super) const ROUTES: &[Route] = &[
     Route::post(
         "topics/publish",
         Right::Run,
-        "Publish a message on a topic: the body, of 60 KiB at most",
+        "Publish the request body, of at most 60 KiB, on a topic",
         &[
-            needed("topic", "The topic"),
-            optional("retain", "true: keep it as the last word of its topic"),
-            optional("qos", "0 at most once, 1 at least once (the default), 2 exactly once"),
-            optional("expires", "Time after which it is of no use any more, such as 1h"),
+            needed("topic", "The name of the topic"),
+            optional("retain", "Set to true to store the message as the topic's retained message"),
+            optional(
+                "qos",
+                "The delivery guarantee: 0 for at most once, 1 for at least once (the default), 2 for \
+                 exactly once",
+            ),
+            optional("expires", "The time after which the message expires, such as 1h"),
         ],
         r#"{"topic": "plant/7/heat", "payload_bytes": 4, "retained": false, "qos": 1}"#,
         |asked| Box::pin(publish(asked)),

@@ -1,4 +1,4 @@
-//! A list that is looked at: its rows, and then those that change.
+//! The route that streams a page of a list, followed by the changes to it.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -20,16 +20,17 @@ use crate::query::Query;
 use crate::route::{Parameter, Route, needed, optional};
 use crate::stream::Message;
 
-/// How often a list is read again: as often as workers report.
+/// The interval for refreshing a list, which matches how often workers report.
 const PAUSE: Duration = Duration::from_secs(5);
 
-/// How old what another viewer has read may be.
+/// The maximum age of the cached node list, which all viewers share.
 const AGE_MAX: Duration = Duration::from_millis(2_500);
 
-/// How long after a change it is read again: most of them are done then.
+/// The delay between a change through this server and the refresh. Most changes take effect within it.
 const CHANGE_PAUSE: Duration = Duration::from_millis(200);
 
-pub(super) const LIMIT: Parameter = optional("limit", "How many rows: 100 by default, 1000 at most");
+pub(super) const LIMIT: Parameter =
+    optional("limit", "The number of rows per page. Defaults to 100, and is at most 1000");
 
 pub(super) fn limit(query: &Query) -> Result<usize, Trouble> {
     Ok(query.one::<usize>("limit")?.unwrap_or(ROWS_USUAL).clamp(1, ROWS_MAX))
@@ -37,23 +38,27 @@ pub(super) fn limit(query: &Query) -> Result<usize, Trouble> {
 
 pub(super) const ROUTES: &[Route] = &[Route::get(
     "watch",
-    "A page of a list, and then what changes in it: messages `rows`, `gone` with the keys of rows, and `total`",
+    "Stream a page of a list and its changes: `rows` events have new and changed rows, `gone` events \
+     the keys of removed rows, and `total` events the row count",
     &[
-        needed("list", "nodes, tasks or jobs; all else is as for that list"),
-        optional("where", "As for the list"),
-        optional("status", "As for the list"),
-        optional("owner", "As for the list"),
-        optional("node", "As for the list"),
-        optional("class", "As for the list"),
-        optional("all", "As for the list"),
-        optional("after", "As for the list"),
+        needed(
+            "list",
+            "The list to watch: nodes, tasks or jobs. The other parameters are those of that list's route",
+        ),
+        optional("where", "For nodes and tasks: a selector that the node's labels must match"),
+        optional("status", "Only rows in this state"),
+        optional("owner", "For nodes: only workers that this control node hosts"),
+        optional("node", "For tasks: only tasks on this worker"),
+        optional("class", "For tasks and jobs: only those of this job class"),
+        optional("all", "For tasks: set to true to include finished tasks"),
+        optional("after", "The pagination cursor: only rows that sort after this name"),
         LIMIT,
     ],
     "data: [{\"node\": \"worker-1\", \"state\": \"ready\"}]",
     |asked| Box::pin(look(asked)),
 )];
 
-/// What is looked at.
+/// A list that can be watched.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum List {
     Nodes,
@@ -61,7 +66,7 @@ enum List {
     Jobs,
 }
 
-/// A text names no list.
+/// The error for an unknown list name.
 #[derive(Debug)]
 struct NoList;
 
@@ -93,7 +98,7 @@ impl List {
     }
 }
 
-/// What a viewer was told last.
+/// The rows and total that were last sent to a viewer.
 #[derive(Default)]
 struct Told {
     rows: BTreeMap<String, Value>,
@@ -101,7 +106,7 @@ struct Told {
 }
 
 impl Told {
-    /// What has changed since then.
+    /// Records `page` as sent, and returns the messages for its differences from the previous one.
     fn update(&mut self, page: Rows) -> VecDeque<Message> {
         let mut messages = VecDeque::new();
         let keys: Vec<String> = page.rows.iter().map(|(key, _)| key.clone()).collect();
@@ -131,20 +136,20 @@ async fn look(asked: Asked) -> Result<Response, Trouble> {
     let (mut told, page) = (Told::default(), list.rows(&asked).await?);
     let mut first = told.update(page);
     if told.rows.is_empty() {
-        // An empty list is one, too.
+        // Send an empty list too, so that the viewer knows that it has loaded.
         first.push_front(Message::of("rows", Value::Array(Vec::new())));
     }
     let begun = (asked.clone(), told, changes);
     let later = unfold(begun, move |(asked, mut told, mut changes)| async move {
         wait(&mut changes).await;
-        // The viewer asks anew, and hears what is wrong.
+        // On an error, end the stream. The viewer reconnects, and gets the error as the response.
         let page = list.rows(&asked).await.ok()?;
         Some((iter(told.update(page)), (asked, told, changes)))
     });
     asked.stream(iter(first).chain(later.flatten()).boxed())
 }
 
-/// Until it is time to look again, or something was changed through this server.
+/// Waits for the refresh interval, or until shortly after a change through this server.
 async fn wait(changes: &mut watch::Receiver<u64>) {
     if let Ok(Ok(())) = timeout(PAUSE, changes.changed()).await {
         sleep(CHANGE_PAUSE).await;

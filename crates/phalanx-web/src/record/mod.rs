@@ -1,4 +1,4 @@
-//! A record of a cluster: the dashboard as one file, with what the API has answered in place of the API.
+//! Recording of a cluster as a single-file dashboard, with saved API responses in place of the API.
 
 mod page;
 
@@ -16,26 +16,26 @@ use crate::login::{Login, Pass};
 use crate::routes;
 use crate::shared::Shared;
 
-/// How long a record may take. What has no answer by then is not in it.
+/// The time limit for making a recording. Responses that take longer are omitted.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The most bytes of one answer.
+/// The maximum size of one saved response, in bytes.
 const ANSWER_BYTES_MAX: usize = 8 << 20;
 
-/// How many rows of each list are in it, and of how many tasks all that is known.
+/// The number of rows that are saved from each list. Details are saved for the first `TASKS_MAX` tasks.
 const ROWS: &str = "1000";
 const TASKS_MAX: usize = 100;
 
-/// Makes records of the cluster that a [`Web`](crate::Web) shows.
+/// A recorder of the cluster that a [`Web`](crate::Web) serves.
 pub struct Recorder(Arc<Shared>);
 
-/// How a cluster was at one time.
+/// The API's responses for a cluster at one point in time.
 pub struct Record {
     unix_ms: u64,
     answers: Map<String, Value>,
 }
 
-/// What is known so far, by the address at which the page asks for it.
+/// The responses that have been saved so far, by the URL at which the dashboard requests them.
 struct Answers<'a> {
     shared: &'a Arc<Shared>,
     until: Instant,
@@ -47,13 +47,13 @@ impl Recorder {
         Self(shared)
     }
 
-    /// Takes a sample for the charts, as a page does that is looked at. Call it every ten seconds.
+    /// Takes a sample for the charts, as an open dashboard does. Call this every ten seconds.
     pub async fn look(&self) {
         let until = Instant::now() + TIMEOUT;
         Answers { shared: &self.0, until, known: Map::new() }.ask("overview", &[]).await;
     }
 
-    /// All that the API answers now, as far as it answers.
+    /// Records the API's current responses. Requests that fail are omitted.
     pub async fn take(&self) -> Record {
         let unix_ms = SystemWallClock.unix_ms();
         let mut answers = Answers { shared: &self.0, until: Instant::now() + TIMEOUT, known: Map::new() };
@@ -77,7 +77,8 @@ impl Recorder {
 }
 
 impl Record {
-    /// The page that shows it, with a report of the caller's: HTML, whose scripts do not run.
+    /// Returns a standalone HTML dashboard that shows the recording. `report` is HTML to include in it, whose
+    /// scripts do not run.
     #[must_use]
     pub fn page(&self, report: &str) -> String {
         page::page(&json!({"time": self.unix_ms, "report": report, "answers": self.answers}))
@@ -85,7 +86,7 @@ impl Record {
 }
 
 impl Answers<'_> {
-    /// What the API answers, with the address that the page has for it.
+    /// Calls a read-only route, and returns its relative URL and the response body.
     async fn ask(&self, path: &str, values: &[(&str, &str)]) -> Option<(String, String)> {
         let query = form_urlencoded::Serializer::new(String::new()).extend_pairs(values).finish();
         let login: Arc<Login> = Arc::new(|_: &_| Some(Visitor::new("record", Rights::new(Right::Read))));
@@ -100,7 +101,7 @@ impl Answers<'_> {
         Some((address, String::from_utf8(body.to_vec()).ok()?))
     }
 
-    /// Takes an answer into the record.
+    /// Calls a route, and saves its JSON response.
     async fn take(&mut self, path: &str, values: &[(&str, &str)]) {
         if let Some((address, text)) = self.ask(path, values).await
             && let Ok(answer) = serde_json::from_str(&text)
@@ -109,7 +110,8 @@ impl Answers<'_> {
         }
     }
 
-    /// Takes the rows of a list into the record, which are under `inner` of its answer. Gives their names.
+    /// Saves the rows of a list, and returns each row's value for `key`. `inner` is the response's key that
+    /// holds the rows, if they are nested.
     async fn list(&mut self, path: &str, inner: Option<&str>, key: &str) -> Vec<String> {
         let all = [("limit", ROWS), ("all", "true")];
         let values = if path == "tasks" { &all[..] } else { &all[..1] };

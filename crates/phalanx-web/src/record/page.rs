@@ -1,4 +1,4 @@
-//! The files of the page in one, which a browser opens from a disk: it loads nothing else.
+//! Bundles the dashboard into one HTML file that works offline and loads nothing else.
 
 use std::fmt::Write;
 
@@ -6,18 +6,19 @@ use serde_json::{Map, Value};
 
 use crate::assets::files;
 
-/// What modules are called in the one file: they have no addresses there that could be relative.
+/// The prefix of module names in the import map. Inlined modules have no URL that a relative import could
+/// use.
 const PREFIX: &str = "phalanx/";
 
 const STYLE: &str = r#"<link rel="stylesheet" href="style.css">"#;
 const SCRIPT: &str = r#"<script type="module" src="app.js"></script>"#;
 const ICON: &str = "\"icon.svg\"";
 
-/// The page with a record in it.
+/// Returns the bundled dashboard with the recording embedded.
 pub(super) fn page(record: &Value) -> String {
     let text = |name: &str| files().find(|(own, _)| *own == name).map_or_else(String::new, |(_, text)| text);
     let icon = format!("\"{}\"", data_url("image/svg+xml", &text("icon.svg")));
-    // The licence of what others have written goes along.
+    // Include the license of the vendored code.
     let goes_along = |name: &str| name.ends_with(".js") || name.ends_with("LICENSE");
     let modules = files().filter(|(name, _)| goes_along(name)).map(|(name, text)| {
         let module = with_names(name, &text).replace(ICON, &icon);
@@ -34,32 +35,32 @@ pub(super) fn page(record: &Value) -> String {
     text("index.html").replace(ICON, &icon).replacen(STYLE, &style, 1).replacen(SCRIPT, &script, 1)
 }
 
-/// JSON that ends no script, whatever is in it.
+/// Serializes JSON with `<` escaped, so that it cannot close its `<script>` element.
 fn in_script(value: &Value) -> String {
     value.to_string().replace('<', "\\u003c")
 }
 
-/// A file as an address.
+/// Encodes a text as a `data:` URL with the given media type.
 fn data_url(kind: &str, text: &str) -> String {
     let mut url = format!("data:{kind},");
     for byte in text.bytes() {
         if byte.is_ascii_alphanumeric() || b"-_.~".contains(&byte) {
             url.push(char::from(byte));
         } else {
-            // Writing to a string never fails.
+            // Writing to a `String` cannot fail.
             let _ = write!(url, "%{byte:02X}");
         }
     }
     url
 }
 
-/// A module that names what it imports, where it had the way there.
+/// Rewrites the relative imports of the module `name` to import map names.
 fn with_names(name: &str, text: &str) -> String {
     const IMPORT: &str = "from \".";
     let mut parts = text.split(IMPORT);
     let mut named = parts.next().unwrap_or_default().to_owned();
     for part in parts {
-        // `./` begins beside the module, and `../` one folder above.
+        // `./` resolves in the module's directory, and `../` in its parent.
         let folder = name.rsplit_once('/').map_or("", |(folder, _)| folder);
         let (folder, rest) = match part.strip_prefix("./") {
             Some(rest) => (folder.rsplit_once('/').map_or("", |(above, _)| above), rest),
@@ -104,7 +105,7 @@ mod tests {
         let map: Value = serde_json::from_str(map.split_once("</script>").unwrap().0).unwrap();
         let imports = map["imports"].as_object().unwrap();
         for (name, module) in imports {
-            // Each import of a module is in the map.
+            // Every import of every module must be in the import map.
             let module = module.as_str().unwrap();
             for named in module.split("from%20%22").skip(1) {
                 let named = named.split_once("%22").unwrap().0.replace("%2F", "/");
