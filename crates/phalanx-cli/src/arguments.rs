@@ -1,4 +1,4 @@
-//! The command line.
+//! The command-line definition and its parsing.
 
 use std::ffi::OsString;
 
@@ -20,11 +20,12 @@ use crate::command::{
 };
 use crate::config::ConfigArguments;
 
-/// Runs and operates the nodes of Phalanx clusters
+/// Run and operate Phalanx clusters
 #[derive(Debug, Parser)]
 #[command(name = "phalanx", version, max_term_width = 100)]
 #[command(
-    after_help = "Exit codes: 0 done, 1 failed, 2 wrong usage or configuration, 3 not found, 4 no node answers, 5 denied."
+    after_help = "Exit codes: 0 success, 1 failure, 2 invalid usage or configuration, 3 not found, 4 no node \
+         reachable, 5 permission denied."
 )]
 pub(crate) struct Arguments {
     #[command(subcommand)]
@@ -33,88 +34,89 @@ pub(crate) struct Arguments {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Run a node: a control node or a worker
+    /// Run a control node or a worker
     Agent(Box<ConfigArguments>),
     /// Show the state of a node and its view of the cluster
     Status(status::Arguments),
-    /// Say what is wrong with a cluster, why, and what to do
+    /// Diagnose problems in a cluster and suggest fixes
     Doctor(doctor::Arguments),
-    /// Write what is known of a cluster into one file, for a report of a fault
+    /// Collect cluster diagnostics into an archive for a bug report
     Debug(debug::Arguments),
     /// List, describe, label, drain, stop and forget nodes
     #[command(subcommand)]
     Node(node::Command),
-    /// Show all nodes of a cluster and their load, and refresh
+    /// Show the resource usage of all nodes, updated live
     Top(top::Arguments),
-    /// Show a cluster in a browser, on this machine
+    /// Open the cluster dashboard in a browser
     Ui(ui::Arguments),
-    /// Keep a number of tasks running: apply, list, scale and remove jobs
+    /// Manage jobs, which keep a number of tasks running
     #[command(subcommand)]
     Job(Box<job::Command>),
-    /// Run programs at workers as tasks; list, follow and stop tasks of any class
+    /// Run, list, inspect and stop tasks
     #[command(subcommand)]
     Task(task::Command),
-    /// Run a program at a worker as if it ran here
+    /// Run a program on a worker, attached to this terminal
     #[cfg(feature = "process")]
     Exec(Box<exec::Arguments>),
-    /// Copy files and folders to workers and from them
+    /// Copy files and directories to and from workers
     #[cfg(feature = "files")]
     Cp(cp::Arguments),
-    /// Run containers at workers, and manage them and their images
+    /// Run and manage containers and images on workers
     #[cfg(feature = "docker")]
     Docker(Box<docker::Arguments>),
-    /// Ship code to running workers, and call it there
+    /// Deploy WebAssembly modules to workers and call them
     #[cfg(feature = "wasm")]
     Class(class::Arguments),
-    /// Keep objects on several workers: write, read and list them
+    /// Store and retrieve objects in replicated storage
     Data(Box<data::Arguments>),
-    /// Read and change the small data of a worker
+    /// Read and write a worker's key-value store
     #[cfg(feature = "kv")]
     Kv(kv::Arguments),
-    /// Publish messages on topics, and print those of others
+    /// Publish and subscribe to topics
     Topic(Box<topic::Arguments>),
-    /// List MQTT clients, and manage them
+    /// List and manage MQTT clients
     Mqtt(mqtt::Arguments),
-    /// Show the events of a cluster
+    /// Show cluster events
     Events(events::Arguments),
-    /// Publish a message to all nodes of a cluster
+    /// Broadcast a message to all nodes of a cluster
     Publish(change::Publish),
-    /// Link a node to others; their clusters become one
+    /// Connect a node to other nodes, merging their clusters
     Join(change::Join),
-    /// Make a node leave its cluster in order, and end
+    /// Make a node leave its cluster gracefully and shut down
     Leave(change::Leave),
-    /// Remove a control node that will not come back
+    /// Permanently remove a control node from the cluster
     Remove(change::Remove),
-    /// Invite an operator or a worker by name
+    /// Create an invitation for an operator or a worker
     #[command(subcommand)]
     Invite(invite::Invite),
-    /// Log in with an invitation; later commands use the login
+    /// Log in to a cluster with an invitation
     Login(passport::Login),
-    /// List the operators and workers that have a passport
+    /// List the certificates of operators and workers
     Passports(passport::Passports),
-    /// Take back the passport of an operator or a worker
+    /// Revoke the certificate of an operator or a worker
     Revoke(passport::Revoke),
     /// Create tokens for the HTTP API
     #[command(subcommand)]
     Token(token::Command),
-    /// Show what operators have done
+    /// Show the audit log of operator actions
     Audit(audit::Arguments),
-    /// Create and change secrets
+    /// Generate and rotate cluster secrets
     #[command(subcommand)]
     Secret(secret::Command),
     /// Check or show the configuration of an agent
     #[command(subcommand)]
     Config(config::Command),
-    /// Show what discovery finds, and every question that it asks
+    /// Run discovery and show its queries and results
     Discover(discover::Arguments),
-    /// Print the completion script for a shell
+    /// Generate a shell completion script
     Completion(completion::Arguments),
 }
 
-/// A flag whose value may be left out, so that the next word may belong to the command.
+/// The flag whose value is optional, so that the argument after it may be a positional argument instead.
 const WAIT: &str = "--wait";
 
-/// Reads a command line. The value of `--wait` may be a word of its own, `--wait 30s`, where the command has no use for that word.
+/// Parses the command line. Accepts `--wait 30s` as well as `--wait=30s`, unless the command needs that
+/// argument as a positional one.
 pub(crate) fn read(given: &[OsString]) -> Result<Arguments, Error> {
     Arguments::try_parse_from(given).or_else(|error| match with_value_joined(given) {
         Some(joined) => Arguments::try_parse_from(joined),
@@ -122,7 +124,8 @@ pub(crate) fn read(given: &[OsString]) -> Result<Arguments, Error> {
     })
 }
 
-/// The same line with `--wait=30s`, if a word that begins with a digit stands behind `--wait`.
+/// Rewrites `--wait 30s` as `--wait=30s`. Returns `None` unless the argument after `--wait` begins with a
+/// digit.
 fn with_value_joined(given: &[OsString]) -> Option<Vec<OsString>> {
     let end = given.iter().position(|word| word == "--").unwrap_or(given.len());
     let at = given[..end].iter().position(|word| word == WAIT)?;
@@ -140,12 +143,12 @@ mod tests {
 
     use super::*;
 
-    /// The help of every command that the default features have.
+    /// Snapshots the help of the commands that the default features include.
     #[cfg(all(feature = "kv", feature = "files", feature = "process"))]
     #[test]
     fn the_command_line_is_sound_and_its_help_is_recorded() {
         let mut command = Arguments::command().term_width(100);
-        // The record is the same with features that are off by default.
+        // Hide the commands of non-default features, so that the snapshot does not depend on them.
         for name in ["docker", "class"] {
             if command.find_subcommand(name).is_some() {
                 command = command.mut_subcommand(name, |optional| optional.hide(true));
@@ -185,7 +188,7 @@ mod tests {
         ] {
             let words =
                 path.split(' ').try_fold(&mut command, |command, name| command.find_subcommand_mut(name));
-            let help = words.expect("it is one of them").render_help();
+            let help = words.expect("the subcommand exists").render_help();
             all.push_str(&format!("\n---- {path} ----\n{help}"));
         }
         insta::assert_snapshot!(all);
@@ -203,7 +206,7 @@ mod tests {
         }
         same("phalanx status --wait 30s", "phalanx status --wait=30s");
         same("phalanx job apply --wait 30s web.toml", "phalanx job apply web.toml --wait=30s");
-        // What belongs to the command stays with it.
+        // A positional argument after `--wait` stays positional.
         same("phalanx job scale web --wait 3", "phalanx job scale web 3 --wait");
         same("phalanx job apply --wait web.toml", "phalanx job apply web.toml --wait=5m");
         let refused = read("phalanx job stop web --wait 5M").unwrap_err().to_string();

@@ -1,4 +1,5 @@
-//! Secrets come from a file or from the environment, never from a flag, which every user of the machine can read.
+//! Reads secrets and credentials from a file or the environment. They are never accepted as flags, which
+//! every user of the machine can see.
 
 use std::env;
 use std::fs::File;
@@ -13,18 +14,19 @@ use zeroize::Zeroizing;
 use crate::config::{Settings, invitation};
 use crate::exit::Failure;
 
-/// The variable that may hold the cluster's secret.
+/// The environment variable that can hold the cluster's secret.
 pub(crate) const VARIABLE: &str = "PHALANX_SECRET";
 
-/// The longest text that is looked at: some hundred letters.
+/// Maximum number of bytes read from a secret file. Real ones have a few hundred.
 const TEXT_BYTES_MAX: u64 = 4_096;
 
-/// Others than the owner and its group may read, write or run it.
+/// The file mode bits that give other users any access.
 const OTHERS: u32 = 0o007;
-/// The group may read it.
+/// The file mode bit that lets the group read a file.
 const GROUP: u32 = 0o040;
 
-/// The text of secrets, a line each, and a word of warning.
+/// The unparsed text of one or more secrets, one per line, with its source and an optional warning about file
+/// permissions.
 pub(crate) struct SecretText {
     text: Zeroizing<String>,
     from: String,
@@ -32,7 +34,7 @@ pub(crate) struct SecretText {
 }
 
 impl SecretText {
-    /// A file that only its owner may read, and its group at most.
+    /// Reads a secret file. Fails if other users can access it, and sets `warning` if its group can read it.
     pub(crate) fn from_file(path: &Path) -> Result<Self, Failure> {
         let from = path.display().to_string();
         let wrong = |words: String| Failure::usage(format!("{from}: {words}"));
@@ -40,17 +42,18 @@ impl SecretText {
         let mode = file.metadata().map_err(|error| wrong(error.to_string()))?.permissions().mode();
         if mode & OTHERS != 0 {
             return Err(wrong(
-                "every user of this machine can read this secret: chmod 600 it, and change the secret"
+                "this secret is accessible to all users of this machine: run chmod 600 on it, and \
+                 rotate the secret"
                     .to_owned(),
             ));
         }
         let warning =
-            (mode & GROUP != 0).then(|| format!("{from}: the group of this file may read the secret"));
+            (mode & GROUP != 0).then(|| format!("{from}: this secret is readable by the file's group"));
         let text = read(&mut file).map_err(wrong)?;
         Ok(Self { text, from, warning })
     }
 
-    /// The standard input.
+    /// Reads secrets from standard input.
     pub(crate) fn from_stdin() -> Result<Self, Failure> {
         let from = "standard input".to_owned();
         let text =
@@ -63,7 +66,7 @@ impl SecretText {
         Some(Self { text, from: format!("environment: {VARIABLE}"), warning: None })
     }
 
-    /// Taken for the seed of a key that signs.
+    /// Parses the text as the seed of a module signing key.
     #[cfg(feature = "wasm")]
     pub(crate) fn seed(&self) -> Result<Zeroizing<[u8; 32]>, Failure> {
         let text = self.text.trim().as_bytes();
@@ -76,39 +79,41 @@ impl SecretText {
         match is_read && text.len() == 64 {
             true => Ok(seed),
             false => Err(Failure::usage(format!(
-                "{}: not a signing key; `phalanx class keygen` creates one",
+                "{}: not a signing key; create one with `phalanx class keygen`",
                 self.from
             ))),
         }
     }
 
-    /// Taken for the cluster's secret; two while the cluster changes it.
+    /// Parses the text as the cluster's secret, or as two secrets during a rotation.
     pub(crate) fn secrets(&self) -> Result<Secrets, Failure> {
         self.text.parse().map_err(|error| {
-            Failure::usage(format!("{}: {error}; `phalanx secret generate` creates one", self.from))
+            Failure::usage(format!("{}: {error}; create a secret with `phalanx secret generate`", self.from))
         })
     }
 
     fn worker_credentials(&self) -> Result<WorkerCredentials, Failure> {
         self.text.parse().map_err(|error| {
-            let create = "`phalanx secret generate --worker SECRET-FILE` creates one";
+            let create = "create a credential with `phalanx secret generate --worker SECRET-FILE`";
             Failure::usage(format!("{}: {error}; {create}", self.from))
         })
     }
 }
 
 fn read(source: &mut impl Read) -> Result<Zeroizing<String>, String> {
-    // With all the room at once: a vector that grows leaves copies behind.
+    // Allocate the full capacity up front, because a growing vector leaves copies of the secret in freed
+    // memory.
     let mut bytes = Zeroizing::new(Vec::with_capacity(TEXT_BYTES_MAX as usize + 1));
     source.take(TEXT_BYTES_MAX).read_to_end(&mut bytes).map_err(|error| error.to_string())?;
     let text = saved_text(&bytes).map_err(|error| error.to_string())?;
     match text.trim().is_empty() {
-        true => Err("it is empty".to_owned()),
+        true => Err("the input is empty".to_owned()),
         false => Ok(Zeroizing::new(text.into_owned())),
     }
 }
 
-/// Where the cluster's secret comes from: a flag wins over the environment, which wins over a file's name.
+/// Reads the cluster's secret. A file given as a flag takes precedence over `PHALANX_SECRET`, which takes
+/// precedence over a file given in any other way.
 pub(crate) fn secret_text(file: Option<&Path>, is_flag: bool) -> Result<Option<SecretText>, Failure> {
     let of_file = || file.map(SecretText::from_file).transpose();
     if is_flag {
@@ -120,22 +125,22 @@ pub(crate) fn secret_text(file: Option<&Path>, is_flag: bool) -> Result<Option<S
     }
 }
 
-/// What a node proves itself with.
+/// The credential with which a node authenticates.
 pub(crate) enum Proof {
     /// The cluster's secret, or the credential that workers share.
     Shared(Credential),
-    /// What the worker got for itself alone.
+    /// A worker's own invitation.
     Invited(Box<Login>),
 }
 
 impl Proof {
-    /// Whether the node could be a control node.
+    /// Returns whether this is the cluster's secret, which can run a control node.
     pub(crate) fn has_secret(&self) -> bool {
         matches!(self, Self::Shared(credential) if credential.may_be(Role::Control))
     }
 }
 
-/// Where a node has from what it proves itself with.
+/// The settings that determine where a node's credential is read from.
 #[derive(Debug, Clone)]
 pub(crate) struct CredentialSource {
     role: Role,
@@ -157,7 +162,8 @@ impl CredentialSource {
         }
     }
 
-    /// The file that may change while the node runs. What is in the environment stays as it is, and an invitation is used once.
+    /// Returns the credential file to watch for changes. Returns `None` for a secret in the environment,
+    /// which cannot change, and for an invitation, which is used only once.
     pub(crate) fn file(&self) -> Option<&Path> {
         if self.invitation_file.is_some() || self.worker_file.is_some() {
             return self.worker_file.as_deref().filter(|_| self.invitation_file.is_none());
@@ -166,7 +172,7 @@ impl CredentialSource {
         self.secret_file.as_deref().filter(|_| is_read)
     }
 
-    /// What the node proves itself with, and a word of warning.
+    /// Reads the node's credential. Also returns a warning about the file's permissions, if there is one.
     pub(crate) fn read(&self) -> Result<(Proof, Option<String>), Failure> {
         if let Some(path) = &self.invitation_file {
             let wrong = |words| Failure::usage(format!("{}: {words}", path.display()));
@@ -176,7 +182,8 @@ impl CredentialSource {
         Ok((Proof::Shared(credential), warning))
     }
 
-    /// The cluster's secret, or the credential that workers share.
+    /// Reads the cluster's secret or the shared worker credential, with an optional warning about the file's
+    /// permissions.
     pub(crate) fn shared(&self) -> Result<(Credential, Option<String>), Failure> {
         if let Some(path) = &self.worker_file {
             let text = SecretText::from_file(path)?;
@@ -188,7 +195,8 @@ impl CredentialSource {
                 _ => "",
             };
             return Err(Failure::usage(format!(
-                "the cluster's secret is not set: set {VARIABLE} or secret-file{or_worker}; `phalanx secret generate` creates one"
+                "the cluster's secret is not set: set {VARIABLE} or secret-file{or_worker}; create a \
+                 secret with `phalanx secret generate`"
             )));
         };
         Ok((Credential::from(text.secrets()?), text.warning))
@@ -244,7 +252,7 @@ mod tests {
             }
         }
         let (_folder, path) = file(0o600, " \n");
-        assert!(SecretText::from_file(&path).err().unwrap().to_string().ends_with("it is empty"));
+        assert!(SecretText::from_file(&path).err().unwrap().to_string().ends_with("the input is empty"));
         fs::write(&path, b"phalanx-secret-\xfc").unwrap();
         let refused = SecretText::from_file(&path).err().unwrap().to_string();
         assert!(refused.contains("save it as UTF-8") && !refused.contains("secret-"), "{refused}");

@@ -1,4 +1,4 @@
-//! How the program ends: one number for scripts, one line for people.
+//! The CLI's error type, which pairs an exit code for scripts with a message for users.
 
 use std::fmt;
 use std::io;
@@ -15,23 +15,23 @@ use phalanx_operator::{AskError, ConnectError};
 #[cfg(any(feature = "kv", feature = "wasm"))]
 use crate::size::Size;
 
-/// What the exit code says. Scripts count on the numbers.
+/// The reason for the CLI's exit code. The numeric codes are stable, because scripts depend on them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Exit {
-    /// It was not done.
+    /// The operation failed.
     Failed,
-    /// It was asked for wrongly, or the configuration is wrong. Nothing was tried.
+    /// The command line or the configuration is invalid. Nothing was attempted.
     Usage,
-    /// There is no such thing.
+    /// The requested node, job, task or other resource does not exist.
     NotFound,
-    /// No node answers.
+    /// No node could be reached.
     Unreachable,
-    /// The node that answers does not let this user in.
+    /// The node denied this user access.
     Denied,
-    /// The reader of the output has gone, as `head` does, and has had enough: no failure.
+    /// The output pipe was closed, for example by `head`. This is not a failure, and the exit code is 0.
     #[cfg(any(feature = "process", feature = "docker"))]
     Unread,
-    /// A program that ran elsewhere has ended with this code: it becomes that of this program.
+    /// A remote program exited with this code, which becomes the CLI's exit code.
     #[cfg(any(feature = "process", feature = "docker"))]
     Program(u8),
 }
@@ -52,7 +52,7 @@ impl Exit {
     }
 }
 
-/// Why the program ends, where it is not well.
+/// An error that ends a command, with its exit code and message.
 #[derive(Debug)]
 pub(crate) struct Failure {
     exit: Exit,
@@ -72,13 +72,12 @@ impl Failure {
         Self::new(Exit::Usage, message)
     }
 
-    /// Whether a node may answer a little later.
+    /// Returns whether no node could be reached, in which case a retry may succeed.
     pub(crate) fn is_unreachable(&self) -> bool {
         self.exit == Exit::Unreachable
     }
 
-    /// What the exit code says.
-    #[cfg(feature = "docker")]
+    /// Returns the reason for the exit code.
     pub(crate) fn exit(&self) -> Exit {
         self.exit
     }
@@ -87,19 +86,20 @@ impl Failure {
         ExitCode::from(self.exit.number())
     }
 
-    /// Whether the code is that of another program.
+    /// Returns whether the exit code is final: that of a remote program, or 0 after its output pipe was
+    /// closed.
     #[cfg(any(feature = "process", feature = "docker"))]
     pub(crate) fn is_of_program(&self) -> bool {
         matches!(self.exit, Exit::Program(_) | Exit::Unread)
     }
 
-    /// Whether the reader of the output has gone.
+    /// Returns whether the output pipe was closed.
     #[cfg(any(feature = "process", feature = "docker"))]
     pub(crate) fn is_unread(&self) -> bool {
         self.exit == Exit::Unread
     }
 
-    /// The same words with another code.
+    /// Returns the same failure with a different exit code.
     #[cfg(any(feature = "process", feature = "docker"))]
     pub(crate) fn with(self, exit: Exit) -> Self {
         Self { exit, ..self }
@@ -155,15 +155,15 @@ impl From<AskError> for Failure {
     }
 }
 
-/// What a job class says of its own failures.
+/// A job class's error type that can be formatted for the CLI's users.
 pub(crate) trait OwnWord: fmt::Debug {
-    /// In words that say what to do.
+    /// Returns the error message, with a suggested fix if there is one.
     fn words(&self) -> String;
 }
 
 impl OwnWord for phalanx::Nothing {
     fn words(&self) -> String {
-        "it failed".to_owned()
+        "the call failed".to_owned()
     }
 }
 
@@ -173,20 +173,23 @@ impl OwnWord for phalanx_drivers::kv::KvError {
         let raise = |key: &str| format!("raise drivers.kv.{key} in the worker's configuration");
         match self {
             Self::Value { bytes, bytes_max } => format!(
-                "the value has {}, and the worker takes {}: send it as a file, or {}",
+                "the value is {}, but the worker's limit is {}: send it as a file, or {}",
                 Size(*bytes),
                 Size(*bytes_max),
                 raise("value-bytes-max")
             ),
             Self::BytesFull { bytes_max } => {
                 format!(
-                    "the worker keeps {} at most: remove some keys, or {}",
+                    "the key-value store is full ({}): remove some keys, or {}",
                     Size(*bytes_max),
                     raise("bytes-max")
                 )
             }
             Self::KeysFull { keys_max } => {
-                format!("the worker keeps {keys_max} keys at most: remove some, or {}", raise("keys-max"))
+                format!(
+                    "the key-value store is full ({keys_max} keys): remove some keys, or {}",
+                    raise("keys-max")
+                )
             }
             _ => self.to_string(),
         }
@@ -212,7 +215,8 @@ impl OwnWord for phalanx_drivers::wasm::WasmError {
     fn words(&self) -> String {
         match self {
             Self::TooLarge { bytes, bytes_max } => format!(
-                "the module has {}, and the worker takes {}: strip it, or raise drivers.wasm.module-bytes-max in the worker's configuration",
+                "the module is {}, but the worker's limit is {}: strip it, or raise \
+                 drivers.wasm.module-bytes-max in the worker's configuration",
                 Size(*bytes),
                 Size(*bytes_max)
             ),

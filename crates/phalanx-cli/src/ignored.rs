@@ -1,14 +1,15 @@
-//! Signals that this program was started to ignore, as `nohup` and shells do for what is to go on without them.
+//! Detects the signals that this process was started with ignored, as `nohup` and shells arrange for
+//! background jobs.
 
 use tokio::signal::unix::SignalKind;
 
-/// Whether this process ignores a signal. Where the system does not say, it does not.
+/// Returns whether this process ignores a signal. Returns `false` if `/proc` is not available.
 pub(crate) fn is_ignored(signal: SignalKind) -> bool {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     is_in(&status, signal.as_raw_value())
 }
 
-/// By the system's word of a process (proc_pid_status(5)).
+/// Returns whether the `SigIgn` mask in a proc_pid_status(5) file includes `signal`.
 fn is_in(status: &str, signal: i32) -> bool {
     let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
     let mask = mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).unwrap_or(0);

@@ -1,4 +1,4 @@
-//! What a person has logged in with: a file for each cluster, which only its owner may read.
+//! Stores the user's logins: one file per cluster, readable only by its owner.
 
 use std::env;
 use std::fs::{self, DirBuilder, File, OpenOptions};
@@ -15,14 +15,15 @@ use crate::exit::Failure;
 const FOLDER_MODE: u32 = 0o700;
 const FILE_MODE: u32 = 0o600;
 
-/// The longest file that is looked at: an invitation with the longest names, saved in letters of two bytes.
+/// Maximum number of bytes read from a login or invitation file: enough for the longest names, saved as
+/// UTF-16.
 const FILE_BYTES_MAX: u64 = 64 << 10;
 
-/// How many days before its end people are told of it.
+/// Number of days before a certificate expires from which its user is warned.
 const WARN_DAYS: u64 = 7;
 const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
 
-/// Where the logins of this user are.
+/// The directory that holds the current user's logins.
 pub(crate) struct Logins(PathBuf);
 
 impl Logins {
@@ -30,12 +31,13 @@ impl Logins {
         let folder = |name: &str| env::var_os(name).filter(|path| !path.is_empty()).map(PathBuf::from);
         let settings = folder("XDG_CONFIG_HOME").or_else(|| Some(folder("HOME")?.join(".config")));
         let settings = settings.ok_or_else(|| {
-            Failure::usage("there is no place for logins: set HOME, or XDG_CONFIG_HOME to a folder of yours")
+            Failure::usage("cannot find a directory for logins: set HOME or XDG_CONFIG_HOME")
         })?;
         Ok(Self(settings.join("phalanx/logins")))
     }
 
-    /// The login for a cluster; without a name, the only one.
+    /// Returns the login for `cluster`. If no cluster is given, returns the only login, and fails if there
+    /// are several.
     pub(crate) fn find(&self, cluster: Option<&str>) -> Result<Option<Login>, Failure> {
         if let Some(cluster) = cluster {
             return self.read(cluster);
@@ -48,7 +50,7 @@ impl Logins {
             [] => Ok(None),
             [only] => self.read(only),
             several => Err(Failure::usage(format!(
-                "you have several logins: give --cluster {}",
+                "you are logged in to several clusters: specify --cluster {}",
                 several.join(" or --cluster ")
             ))),
         }
@@ -65,7 +67,7 @@ impl Logins {
         };
         let login: Login = text.parse().map_err(|error| {
             Failure::usage(format!(
-                "{}: {error}; ask for another invitation, and use `phalanx login`",
+                "{}: {error}; ask for a new invitation, and run `phalanx login`",
                 path.display()
             ))
         })?;
@@ -73,9 +75,14 @@ impl Logins {
         Ok(Some(login))
     }
 
-    /// Makes sure that a login can be kept, before an invitation is used up.
+    /// Creates the file for a new login, so that a write error is detected before the invitation is used up.
     pub(crate) fn prepare(&self, cluster: &str) -> Result<Prepared, Failure> {
-        let failed = |error| Failure::failed(format!("{}: {error}: nothing was used up", self.0.display()));
+        let failed = |error| {
+            Failure::failed(format!(
+                "cannot write to {}: {error}; the invitation was not used",
+                self.0.display()
+            ))
+        };
         DirBuilder::new().recursive(true).mode(FOLDER_MODE).create(&self.0).map_err(failed)?;
         let beside = self.0.join(format!(".{cluster}.{}", std::process::id()));
         let file = create(&beside).map_err(failed)?;
@@ -83,7 +90,7 @@ impl Logins {
     }
 }
 
-/// A file that takes the place of the former login once it is whole.
+/// A temporary file that atomically replaces the previous login once the new one is written.
 pub(crate) struct Prepared {
     file: File,
     beside: PathBuf,
@@ -95,8 +102,12 @@ impl Prepared {
         let text = Zeroizing::new(login.expose() + "\n");
         let written = self.file.write_all(text.as_bytes()).and_then(|()| self.file.sync_all());
         let kept = written.and_then(|()| fs::rename(&self.beside, &self.path));
-        let failed =
-            |error| Failure::failed(format!("{}: {error}: ask for another invitation", self.path.display()));
+        let failed = |error| {
+            Failure::failed(format!(
+                "cannot save the login to {}: {error}; ask for a new invitation",
+                self.path.display()
+            ))
+        };
         kept.map_err(failed)?;
         Ok(self.path.clone())
     }
@@ -104,17 +115,17 @@ impl Prepared {
 
 impl Drop for Prepared {
     fn drop(&mut self) {
-        // Gone already where it has taken its place.
+        // This fails harmlessly if the file has been renamed into place.
         let _ = fs::remove_file(&self.beside);
     }
 }
 
-/// A new file that only its owner may read.
+/// Creates a new file that only its owner can access. Fails if the file exists.
 pub(crate) fn create(path: &Path) -> io::Result<File> {
     OpenOptions::new().write(true).create_new(true).mode(FILE_MODE).open(path)
 }
 
-/// A text however an editor or a shell has saved it.
+/// Reads a text file in UTF-8 or UTF-16, or standard input if `path` is `-`, and normalizes its line endings.
 pub(crate) fn read_text(path: &Path) -> io::Result<Zeroizing<String>> {
     let mut bytes = Zeroizing::new(Vec::new());
     if path == Path::new("-") {
@@ -130,8 +141,8 @@ fn warn_of_end(login: &Login) {
     if left > 0 && left < WARN_DAYS * DAY_MS {
         let name = &login.passport().name;
         say!(
-            "phalanx: the passport of {name} ends in {} days: ask for `phalanx invite operator {name}`",
-            left / DAY_MS
+            "phalanx: the certificate of {name} expires in {}: ask an admin to run `phalanx invite operator {name}`",
+            crate::output::plural(left / DAY_MS, "day")
         );
     }
 }
@@ -170,7 +181,7 @@ mod tests {
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
         assert_eq!(logins.find(None).unwrap().unwrap().expose(), media.expose());
         drop(logins.prepare("video").unwrap());
-        assert!(logins.find(Some("video")).unwrap().is_none(), "what was not kept is gone");
+        assert!(logins.find(Some("video")).unwrap().is_none(), "an unsaved login leaves no file");
         logins.prepare("video").unwrap().keep(&login("video")).unwrap();
         let several = logins.find(None).unwrap_err().to_string();
         assert!(several.ends_with("--cluster media or --cluster video"), "{several}");

@@ -1,8 +1,8 @@
 #![doc = include_str!("../README.md")]
-// They panic where the reader has gone, or the disk is full: `say!` does not, nor does `output::print`.
+// The print macros panic on a closed pipe or a full disk. Use `errln!` and `output::print`, which do not.
 #![warn(clippy::print_stdout, clippy::print_stderr)]
 
-// First, for its `say!`.
+// Declared first, so that the other modules can use `errln!`.
 #[macro_use]
 mod output;
 
@@ -30,12 +30,13 @@ use exit::Failure;
 use output::errors::{self, LastWords};
 use output::visible;
 
-/// Calls make and give back much memory, on different threads: with this allocator they take a tenth less time.
+/// The global allocator. Calls allocate and free a lot of memory across threads, and take about 10% less time
+/// with mimalloc.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    // A process of this program that holds another program never comes back from here.
+    // Never returns if this process was started as the supervisor of another program.
     #[cfg(feature = "process")]
     phalanx_drivers::process::supervise_if_asked();
     let _last_words = LastWords;
@@ -69,14 +70,14 @@ fn run(command: Command) -> Result<(), Failure> {
         command => {
             let runtime = runtime(&mut Builder::new_current_thread())?;
             let result = runtime.block_on(ask(command));
-            // A thread that reads from a terminal would be waited for otherwise.
+            // Dropping the runtime would wait for a thread that is blocked reading the terminal.
             runtime.shutdown_background();
             result
         }
     }
 }
 
-/// The commands that talk to a node.
+/// Runs a command that connects to a node.
 async fn ask(command: Command) -> Result<(), Failure> {
     match command {
         Command::Status(arguments) => arguments.run().await,
@@ -120,5 +121,5 @@ fn runtime(builder: &mut Builder) -> Result<Runtime, Failure> {
     builder
         .enable_all()
         .build()
-        .map_err(|error| Failure::failed(format!("no threads can be started: {error}")))
+        .map_err(|error| Failure::failed(format!("cannot start the async runtime: {error}")))
 }

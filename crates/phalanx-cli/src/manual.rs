@@ -1,16 +1,18 @@
-//! The manual names commands and flags that there are, also where no test can run them, and lists each command.
+//! Checks that every command and flag in the manual exists, including in examples that no test can run, and
+//! that the manual lists every command.
 
 use clap::{Command as Clap, CommandFactory, error::ErrorKind};
 
 use crate::arguments::{Arguments, read};
 
 #[path = "../tests/program/page.rs"]
-#[allow(dead_code, reason = "the tests of the program run what is only read here")]
+#[allow(dead_code, reason = "only the integration tests use the code that runs examples")]
 mod page;
 
 use page::{Part, pages, parts};
 
-/// The words of each command in a line of a shell, without what goes to the shell itself.
+/// Splits a shell line into its commands, each as a list of words, without operators, comments or leading
+/// assignments.
 fn commands(line: &str) -> Vec<Vec<String>> {
     let (mut commands, mut command) = (Vec::new(), Vec::new());
     let (mut word, mut quote) = (None::<String>, None);
@@ -26,7 +28,7 @@ fn commands(line: &str) -> Vec<Vec<String>> {
             ('#', None) if word.is_none() => break,
             ('\\', None) if letters.next_if_eq(&'\n').is_some() => {}
             (' ' | '\n' | ';' | '|' | '&' | '(' | ')' | '<' | '>', None) => {
-                // `2>` sends the errors elsewhere.
+                // The `2` of `2>` belongs to the redirection.
                 word.take_if(|word| letter == '>' && word == "2");
                 command.extend(word.take());
                 if letter != ' ' {
@@ -38,12 +40,12 @@ fn commands(line: &str) -> Vec<Vec<String>> {
     }
     command.extend(word);
     commands.push(command);
-    // What stands before the program is a variable of its environment.
+    // Leading `NAME=VALUE` words are environment variable assignments.
     let begin = |command: &Vec<String>| command.iter().position(|word| !word.contains('='));
     commands.into_iter().filter_map(|command| Some(command[begin(&command)?..].to_vec())).collect()
 }
 
-/// Whether this build has a command: some belong to a driver that is off by default.
+/// Returns whether this build has a command. Some commands belong to drivers that are optional features.
 fn is_built(name: &str) -> bool {
     let is_off = |driver| name == driver && Arguments::command().find_subcommand(driver).is_none();
     !["docker", "class", "exec", "cp", "kv"].into_iter().any(is_off)
@@ -70,10 +72,10 @@ fn every_command_of_the_manual_has_valid_arguments() {
             }
         }
     }
-    assert!(looked_at > 20, "only {looked_at} commands: the pages are read wrongly");
+    assert!(looked_at > 20, "found only {looked_at} commands: the pages were not parsed correctly");
 }
 
-/// The commands below one, each with its whole name.
+/// Returns the full names of all leaf subcommands of `command`.
 fn leaves(command: &Clap, name: &str) -> Vec<String> {
     let below: Vec<&Clap> =
         command.get_subcommands().filter(|command| command.get_name() != "help").collect();
@@ -91,7 +93,7 @@ fn the_manual_lists_every_command() {
         .into_iter()
         .filter(|name| !manual.contains(&format!("`{name}`")) && !manual.contains(&format!("`{name} ")))
         .collect();
-    assert_eq!(missing, Vec::<String>::new(), "docs/reference/cli.md has a table of them");
+    assert_eq!(missing, Vec::<String>::new(), "add these commands to the table in docs/reference/cli.md");
 }
 
 #[test]

@@ -1,3 +1,3 @@
-//! Sizes as people write them.
+//! Human-readable byte sizes, such as `512MiB`.
 
 pub(crate) use phalanx_operator::forms::Size;

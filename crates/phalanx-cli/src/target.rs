@@ -1,4 +1,5 @@
-//! Which node a command talks to: one of this machine by its socket, or one anywhere by its address, with the secret or a login.
+//! Selects the node that a command connects to: a local agent through its socket, or any control node by
+//! address, with the secret or a login.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -12,32 +13,32 @@ use crate::credential::{VARIABLE, secret_text};
 use crate::exit::{Exit, Failure};
 use crate::login::Logins;
 
-/// Which node to talk to
+/// The options that select the node to connect to
 #[derive(Debug, Args)]
 pub(crate) struct Target {
-    /// The socket of an agent on this machine; by default that of --cluster, or the only one
+    /// Socket of a local agent [default: the socket of --cluster, or the only socket]
     #[arg(long, value_name = "PATH", env = "PHALANX_SOCKET", hide_env_values = true)]
     socket: Option<PathBuf>,
-    /// The address of a control node; needs --cluster and the secret, or a login. May be given several times
+    /// Address of a control node; requires --cluster and the secret, or a login. Can be repeated
     #[arg(long, value_name = "HOST:PORT", conflicts_with = "socket")]
     address: Vec<Address>,
     #[command(flatten)]
     pub(crate) membership: Membership,
 }
 
-/// Which cluster, and what lets an operator in.
+/// The options that name the cluster and provide its secret.
 #[derive(Debug, Args)]
 pub(crate) struct Membership {
-    /// The name of the cluster
+    /// Name of the cluster
     #[arg(long, value_name = "NAME", env = "PHALANX_CLUSTER", hide_env_values = true)]
     pub(crate) cluster: Option<String>,
-    /// A file with the cluster's secret; or set PHALANX_SECRET, or PHALANX_SECRET_FILE
+    /// File that contains the cluster's secret; alternatively, set PHALANX_SECRET or PHALANX_SECRET_FILE
     #[arg(long, value_name = "PATH")]
     pub(crate) secret_file: Option<PathBuf>,
 }
 
 impl Membership {
-    /// The cluster's secrets, where they are given.
+    /// Reads the cluster's secrets. Returns `None` if neither a flag nor the environment provides them.
     pub(crate) fn secrets(&self) -> Result<Option<phalanx::Secrets>, Failure> {
         let of_environment = || std::env::var_os("PHALANX_SECRET_FILE").map(PathBuf::from);
         let (file, is_flag) = match &self.secret_file {
@@ -53,11 +54,11 @@ impl Membership {
 }
 
 impl Target {
-    /// Connects to the node.
+    /// Connects to the selected node.
     pub(crate) async fn connect(&self) -> Result<Client, Failure> {
         let cluster = self.membership.cluster.as_deref();
         if self.address.is_empty() {
-            // A socket of this machine wins over a login.
+            // A local agent's socket takes precedence over a login.
             if self.socket.is_none()
                 && !has_socket(cluster)
                 && let Some(login) = login(cluster)
@@ -74,12 +75,13 @@ impl Target {
         }
         let Some(cluster) = cluster else {
             return Err(Failure::usage(
-                "--address needs --cluster: the name of the cluster is a part of the proof",
+                "--address requires --cluster, because authentication depends on the cluster's name",
             ));
         };
         let Some(secrets) = secrets else {
             return Err(Failure::usage(format!(
-                "--address needs the cluster's secret, or a login: set {VARIABLE}, or --secret-file, or use `phalanx login`"
+                "--address requires the cluster's secret or a login: set {VARIABLE}, pass \
+                 --secret-file, or run `phalanx login`"
             )));
         };
         Ok(Client::connect_by(cluster, secrets, &self.address).await?)
@@ -90,7 +92,7 @@ impl Target {
         Ok(in_trace(self.connect().await?.calls().await?))
     }
 
-    /// Connects to a control node, for questions and for calls.
+    /// Connects to a control node, and returns both a client for queries and a handle for calling workers.
     pub(crate) async fn both(&self) -> Result<(Client, Calls), Failure> {
         let client = self.connect().await?;
         let calls = in_trace(client.calls().await?);
@@ -110,8 +112,8 @@ impl Target {
     }
 }
 
-/// What this program asks for goes on in the trace of the script that runs it, if that has one. A variable that names none is left out, as
-/// other programs do.
+/// Makes `calls` part of the caller's trace if the environment has a trace parent. An invalid value is
+/// ignored, as in other programs.
 fn in_trace(calls: Calls) -> Calls {
     let trace = std::env::var(TraceParent::VARIABLE).ok().and_then(|text| text.parse().ok());
     match trace {
@@ -120,13 +122,13 @@ fn in_trace(calls: Calls) -> Calls {
     }
 }
 
-/// What this user has logged in with; `None` where there is nothing.
+/// Returns the current user's login for `cluster`, or `None` if there is none.
 fn login(cluster: Option<&str>) -> Option<Result<Login, Failure>> {
-    // Without a place for logins there is none.
+    // Without a directory for logins, there is no login.
     Logins::of_user().ok()?.find(cluster).transpose()
 }
 
-/// Whether there is a socket to try.
+/// Returns whether a local agent's socket exists for `cluster`, or for any cluster if none is given.
 fn has_socket(cluster: Option<&str>) -> bool {
     let path = default_socket(runtime_folder().as_deref(), cluster.unwrap_or("any"));
     match cluster {
@@ -135,7 +137,7 @@ fn has_socket(cluster: Option<&str>) -> bool {
     }
 }
 
-/// The only socket of a folder.
+/// Returns the only socket in `directory`. Fails if there is none or more than one.
 fn only_socket(folder: &Path) -> Result<PathBuf, Failure> {
     let entries = fs::read_dir(folder).map(|entries| entries.flatten().map(|entry| entry.path()));
     let mut sockets: Vec<PathBuf> = entries
@@ -148,7 +150,7 @@ fn only_socket(folder: &Path) -> Result<PathBuf, Failure> {
         [] => Err(Failure::new(
             Exit::Unreachable,
             format!(
-                "no agent has a socket in {}: start one, or give --socket or --address",
+                "no agent socket found in {}: start an agent, or specify --socket or --address",
                 folder.display()
             ),
         )),
@@ -156,7 +158,7 @@ fn only_socket(folder: &Path) -> Result<PathBuf, Failure> {
         several => {
             let names: Vec<_> = several.iter().filter_map(|path| path.file_stem()?.to_str()).collect();
             Err(Failure::usage(format!(
-                "several agents run here: give --cluster {}",
+                "several agents are running on this machine: specify --cluster {}",
                 names.join(" or --cluster ")
             )))
         }

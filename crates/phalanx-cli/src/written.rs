@@ -1,9 +1,11 @@
-//! Files in TOML as people write them: a mistake is told with its line, and with what an editor has put there.
+//! Parses hand-written TOML files. An error has its line number, and a hint if an editor has substituted
+//! characters.
 
-/// Reads a text.
+/// Parses TOML text into a table.
 ///
 /// # Errors
-/// The line, and what is wrong. The library's own words quote the line, in which a secret may stand by mistake.
+/// Returns the line number and a message. The `toml` crate's own message is not used, because it quotes the
+/// line, which may contain a secret by mistake.
 pub(crate) fn table(text: &str) -> Result<toml::Table, (usize, String)> {
     toml::from_str(text).map_err(|error| {
         let before = error.span().map_or(0, |span| text[..span.start].matches('\n').count());
@@ -16,15 +18,15 @@ pub(crate) fn table(text: &str) -> Result<toml::Table, (usize, String)> {
     })
 }
 
-/// What a line has that no person has typed, or has typed for another format.
+/// Returns a hint if a line contains typographic characters, a Markdown fence, or a capitalized boolean.
 fn put_by_an_editor(line: &str) -> Option<String> {
     if line.trim_start().starts_with("```") {
-        return Some("remove the lines with ```, which are of Markdown".to_owned());
+        return Some("remove the Markdown code fences (```)".to_owned());
     }
     let value =
         line.split_once('=').map_or("", |(_, value)| value.split('#').next().unwrap_or_default().trim());
     if ["true", "false"].iter().any(|word| value.eq_ignore_ascii_case(word)) {
-        return Some(format!("write {} in small letters", value.to_ascii_lowercase()));
+        return Some(format!("write {} in lower case", value.to_ascii_lowercase()));
     }
     let meant = |letter: char| match letter {
         '\u{ff01}'..='\u{ff5e}' => char::from_u32(u32::from(letter) - 0xfee0),
@@ -34,9 +36,9 @@ fn put_by_an_editor(line: &str) -> Option<String> {
         _ => None,
     };
     let (found, meant) = line.chars().find_map(|letter| Some((letter, meant(letter)?)))?;
-    let found = if found.is_whitespace() { "a special blank".to_owned() } else { format!("{found}") };
-    let meant = if meant == ' ' { "a plain one".to_owned() } else { format!("{meant}") };
-    Some(format!("the line has {found} in it: type {meant} instead"))
+    let found = if found.is_whitespace() { "a non-ASCII space".to_owned() } else { format!("{found}") };
+    let meant = if meant == ' ' { "a plain space".to_owned() } else { format!("{meant}") };
+    Some(format!("the line contains {found}: use {meant} instead"))
 }
 
 #[cfg(test)]
@@ -47,10 +49,10 @@ mod tests {
     fn what_an_editor_has_changed_is_named() {
         for (text, line, told) in [
             ("```toml\na = 1\n```\n", 1, "Markdown"),
-            ("a = 1\nb\u{a0}= \"x\"\n", 2, "a special blank in it: type a plain one"),
-            ("a = “x”\n", 1, "has “ in it: type \""),
-            ("a ＝ 1\n", 1, "has ＝ in it: type ="),
-            ("a = True # yes\n", 1, "write true in small letters"),
+            ("a = 1\nb\u{a0}= \"x\"\n", 2, "a non-ASCII space: use a plain space"),
+            ("a = “x”\n", 1, "contains “: use \""),
+            ("a ＝ 1\n", 1, "contains ＝: use ="),
+            ("a = True # yes\n", 1, "write true in lower case"),
         ] {
             let (at, words) = table(text).unwrap_err();
             assert!(at == line && words.contains(told), "{text}: {at}: {words}");
@@ -59,7 +61,7 @@ mod tests {
         assert_eq!(
             table("a = \"“ \u{a0}”\"").unwrap()["a"].as_str(),
             Some("“ \u{a0}”"),
-            "a text may have them"
+            "a string may contain these characters"
         );
     }
 }

@@ -1,11 +1,11 @@
-//! Where an agent writes down what operators do.
+//! Opens the agent's audit log.
 
 use phalanx_operator::AuditLog;
 
 use crate::config::Settings;
 use crate::exit::Failure;
 
-/// The folder in the data folder.
+/// Name of the audit log's subdirectory in the data directory.
 const FOLDER: &str = "audit";
 
 pub(super) fn open(settings: &Settings) -> Result<AuditLog, Failure> {
@@ -16,7 +16,7 @@ pub(super) fn open(settings: &Settings) -> Result<AuditLog, Failure> {
         return Ok(AuditLog::in_folder(folder));
     }
     AuditLog::required_in_folder(&folder).map_err(|error| {
-        let words = "nothing would be done for operators (audit = \"must\")";
-        Failure::failed(format!("{}: {error}: {words}", folder.display()))
+        let words = "audit = \"must\" requires a writable audit log";
+        Failure::failed(format!("cannot open the audit log in {}: {error}; {words}", folder.display()))
     })
 }

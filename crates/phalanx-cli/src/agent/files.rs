@@ -1,18 +1,20 @@
-//! How many files an agent may have open: each client of MQTT, and each worker that comes over TCP, is one.
+//! Raises the agent's open-file limit. Each MQTT client and each worker connected over TCP uses one file
+//! descriptor.
 
-/// As many as the units of systemd that come with the program allow. More are for an operator to allow, since the programs of jobs may
-/// have as many open.
+/// The target open-file limit, which matches the systemd units that ship with Phalanx. A higher limit is the
+/// operator's decision, because the programs of jobs inherit it.
 const OPEN_FILES: u64 = 65_536;
 
-/// Takes what the system gives without asking: shells and containers often begin with 1,024.
+/// Raises the soft open-file limit to `OPEN_FILES`, or to the hard limit if that is lower. Shells and
+/// containers often start with 1,024.
 pub(super) fn allow_many() {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
     let limit = getrlimit(Resource::Nofile);
-    // Without a number there is no limit.
+    // `None` means unlimited.
     let wanted = limit.maximum.map_or(OPEN_FILES, |maximum| maximum.min(OPEN_FILES));
     if limit.current.is_some_and(|current| current < wanted)
         && let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: Some(wanted), ..limit })
     {
-        tracing::warn!(%error, "this agent may have few files open, and so few clients");
+        tracing::warn!(%error, "cannot raise the open-file limit, which caps MQTT and TCP connections; raise LimitNOFILE");
     }
 }

@@ -1,4 +1,4 @@
-//! The job classes that an agent runs: the drivers that its configuration allows, and nothing else.
+//! The job classes that an agent runs: only the drivers that its configuration enables.
 
 #[cfg(any(
     feature = "kv",
@@ -12,7 +12,7 @@ use phalanx_drivers as drivers;
 use crate::config::Settings;
 use crate::exit::Failure;
 
-/// The worker's halves of the drivers, ready to be registered.
+/// The worker-side handlers of the enabled drivers, ready to be registered.
 #[derive(Default)]
 pub(super) struct Handlers {
     pub(super) data: Option<phalanx::DataServer>,
@@ -29,7 +29,8 @@ pub(super) struct Handlers {
 }
 
 impl Handlers {
-    /// Puts in force what the configuration allows: opens folders, looks for programs, and asks the Docker daemon.
+    /// Creates the handlers of the enabled drivers. Opens directories, locates programs and connects to the
+    /// Docker daemon.
     pub(super) async fn open(settings: &Settings) -> Result<Self, Failure> {
         let allowed = &settings.drivers;
         Ok(Self {
@@ -46,7 +47,7 @@ impl Handlers {
             #[cfg(feature = "docker")]
             docker: match (&allowed.docker, &settings.node) {
                 (Some(allowed), Some(node)) => Some(docker(allowed, &settings.cluster, node).await?),
-                // The configuration was refused where containers are allowed and the node has no name.
+                // Validation rejects a configuration that enables Docker without naming the node.
                 _ => None,
             },
             #[cfg(feature = "wasm")]
@@ -55,7 +56,7 @@ impl Handlers {
     }
 }
 
-/// Looks whether what the configuration allows can be put in force here, and changes nothing.
+/// Checks whether the enabled drivers can work on this machine, without side effects.
 pub(super) fn check(settings: &Settings) -> Result<(), Failure> {
     let _allowed = &settings.drivers;
     #[cfg(feature = "files")]
@@ -76,7 +77,7 @@ fn data(allowed: &crate::config::DataSettings, cluster: &str) -> Result<phalanx:
     server.map_err(Failure::usage)
 }
 
-/// Small data outlives the agent where anything does.
+/// Opens the key-value store, which is persistent if the agent has a data directory.
 #[cfg(feature = "kv")]
 async fn kv(
     allowed: &crate::config::KvSettings,
@@ -91,7 +92,7 @@ async fn kv(
     };
     let entropy = phalanx::SystemEntropy::new();
     let Some(folder) = data_folder.map(|folder| folder.join("kv")) else {
-        tracing::warn!("no data folder is set (data-dir): small data is gone when this agent ends");
+        tracing::warn!("data-dir is not set: the key-value store will be lost when the agent exits");
         return Ok(KvStore::new(limits, &entropy));
     };
     let is_in_use = |error: &KvOpenError| matches!(error, KvOpenError::InUse { .. });
@@ -123,7 +124,8 @@ fn process(allowed: &crate::config::ProcessSettings) -> Result<drivers::process:
     programs.map_err(|error| refused(allowed, &error))
 }
 
-/// Why programs cannot be run so, with the key that is wrong.
+/// Converts an error in the process driver's policy into a usage error that names the offending configuration
+/// key.
 #[cfg(feature = "process")]
 fn refused(allowed: &crate::config::ProcessSettings, error: &drivers::process::PolicyError) -> Failure {
     use crate::size::Size;
@@ -132,7 +134,8 @@ fn refused(allowed: &crate::config::ProcessSettings, error: &drivers::process::P
         PolicyError::LogBytes(bytes) => {
             let (one, all) = (Size(*bytes), Size(allowed.logs_bytes_max));
             let words = format!(
-                "drivers.process.log-bytes-max is {one}: give it 2 MiB or more, and no more than logs-bytes-max, which is {all}"
+                "drivers.process.log-bytes-max is {one}: it must be at least 2 MiB and at most \
+                 logs-bytes-max ({all})"
             );
             return Failure::usage(words);
         }
@@ -195,7 +198,7 @@ async fn docker(
     containers.map_err(Failure::usage)
 }
 
-/// What the configuration allows of containers, and nothing else.
+/// Builds the Docker driver's policy, which allows only what the configuration lists.
 #[cfg(feature = "docker")]
 fn docker_policy(allowed: &crate::config::DockerSettings) -> drivers::docker::Policy {
     use drivers::docker::{Access, Limits, OnOrphans, Policy};
@@ -268,7 +271,7 @@ fn wasm_policy(allowed: &crate::config::WasmSettings) -> Result<drivers::wasm::W
     Ok(policy)
 }
 
-/// Adds the job classes of an agent to the builder of a node, whichever kind it is.
+/// Registers the agent's job classes with a control node builder or a worker builder.
 macro_rules! with_jobs {
     ($builder:expr, $handlers:expr) => {{
         let mut builder = $builder;

@@ -1,6 +1,6 @@
-//! The log of an agent, on the standard error: a service's output belongs to the people who run it.
+//! The agent's log. It goes to standard error, so that the service manager decides where it ends up.
 //!
-//! Nothing here ends a node or holds it up, however the standard error does: see [`errors`].
+//! A blocked or failing standard error never stops or stalls the node: see [`errors`].
 
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::panic::PanicHookInfo;
@@ -16,17 +16,18 @@ use crate::exit::Failure;
 use crate::output::events::JsonEvents;
 use crate::output::{errors, may_colour};
 
-/// What the log lets through, to be changed while it is written.
+/// A handle for changing the log filter at run time.
 pub(super) struct Filter(Handle<EnvFilter, Registry>);
 
 impl Filter {
-    /// Lets something else through from now on.
+    /// Replaces the log filter with the one that `text` specifies.
     pub(super) fn set(&self, text: &str) -> Result<(), Failure> {
         self.0.reload(self::filter(text)?).map_err(Failure::failed)
     }
 }
 
-/// What other programs call a level. Here such a word would be the name of a part of the program, and hide the log of all others.
+/// Level names of other logging systems, each with its equivalent here. `EnvFilter` would read such a name as
+/// a target, and hide the logs of all other targets.
 const LEVELS: [(&str, &str); 9] = [
     ("warning", "warn"),
     ("err", "error"),
@@ -39,32 +40,34 @@ const LEVELS: [(&str, &str); 9] = [
     ("none", "off"),
 ];
 
-/// Reads a filter.
+/// Parses a log filter, and rejects the level names of other logging systems.
 pub(super) fn filter(text: &str) -> Result<EnvFilter, Failure> {
     let wrong = |words: String| Failure::usage(format!("log = {text:?}: {words}"));
     let levels = text.split(',').map(|part| part.rsplit('=').next().unwrap_or_default().trim());
     for level in levels {
         if let Some((_, known)) = LEVELS.iter().find(|(other, _)| level.eq_ignore_ascii_case(other)) {
-            return Err(wrong(format!("write {known} for {level}")));
+            return Err(wrong(format!("unknown level {level}: use {known}")));
         }
     }
-    text.parse().map_err(|error| wrong(format!("{error}: write a level such as info, or phalanx=debug")))
+    text.parse().map_err(|error| {
+        wrong(format!("{error}: use a level such as info, or a directive such as phalanx=debug"))
+    })
 }
 
-/// Begins to log what the filter lets through.
+/// Installs the global log subscriber and the panic hook.
 pub(super) fn start(settings: &Log) -> Result<Filter, Failure> {
     let (filter, handle) = reload::Layer::new(filter(&settings.filter)?);
     let log = errors::begin_log(settings.is_json).map_err(Failure::failed)?;
     let lines = fmt::layer()
         .with_writer(move || log.clone())
-        // The complaint about a line that cannot be written would panic.
+        // Reporting a failed write would itself panic.
         .log_internal_errors(false);
     let lines = match settings.is_json {
         true => lines.with_ansi(false).event_format(JsonEvents).boxed(),
         false => lines.with_ansi(may_colour(&std::io::stderr())).boxed(),
     };
     tracing_subscriber::registry().with(filter).with(lines).try_init().map_err(Failure::failed)?;
-    // The usual one waits for the reader of the standard error, with a thread that others may wait for.
+    // The default hook blocks on standard error, which could stall a thread that others wait for.
     std::panic::set_hook(Box::new(log_panic));
     Ok(Filter(handle))
 }
@@ -73,12 +76,12 @@ fn log_panic(panic: &PanicHookInfo<'_>) {
     let thread = thread::current();
     let thread = thread.name().unwrap_or("unnamed");
     let at = panic.location().map(ToString::to_string).unwrap_or_default();
-    let words = panic.payload_as_str().unwrap_or("without a message");
+    let words = panic.payload_as_str().unwrap_or("(no message)");
     let backtrace = Backtrace::capture();
     if backtrace.status() == BacktraceStatus::Captured {
-        tracing::error!(thread, at, "a panic: {words}\n{backtrace}");
+        tracing::error!(thread, at, "panicked: {words}\n{backtrace}");
     } else {
-        tracing::error!(thread, at, "a panic: {words}");
+        tracing::error!(thread, at, "panicked: {words}");
     }
 }
 
@@ -93,7 +96,7 @@ mod tests {
         }
         for (wrong, right) in [("warning", "warn"), ("info,phalanx=Verbose", "debug"), ("none", "off")] {
             let refused = filter(wrong).unwrap_err().to_string();
-            assert!(refused.contains(&format!("write {right} for")), "{refused}");
+            assert!(refused.contains(&format!("use {right}")), "{refused}");
         }
         assert!(filter("phalanx=loud").unwrap_err().to_string().contains("such as info"));
     }

@@ -1,7 +1,7 @@
-//! The memory of an agent, in which the cluster's secret is.
+//! Protects the agent's memory, which holds the cluster's secret.
 
-/// Keeps it from the disk, where the system would write it after a crash, and from other processes of the same user. Programs that the agent
-/// starts are not held to it.
+/// Disables core dumps and keeps other processes of the same user from reading the agent's memory. Programs
+/// that the agent starts are not affected.
 pub(super) fn guard() {
     #[cfg(target_os = "linux")]
     let guarded = {
@@ -14,6 +14,6 @@ pub(super) fn guard() {
         setrlimit(Resource::Core, Rlimit { current: Some(0), ..getrlimit(Resource::Core) })
     };
     if let Err(error) = guarded {
-        tracing::warn!(%error, "a crash may write the memory of this agent to the disk, with the cluster's secret in it");
+        tracing::warn!(%error, "cannot disable core dumps: a crash may write the cluster's secret to disk");
     }
 }

@@ -1,5 +1,6 @@
-//! What servers of metrics ask over HTTP: `/metrics` for this node; at a control node also `/v1/prometheus/targets` for the list of all
-//! nodes, and `/v1/metrics` for each of them, so that workers need not be reached.
+//! HTTP endpoints for metrics scrapers. `/metrics` serves this node's metrics. A control node also lists all
+//! nodes at `/v1/prometheus/targets` and proxies their metrics at `/v1/metrics`, so that scrapers need no
+//! access to workers.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -14,10 +15,11 @@ use phalanx_operator::Operated;
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
-/// How long a node may take to say its metrics: less than Prometheus waits, so that it hears why there are none.
+/// Timeout for fetching another node's metrics. It is shorter than Prometheus's scrape timeout, so that
+/// Prometheus receives the reason for a failure.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(8);
 
-/// Where control nodes tell the metrics of any node.
+/// The path at which a control node serves the metrics of any node.
 const OF_NODE: &str = "/v1/metrics";
 
 pub(super) fn routes() -> Router<Operated> {
@@ -33,7 +35,7 @@ async fn own(State(node): State<Operated>, headers: HeaderMap) -> Response {
 
 async fn of_node(State(node): State<Operated>, headers: HeaderMap, RawQuery(query): RawQuery) -> Response {
     let Operated::Control(control) = node else { return of_worker() };
-    // No name has a character that a query would write otherwise.
+    // Node names contain no characters that need percent-encoding.
     let name = query.as_deref().unwrap_or_default().split('&').find_map(|part| part.strip_prefix("node="));
     let name = match NodeId::new(name.unwrap_or_default()) {
         Ok(name) => name,
@@ -42,18 +44,18 @@ async fn of_node(State(node): State<Operated>, headers: HeaderMap, RawQuery(quer
     match timeout(ANSWERED_WITHIN, control.metrics_of(&name)).await {
         Ok(Ok(families)) => told(&headers, &families),
         Ok(Err(error)) => failed(StatusCode::BAD_GATEWAY, &format!("{name}: {error}")),
-        Err(_) => failed(StatusCode::GATEWAY_TIMEOUT, &format!("{name} has not answered")),
+        Err(_) => failed(StatusCode::GATEWAY_TIMEOUT, &format!("{name} did not respond in time")),
     }
 }
 
-/// All nodes of the cluster, each with the way to its metrics through this control node. Workers that are missing are among them: so the
-/// server of metrics sees that they do not answer.
+/// Lists all nodes as Prometheus targets that are scraped through this control node. Missing workers are
+/// included, so that the scraper sees them as down.
 async fn targets(State(node): State<Operated>, headers: HeaderMap) -> Response {
     let Operated::Control(control) = node else { return of_worker() };
     let Some(here) = headers.get(header::HOST).and_then(|host| host.to_str().ok()) else {
         return failed(
             StatusCode::BAD_REQUEST,
-            "the request names no host: the targets would have no address",
+            "the request has no Host header, which is needed for the targets' address",
         );
     };
     let members = control.cluster().borrow().clone();
@@ -75,9 +77,9 @@ async fn targets(State(node): State<Operated>, headers: HeaderMap) -> Response {
     brief(([(header::CONTENT_TYPE, "application/json")], Value::from(list).to_string()))
 }
 
-/// Only control nodes know others.
+/// Returns the error response for an endpoint that only control nodes serve.
 fn of_worker() -> Response {
-    failed(StatusCode::NOT_FOUND, "this is a worker: ask a control node")
+    failed(StatusCode::NOT_FOUND, "this node is a worker: send the request to a control node")
 }
 
 fn told(headers: &HeaderMap, families: &[MetricFamily]) -> Response {
@@ -90,7 +92,8 @@ fn failed(code: StatusCode, words: &str) -> Response {
     brief((code, words.to_owned() + "\n"))
 }
 
-/// The connection ends with its answer: there are few, and a server of metrics would keep one for each node.
+/// Adds `Connection: close` to a response. The listener accepts few connections, and a scraper would keep one
+/// open per node.
 fn brief(answer: impl IntoResponse) -> Response {
     ([(header::CONNECTION, "close")], answer).into_response()
 }

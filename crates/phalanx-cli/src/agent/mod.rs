@@ -1,7 +1,8 @@
-//! The agent: one node, run as a service.
+//! The agent, which runs one node as a service.
 //!
-//! Everything that can fail for the user's sake fails before the node begins, so that a cluster does not see a member that
-//! goes at once. The end is in order: a signal, or an operator, lets the node leave; a second signal ends it there and then.
+//! Configuration and setup errors are detected before the node starts, so that the cluster does not see a
+//! member that immediately disappears. A signal or an operator's request shuts the node down gracefully. A
+//! second signal exits immediately.
 
 mod audit;
 mod files;
@@ -38,32 +39,32 @@ use secrets::SecretFile;
 use signals::Signals;
 use traces::Traces;
 
-/// How long a node that does not serve yet may take to leave.
+/// Shutdown timeout for a node that gave up waiting for its cluster to form.
 const GIVE_UP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Why an agent ends.
+/// The reason why the agent shuts down.
 enum Ending {
-    /// A signal has come, or an operator has asked for it.
+    /// A signal arrived, or an operator asked the node to leave.
     Asked,
-    /// The control nodes that were expected did not come.
+    /// The expected control nodes did not join in time. Holds the explanation.
     GaveUp(String),
-    /// The node has ended by itself.
+    /// The node stopped on its own.
     Ended,
-    /// A part of the agent has panicked, and the node would go on without it.
+    /// One of the agent's tasks panicked, and the node would keep running without it.
     Broken,
 }
 
-/// Looks whether an agent would start here with these settings, and changes nothing.
+/// Checks whether an agent could start on this machine with these settings, without side effects.
 ///
 /// # Errors
-/// What the agent would refuse.
+/// Returns the error with which the agent would refuse to start.
 pub(crate) fn check(settings: &Settings) -> Result<(), Failure> {
     log::filter(&settings.log.filter)?;
     mqtt::check_files(&settings.mqtt)?;
     jobs::check(settings)
 }
 
-/// Runs a node until it is told to leave.
+/// Runs a node until it is asked to leave, stops on its own, or fails.
 pub(crate) async fn run(settings: Settings, source: Source) -> Result<(), Failure> {
     let filter = log::start(&settings.log)?;
     memory::guard();
@@ -85,7 +86,7 @@ pub(crate) async fn run(settings: Settings, source: Source) -> Result<(), Failur
     let operated = node.operated(&settings.cluster);
     tracing::info!(
         node = %node.boot(), listen = %node.local_addr(), socket = %settings.socket.display(), role = %settings.role,
-        cluster = settings.cluster, "the node runs"
+        cluster = settings.cluster, "node started"
     );
     let server = Server::start_audited(operated.clone(), Some(socket), audit);
     let mut serving = probe.map(|probe| tokio::spawn(probe.serve(operated.clone())));
@@ -125,7 +126,7 @@ pub(crate) async fn run(settings: Settings, source: Source) -> Result<(), Failur
     result
 }
 
-/// Tells what is likely to be a mistake, and is none that keeps a node from its work.
+/// Logs warnings about likely configuration mistakes that do not prevent the node from running.
 fn warn(settings: &Settings, of_credential: Option<String>, has_secret: bool) {
     let variables = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
     let drivers = settings.drivers.warnings(has_secret);
@@ -135,7 +136,7 @@ fn warn(settings: &Settings, of_credential: Option<String>, has_secret: bool) {
     }
 }
 
-/// Returns when a part of the agent has panicked.
+/// Completes if the given task panics. Stays pending otherwise.
 async fn panics(part: Option<&mut JoinHandle<()>>) {
     if let Some(part) = part
         && part.await.is_err_and(|error| error.is_panic())
@@ -145,7 +146,7 @@ async fn panics(part: Option<&mut JoinHandle<()>>) {
     std::future::pending().await
 }
 
-/// Returns when the node has given up waiting for others, with the reason.
+/// Completes with the explanation when the node gives up waiting for the expected control nodes.
 async fn gave_up(node: &Operated) -> String {
     let mut watch = node.watch_readiness();
     while let Some(readiness) = watch.next().await {
@@ -154,7 +155,7 @@ async fn gave_up(node: &Operated) -> String {
         }
         tracing::info!("{}", readiness.explanation);
     }
-    // The node has stopped, which is another ending.
+    // The node has stopped, which the caller detects separately.
     std::future::pending().await
 }
 
@@ -162,22 +163,23 @@ async fn end(node: &Node, ending: Ending, signals: &mut Signals) -> Result<(), F
     match ending {
         Ending::Asked => {
             systemd::stopping("leaving the cluster");
-            tracing::info!("the node leaves its cluster; a second signal ends it at once");
+            tracing::info!("leaving the cluster; send a second signal to exit immediately");
             tokio::select! {
                 biased;
-                () = signals.next() => Err(Failure::failed("ended at once: the cluster sees a crash")),
+                () = signals.next() => Err(Failure::failed("exited without leaving gracefully: the cluster will treat this as a crash")),
                 () = node.shutdown() => Ok(()),
                 never = systemd::extend_stop_timeout() => match never {},
             }
         }
         Ending::GaveUp(words) => {
             systemd::stopping(&words);
-            // It does not serve yet, so that no caller waits for what is cut off here.
+            // The node is not serving yet, so cutting the shutdown short affects no caller.
             let _ = timeout(GIVE_UP_TIMEOUT, node.shutdown()).await;
             Err(Failure::new(Exit::Unreachable, words))
         }
         Ending::Broken => {
-            let words = "a part of this agent has panicked, and the agent ends: start it again, and report this fault of phalanx";
+            let words = "the agent is exiting because one of its tasks panicked; restart it, and report this as \
+                 a bug in phalanx";
             systemd::stopping(words);
             tracing::error!("{words}");
             tokio::select! {

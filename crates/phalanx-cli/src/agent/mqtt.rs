@@ -1,4 +1,4 @@
-//! MQTT clients of an agent's control node: what its configuration says, in the library's words.
+//! Sets up a control node's MQTT listeners from the agent's configuration.
 
 use std::fmt::Display;
 use std::fs::File;
@@ -13,24 +13,24 @@ use zeroize::Zeroizing;
 use crate::config::{MqttSettings, MqttTlsSettings};
 use crate::exit::Failure;
 
-/// The largest file of certificates: thousands of them.
+/// Size limit of a PEM file, enough for thousands of certificates.
 const PEM_BYTES_MAX: u64 = 4 << 20;
 
-/// Others than the owner and its group may read a file.
+/// The file mode bit that makes a file world-readable.
 const OTHERS_READ: u32 = 0o004;
 
-/// Where clients are let in, with the key that says so.
+/// An MQTT listener, with the configuration key that defines it.
 struct Listener {
     key: &'static str,
     address: SocketAddr,
     mqtt: Mqtt,
 }
 
-/// What was checked, and is not open yet.
+/// MQTT listeners that are validated but not yet open.
 pub(super) struct Listeners(Vec<Listener>);
 
 impl Listeners {
-    /// Reads the files, and sees whether the ports are free.
+    /// Reads the TLS files and checks that the listeners' ports are free.
     pub(super) fn check(settings: &MqttSettings) -> Result<Self, Failure> {
         let mut listeners = Vec::new();
         let over_websocket =
@@ -38,7 +38,7 @@ impl Listeners {
         let plain = |key, address: SocketAddr, with_tls| {
             if !address.ip().is_loopback() {
                 tracing::warn!(
-                    "MQTT clients send their passwords to {address} unencrypted: use {with_tls} there"
+                    "MQTT clients send their passwords to {address} unencrypted: use {with_tls} instead"
                 );
             }
             let mqtt = Mqtt::tcp(address);
@@ -69,7 +69,7 @@ impl Listeners {
         Ok(Self(listeners))
     }
 
-    /// Lets clients in.
+    /// Starts accepting MQTT clients on every listener.
     pub(super) async fn open(self, control: &Control) -> Result<(), Failure> {
         for Listener { key, mqtt, .. } in self.0 {
             let address = control.topics().listen_mqtt(mqtt).await.map_err(|error| {
@@ -79,24 +79,24 @@ impl Listeners {
                     _ => Failure::failed(words),
                 }
             })?;
-            tracing::info!(%address, key, "letting MQTT clients in");
+            tracing::info!(%address, key, "listening for MQTT clients");
         }
         Ok(())
     }
 }
 
-/// The certificates that clients are shown, as the files have them.
+/// Handles to the TLS certificates of the MQTT listeners, for reloading them from their files.
 pub(super) struct Certificates(Vec<MqttCertificate>);
 
 impl Listeners {
-    /// What can be renewed of them.
+    /// Returns handles to the certificates of the TLS listeners.
     pub(super) fn certificates(&self) -> Certificates {
         Certificates(self.0.iter().filter_map(|listener| listener.mqtt.certificate()).collect())
     }
 }
 
 impl Certificates {
-    /// Reads their files again. Says whether there are any.
+    /// Reloads the certificates from their files. Returns `false` if there are no TLS listeners.
     pub(super) fn renew(&self, settings: &MqttSettings) -> Result<bool, Failure> {
         let (Some(tls), false) = (&settings.tls, self.0.is_empty()) else { return Ok(false) };
         let files = TlsFiles::read(tls)?;
@@ -107,12 +107,12 @@ impl Certificates {
     }
 }
 
-/// Reads the files, and does no more.
+/// Checks that the configured TLS files can be read, without binding any port.
 pub(super) fn check_files(settings: &MqttSettings) -> Result<(), Failure> {
     settings.tls.as_ref().map(TlsFiles::read).transpose().map(drop)
 }
 
-/// What the files of TLS have.
+/// The contents of the configured TLS files, in PEM.
 struct TlsFiles {
     certificate: Vec<u8>,
     key: Zeroizing<Vec<u8>>,
@@ -124,10 +124,7 @@ impl TlsFiles {
         let certificate = read("mqtt-certificate", &tls.certificate)?;
         let key = Zeroizing::new(read("mqtt-key", &tls.key)?);
         if std::fs::metadata(&tls.key).is_ok_and(|file| file.permissions().mode() & OTHERS_READ != 0) {
-            tracing::warn!(
-                "mqtt-key: every user of this machine can read {}: chmod 600 it",
-                tls.key.display()
-            );
+            tracing::warn!("mqtt-key: {} is world-readable: run chmod 600 on it", tls.key.display());
         }
         let authorities = tls.client_authorities.as_deref();
         let client_authorities = authorities.map(|path| read("mqtt-client-authorities", path)).transpose()?;
@@ -143,25 +140,24 @@ impl TlsFiles {
     }
 }
 
-/// A file in PEM.
+/// Reads and normalizes a PEM file. `key` is the configuration key to name in errors.
 fn read(key: &str, path: &Path) -> Result<Vec<u8>, Failure> {
     let wrong = |words: &dyn Display| Failure::usage(format!("{key}: {}: {words}", path.display()));
     let mut bytes = Zeroizing::new(Vec::new());
     let file = File::open(path).map_err(|error| wrong(&error))?;
     file.take(PEM_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(|error| wrong(&error))?;
     if bytes.len() as u64 > PEM_BYTES_MAX {
-        return Err(wrong(&"it is too large for a file in PEM: give another one"));
+        return Err(wrong(&"too large for a PEM file"));
     }
     let pem = pem(&bytes);
     if !pem.starts_with(b"-----BEGIN ") && !pem.windows(12).any(|bytes| bytes == b"\n-----BEGIN ") {
-        return Err(wrong(
-            &"it is no file in PEM, which has a line -----BEGIN …-----: convert it with openssl",
-        ));
+        return Err(wrong(&"not a PEM file (no -----BEGIN line): convert it with openssl"));
     }
     Ok(pem)
 }
 
-/// PEM as editors, mails and Windows leave it, in the way that libraries read: in UTF-8 without a mark of that, each line at its begin.
+/// Normalizes PEM text that an editor, a mail client or Windows has altered. Returns UTF-8 without a byte
+/// order mark, indentation or blank lines.
 fn pem(bytes: &[u8]) -> Vec<u8> {
     let wide = |unit: fn([u8; 2]) -> u16, bytes: &[u8]| {
         let units = bytes.chunks_exact(2).map(|pair| unit([pair[0], pair[1]]));
@@ -209,6 +205,6 @@ mod tests {
         let told = read("mqtt-certificate", &path).unwrap_err().to_string();
         assert!(told.starts_with("mqtt-certificate: ") && told.contains("openssl"), "{told}");
         std::fs::write(&path, "Subject: CN=a\n-----BEGIN CERTIFICATE-----\n").unwrap();
-        assert!(read("mqtt-certificate", &path).is_ok(), "openssl writes words before it");
+        assert!(read("mqtt-certificate", &path).is_ok(), "openssl writes text before the PEM block");
     }
 }

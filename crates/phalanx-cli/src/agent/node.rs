@@ -1,4 +1,4 @@
-//! The node of an agent: what the settings say, in the library's words.
+//! Builds and runs the agent's node from its settings.
 
 use std::fs::DirBuilder;
 use std::net::SocketAddr;
@@ -20,26 +20,27 @@ use crate::config::{Preset, Settings};
 use crate::credential::Proof;
 use crate::exit::Failure;
 
-/// The file in the data folder.
+/// File name of the node's store in the data directory.
 const STORE: &str = "node.redb";
 
-/// Only the owner may look into the data folder.
+/// File mode of the data directory: accessible to its owner only.
 const FOLDER_MODE: u32 = 0o700;
 
-/// How often a store is tried that another process has, and the pause after each: three seconds in all.
+/// Number of attempts to open a store that another process has locked. With the backoff, they take three
+/// seconds in total.
 const IN_USE_TRIES: usize = 60;
 const IN_USE_PAUSE: Duration = Duration::from_millis(50);
 
-/// How long the last events of a node are waited for.
+/// Timeout for reading a stopped node's last events to find out why it stopped.
 const REASON_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A running node, of either role.
+/// A running control node or worker.
 pub(super) enum Node {
     Control(Box<Control>),
     Worker(Worker),
 }
 
-/// What both builders have in common.
+/// Applies the settings that the control node builder and the worker builder have in common.
 macro_rules! configure {
     ($builder:expr, $settings:expr, $handlers:expr, $traces:expr) => {{
         let mut builder = $builder
@@ -92,7 +93,7 @@ impl Node {
             }
         };
         started.map_err(|error| match error {
-            // What the configuration says cannot be.
+            // These errors are caused by an invalid configuration.
             StartError::Listen { .. }
             | StartError::NodeId(_)
             | StartError::Address(_)
@@ -103,7 +104,7 @@ impl Node {
         })
     }
 
-    /// Lets MQTT clients in. The configuration of a worker has no listeners.
+    /// Opens the MQTT listeners on a control node. A worker has none.
     pub(super) async fn open(&self, mqtt: Listeners) -> Result<(), Failure> {
         match self {
             Self::Control(control) => mqtt.open(control).await,
@@ -111,7 +112,7 @@ impl Node {
         }
     }
 
-    /// Takes other secrets of its cluster while it runs.
+    /// Replaces the cluster secrets, or the worker credential, of the running node.
     pub(super) fn change_secrets(&self, to: &Credential) -> Result<(), SecretChangeError> {
         match self {
             Self::Control(control) => control.change_secrets(to.clone()),
@@ -161,7 +162,7 @@ impl Node {
         }
     }
 
-    /// Why a node has stopped by itself.
+    /// Returns a message that explains why the node stopped on its own.
     pub(super) async fn reason(&self) -> String {
         let (panic, events) = match self {
             Self::Control(control) => (control.panic(), control.subscribe_since(0)),
@@ -169,19 +170,22 @@ impl Node {
         };
         if let Some(words) = panic {
             return format!(
-                "a part of this node has panicked, and the node has ended: {words}; start it again, and report this fault of phalanx"
+                "the node stopped because one of its tasks panicked: {words}; restart it, and report \
+                 this as a bug in phalanx"
             );
         }
         if timeout(REASON_TIMEOUT, was_expelled(events)).await == Ok(true) {
-            "this node was removed from the cluster: start it anew to come back".to_owned()
+            "this node was removed from the cluster: restart it to rejoin".to_owned()
         } else {
-            "this node has ended: the cluster removed it, or knows a later start of it; the log above says which"
+            "the node stopped: it was removed from the cluster, or replaced by a newer run of the same \
+             node; see the log above"
                 .to_owned()
         }
     }
 }
 
-/// Looks through the events of a node that has stopped, which end.
+/// Returns whether a stopped node's events show that it was removed from the cluster. The stream ends because
+/// the node has stopped.
 async fn was_expelled(mut events: ClusterEvents) -> bool {
     while let Some(event) = events.next().await {
         if event == ClusterEvent::Member(MemberEvent::Expelled) {
@@ -205,21 +209,25 @@ async fn environment(settings: &Settings) -> Result<Environment, Failure> {
     let environment = Environment::real().map_err(Failure::failed)?;
     let Some(folder) = settings.data_folder.as_deref() else {
         tracing::warn!(
-            "no data folder is set (data-dir): after a restart this node is a new one without known peers"
+            "data-dir is not set: after a restart, this node will be a new node with no known peers"
         );
         return Ok(environment);
     };
     let made = DirBuilder::new().recursive(true).mode(FOLDER_MODE).create(folder);
-    made.map_err(|error| Failure::failed(format!("{}: {error}", folder.display())))?;
+    made.map_err(|error| {
+        Failure::failed(format!("cannot create the data directory {}: {error}", folder.display()))
+    })?;
     let path = folder.join(STORE);
     let opened = first_free(|| open_store(&path, settings.role), is_in_use).await;
     let environment = environment.with_meter(SystemMeter::for_directory(folder));
     Ok(environment.with_store(opened.map_err(Failure::failed)?))
 }
 
-/// Opens the store of a node. A damaged one of a worker is moved aside: the worker finds its control node without it, and its tasks have
-/// folders of their own. A control node does not start then. It may be the only one that has stored the cluster's jobs, so that a person
-/// decides whether they are gone, or a copy is put back.
+/// Opens the node's store.
+///
+/// A worker moves a damaged store aside: it can find its control node without the store, and its tasks have
+/// their own directories. A control node refuses to start instead. It may hold the only copy of the cluster's
+/// jobs, so an operator must decide whether to discard the store or restore a backup.
 fn open_store(path: &Path, role: Role) -> Result<FileStore, StoreError> {
     if role == Role::Control {
         return FileStore::open(path);
@@ -228,13 +236,14 @@ fn open_store(path: &Path, role: Role) -> Result<FileStore, StoreError> {
     if let Some(damaged) = damaged {
         tracing::warn!(
             store = %path.display(), moved_to = %damaged.display(),
-            "the store is damaged: the worker starts with an empty one"
+            "the store is damaged; starting the worker with an empty one"
         );
     }
     Ok(store)
 }
 
-/// Tries until a file or folder is free: the process that had it may be about to end.
+/// Calls `open`, and retries while the file or directory is locked, because the process that holds the lock
+/// may be about to exit.
 pub(super) async fn first_free<T, E>(
     open: impl Fn() -> Result<T, E>,
     is_in_use: impl Fn(&E) -> bool,

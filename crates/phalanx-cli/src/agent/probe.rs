@@ -1,7 +1,7 @@
-//! Answers over HTTP how the node is, for orchestrators that ask that way: `/live`, `/ready`, `/status`; and servers of metrics.
+//! HTTP health probes for orchestrators (`/live`, `/ready` and `/status`), and the metrics endpoints.
 //!
-//! It proves nothing and answers any program that reaches it, so it tells what an operator may know and nothing more, and
-//! holds few connections, each for a short while.
+//! The listener has no authentication. It therefore exposes only what any operator may see, and limits the
+//! number and lifetime of its connections.
 
 use std::io;
 use std::net::SocketAddr;
@@ -26,17 +26,17 @@ use super::metrics;
 use crate::exit::Failure;
 use crate::output::{json, json_text, visible};
 
-/// How many are answered at one time: an orchestrator, a person or two.
+/// Maximum number of concurrent probe connections: enough for an orchestrator and a few users.
 const CONNECTIONS_MAX: usize = 16;
 
-/// How long a connection may last: long enough for any answer here.
+/// Maximum lifetime of a probe connection, which is long enough for any response.
 const CONNECTION_TIME_MAX: Duration = Duration::from_secs(10);
 
-/// A socket that is bound, and not served yet.
+/// A probe listener that is bound but not serving yet.
 pub(super) struct Probe(TcpListener);
 
 impl Probe {
-    /// Binds the socket that the configuration names, if it does.
+    /// Binds the configured probe address. Returns `None` if there is none.
     pub(super) async fn bind_at(address: Option<SocketAddr>) -> Result<Option<Self>, Failure> {
         match address {
             Some(address) => Self::bind(address).await.map(Some),
@@ -46,10 +46,12 @@ impl Probe {
 
     pub(super) async fn bind(address: SocketAddr) -> Result<Self, Failure> {
         let listener = TcpListener::bind(address).await;
-        listener.map(Self).map_err(|error| Failure::failed(format!("probe {address}: {error}")))
+        listener
+            .map(Self)
+            .map_err(|error| Failure::failed(format!("probe: cannot listen on {address}: {error}")))
     }
 
-    /// Answers for as long as it is polled.
+    /// Serves probes and metrics until the future is dropped.
     pub(super) async fn serve(self, node: Operated) {
         let routes = Router::new()
             .route("/live", get(|| async { "live\n" }))
@@ -59,10 +61,10 @@ impl Probe {
             .with_state(node);
         let listener = Bounded { listener: self.0, room: Arc::new(Semaphore::new(CONNECTIONS_MAX)) };
         if let Ok(address) = listener.local_addr() {
-            tracing::info!(%address, "answering probes over HTTP");
+            tracing::info!(%address, "serving probes over HTTP");
         }
         if let Err(error) = axum::serve(listener, routes).await {
-            tracing::warn!(%error, "no longer answering probes");
+            tracing::warn!(%error, "stopped serving probes");
         }
     }
 }
@@ -78,13 +80,13 @@ async fn status(State(node): State<Operated>) -> impl IntoResponse {
     ([(header::CONTENT_TYPE, "application/json")], body)
 }
 
-/// A listener that takes so many connections at one time.
+/// A TCP listener that limits the number of concurrent connections.
 struct Bounded {
     listener: TcpListener,
     room: Arc<Semaphore>,
 }
 
-/// A connection that ends by itself.
+/// A TCP connection that times out after `CONNECTION_TIME_MAX`.
 struct Brief {
     stream: TcpStream,
     end: Pin<Box<Sleep>>,
@@ -96,7 +98,7 @@ impl Listener for Bounded {
     type Addr = SocketAddr;
 
     async fn accept(&mut self) -> (Brief, SocketAddr) {
-        // The semaphore is never closed; without a place the connection still ends by itself.
+        // The semaphore is never closed. Even without a permit, the connection would time out.
         let place = self.room.clone().acquire_owned().await.ok();
         let (stream, peer) = Listener::accept(&mut self.listener).await;
         (Brief { stream, end: Box::pin(sleep(CONNECTION_TIME_MAX)), _place: place }, peer)
@@ -164,10 +166,13 @@ mod tests {
             taken.push(bounded.accept().await.0);
         }
         clients.push(TcpStream::connect(address).await.unwrap());
-        assert!(timeout(Duration::from_secs(1), bounded.accept()).await.is_err(), "there is no room");
+        assert!(
+            timeout(Duration::from_secs(1), bounded.accept()).await.is_err(),
+            "the connection limit is reached"
+        );
         let silent = taken[0].read_u8().await.unwrap_err();
         assert_eq!(silent.kind(), io::ErrorKind::TimedOut);
         taken.clear();
-        timeout(Duration::from_secs(1), bounded.accept()).await.expect("there is room again");
+        timeout(Duration::from_secs(1), bounded.accept()).await.expect("a connection slot is free again");
     }
 }

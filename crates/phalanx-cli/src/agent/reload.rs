@@ -1,7 +1,9 @@
-//! SIGHUP: an agent reads its files again, and goes on with what it can take over while it runs. The log names the rest.
+//! Reloads the agent's configuration on SIGHUP. Settings that can change at run time take effect, and the log
+//! names the changed settings that need a restart.
 //!
-//! The same signal says that a terminal has gone. An agent that was started there ends with it, as other programs do, unless
-//! it was started with the signal ignored, as by `nohup`. Such an agent still reloads.
+//! SIGHUP also signals that the terminal was closed. An agent started from a terminal then exits, like other
+//! programs, unless it was started with the signal ignored, for example by `nohup`. Such an agent still
+//! reloads.
 
 use std::fs::File;
 use std::future::pending;
@@ -21,32 +23,33 @@ use crate::config::{Settings, Source};
 use crate::exit::Failure;
 use crate::ignored::is_ignored;
 
-/// The terminal of a process that has one.
+/// The device path of the process's controlling terminal.
 const TERMINAL: &str = "/dev/tty";
 
-/// How long the kernel may take to take the terminal away, once it has sent the signal.
+/// Time allowed for the kernel to revoke the terminal after it has sent SIGHUP.
 const TERMINAL_PAUSE: Duration = Duration::from_millis(100);
 
-/// Waits for the signal.
+/// The agent's SIGHUP handler.
 pub(super) struct Reload {
     hangups: Signal,
     ends_with_terminal: bool,
     parts: Parts,
 }
 
-/// What is read again.
+/// The components of the agent that SIGHUP reloads.
 struct Parts {
     source: Source,
     filter: Filter,
     certificates: Certificates,
-    /// Lets the file of the secret be read again.
+    /// Triggers a reload of the secret file.
     secrets: Arc<Notify>,
-    /// The files that are read at the start only, with their keys, as they were then.
+    /// The files that are read only at startup, each with its configuration key and its fingerprint at that
+    /// time.
     at_start: Vec<(&'static str, PathBuf, Option<Mark>)>,
 }
 
 impl Reload {
-    /// From here on the signal ends nothing by itself.
+    /// Installs the SIGHUP handler, so that the signal no longer terminates the process.
     pub(super) fn listen(
         settings: &Settings,
         source: Source,
@@ -55,7 +58,7 @@ impl Reload {
         secrets: Arc<Notify>,
     ) -> Result<Self, Failure> {
         let kind = SignalKind::hangup();
-        // Installing the handler replaces the inherited disposition, so that is read first.
+        // Installing the handler replaces the inherited disposition, so read that first.
         let ends_with_terminal = !is_ignored(kind) && File::open(TERMINAL).is_ok();
         let hangups = signal(kind).map_err(Failure::failed)?;
         let authorities = settings.mqtt.tls.as_ref().and_then(|tls| tls.client_authorities.as_ref());
@@ -66,7 +69,8 @@ impl Reload {
         Ok(Self { hangups, ends_with_terminal, parts })
     }
 
-    /// Reads everything again at each signal. Returns once the terminal has gone at which the agent was started.
+    /// Reloads the configuration on every SIGHUP. Returns if the terminal from which the agent was started
+    /// has closed.
     pub(super) async fn follow(mut self) {
         while self.hangups.recv().await.is_some() {
             if self.ends_with_terminal {
@@ -90,7 +94,7 @@ impl Parts {
             Ok(read) => read,
             Err(failure) => {
                 return tracing::error!(
-                    "the configuration is wrong now, and what was read before stays: {failure}"
+                    "cannot reload the configuration, so the previous one stays in effect: {failure}"
                 );
             }
         };
@@ -98,16 +102,18 @@ impl Parts {
             tracing::error!("{failure}");
         }
         let renewed = self.certificates.renew(&settings.mqtt).unwrap_or_else(|failure| {
-            tracing::error!("MQTT clients are shown the former certificate: {failure}");
+            tracing::error!(
+                "cannot reload the MQTT certificate, so the previous one stays in use: {failure}"
+            );
             false
         });
         let is_new = |(_, path, former): &&(_, PathBuf, Option<Mark>)| mark(path) != *former;
         later.extend(self.at_start.iter().filter(is_new).map(|(key, ..)| *key));
-        let and_certificate = if renewed { ", and the certificate for MQTT clients" } else { "" };
-        tracing::info!("SIGHUP: the filter of the log was read again{and_certificate}");
+        let and_certificate = if renewed { " and the MQTT certificate" } else { "" };
+        tracing::info!("SIGHUP: reloaded the log filter{and_certificate}");
         if !later.is_empty() {
             tracing::warn!(
-                "changed, and in force from the next start of this agent on: {}",
+                "these changed settings take effect only after the agent restarts: {}",
                 later.join(", ")
             );
         }

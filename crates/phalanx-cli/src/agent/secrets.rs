@@ -1,4 +1,5 @@
-//! The file with the secrets of a node, which an agent reads again when it changes: so a cluster gets another secret without a restart.
+//! Watches the node's secret file and reloads it when it changes, so that a cluster's secret can be rotated
+//! without a restart.
 
 use std::convert::Infallible;
 use std::fs;
@@ -16,10 +17,11 @@ use crate::config::Settings;
 use crate::credential::{CredentialSource, Proof};
 use crate::exit::Failure;
 
-/// How often the agent looks whether the file is another one.
+/// Interval between checks of whether the secret file has changed.
 const LOOK_PAUSE: Duration = Duration::from_secs(1);
 
-/// What tells a file from the one that was there before. Behind a link that is swapped, as Kubernetes does, there is another file.
+/// A file's modification time, size and inode, used to detect changes. The inode reveals a swapped symbolic
+/// link, which is how Kubernetes updates secrets.
 pub(super) type Mark = (Option<SystemTime>, u64, u64);
 
 pub(super) fn mark(path: &Path) -> Option<Mark> {
@@ -27,18 +29,19 @@ pub(super) fn mark(path: &Path) -> Option<Mark> {
     Some((file.modified().ok(), file.len(), file.ino()))
 }
 
-/// Where the node's secrets are.
+/// Watches the file from which the node's secrets are loaded.
 pub(super) struct SecretFile {
     source: CredentialSource,
-    /// The file that was read last.
+    /// The fingerprint of the file when it was last read.
     read: Option<Mark>,
-    /// Why the last read failed, if it did.
+    /// The error of the last read, if it failed.
     failure: Option<String>,
     again: Arc<Notify>,
 }
 
 impl SecretFile {
-    /// Reads what the node proves itself with at its start, and a word of warning.
+    /// Reads the node's credential at startup. Also returns a warning about the file's permissions, if there
+    /// is one.
     pub(super) fn open(settings: &Settings) -> Result<(Self, Proof, Option<String>), Failure> {
         let source = CredentialSource::of(settings);
         let read = source.file().and_then(mark);
@@ -46,13 +49,13 @@ impl SecretFile {
         Ok((Self { source, read, failure: None, again: Arc::default() }, proof, warning))
     }
 
-    /// Lets the file be read again at once.
+    /// Returns a handle that triggers an immediate reload of the file.
     pub(super) fn again(&self) -> Arc<Notify> {
         self.again.clone()
     }
 
-    /// Loads the file whenever it changes. After a failure the node keeps its secrets, and the read is retried every second: a repair
-    /// such as `chown` does not change the file's [`Mark`].
+    /// Loads the file whenever it changes. After a failure the node keeps its secrets, and the read is
+    /// retried every second: a repair such as `chown` does not change the file's [`Fingerprint`].
     pub(super) async fn follow(mut self, node: &Node) -> Infallible {
         let Some(path) = self.source.file().map(Path::to_owned) else { return pending().await };
         let mut seen = self.read;
@@ -62,7 +65,7 @@ impl SecretFile {
                 // An explicit reload logs its failure even if that is the same as before.
                 () = self.again.notified() => self.failure = None,
                 () = sleep(LOOK_PAUSE) => {
-                    // A file that is still being written is left until it stays as it is.
+                    // Wait until the file stops changing, because it may still be being written.
                     let before = std::mem::replace(&mut seen, mark(&path));
                     if seen != before || (seen == self.read && self.failure.is_none()) {
                         continue;
@@ -85,16 +88,18 @@ impl SecretFile {
         match taken {
             Ok((secrets, warning)) => {
                 let file = path.display();
-                tracing::info!(%file, secrets, "the file of the secret was read again, and counts from now on");
+                tracing::info!(%file, secrets, "reloaded the secret file");
                 if let Some(warning) = warning {
                     tracing::warn!("{warning}");
                 }
             }
             Err(_) if self.failure == former => {}
             Err(failure) => {
-                tracing::error!("the node goes on with the secrets that it has: {failure}");
+                tracing::error!(
+                    "cannot reload the secret file, so the node keeps its current secrets: {failure}"
+                );
                 node.note_unread_secrets(&format!(
-                    "the file of the secret has changed, and the node goes on with what it has: {failure}"
+                    "cannot reload the changed secret file, so the node keeps its current secrets: {failure}"
                 ));
             }
         }

@@ -1,4 +1,4 @@
-//! The signals that tell an agent to leave.
+//! The signals that shut an agent down: SIGTERM and SIGINT.
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
@@ -10,13 +10,13 @@ pub(super) struct Signals {
 }
 
 impl Signals {
-    /// From here on the signals end nothing by themselves.
+    /// Installs the handlers, so that SIGTERM and SIGINT no longer terminate the process.
     pub(super) fn listen() -> Result<Self, Failure> {
         let listen = |kind| signal(kind).map_err(Failure::failed);
         Ok(Self { terminate: listen(SignalKind::terminate())?, interrupt: listen(SignalKind::interrupt())? })
     }
 
-    /// The next one.
+    /// Waits for the next SIGTERM or SIGINT.
     pub(super) async fn next(&mut self) {
         tokio::select! {
             biased;

@@ -1,8 +1,9 @@
-//! Tells the service manager how the agent is (sd_notify): ready once it runs, and in words how its node stands.
+//! Reports the agent's state to the service manager with sd_notify: readiness once the agent runs, and a
+//! status line about its node.
 //!
-//! systemd goes on with what follows a service, and so with the start of the machine, once the service has sent `READY=1`
-//! (systemd.service(5), `Type=notify`). Its cluster may be away for days, so that the state of its node is no condition for that.
-//! Where there is no such manager, all of this does nothing.
+//! systemd holds back dependent units, and so the machine's boot, until the service sends `READY=1`
+//! (systemd.service(5), `Type=notify`). The cluster may be unreachable for days, so `READY=1` does not depend
+//! on the node's state. Without a service manager, these functions do nothing.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -13,33 +14,33 @@ use tokio::time::sleep;
 
 use crate::output::visible;
 
-/// How often a stopping agent asks for more time, and for how many microseconds.
+/// How often a stopping agent extends its stop timeout, and by how many microseconds.
 const EXTENSION_INTERVAL: Duration = Duration::from_secs(5);
 const EXTENSION_USEC: u32 = 30_000_000;
 
-/// Tells that the agent runs, and how its node is, for as long as it does.
+/// Reports that the agent is ready, then reports each change of the node's status until the node stops.
 pub(super) async fn tell(node: Operated) {
     let mut watch = node.watch_readiness();
     runs();
     while let Some(readiness) = watch.next().await {
-        // A line of its own would be an order to the manager.
+        // Escape newlines, because the service manager would read a second line as a command.
         notify(&[NotifyState::Status(&visible::line(&readiness.explanation))]);
     }
 }
 
-/// Tells that the agent reads its files again, until it tells that it [`runs`].
+/// Reports that the agent is reloading its configuration. Call [`ready`] when the reload is done.
 pub(super) fn reloading() {
-    // Some versions of the manager want to know when, others do not ask.
+    // Some versions of systemd require the timestamp, and the others ignore it.
     let when = NotifyState::monotonic_usec_now();
     notify(&[NotifyState::Reloading].into_iter().chain(when.ok()).collect::<Vec<_>>());
 }
 
-/// Tells that the agent runs.
+/// Reports that the agent is running (`READY=1`).
 pub(super) fn runs() {
     notify(&[NotifyState::Ready]);
 }
 
-/// Tells that the agent is about to end, and why.
+/// Reports that the agent is shutting down, and why.
 pub(super) fn stopping(why: &str) {
     notify(&[NotifyState::Stopping, NotifyState::Status(&visible::line(why))]);
 }
@@ -55,6 +56,6 @@ pub(super) async fn extend_stop_timeout() -> Infallible {
 
 fn notify(states: &[NotifyState<'_>]) {
     if let Err(error) = sd_notify::notify(false, states) {
-        tracing::debug!(%error, "the service manager was not told");
+        tracing::debug!(%error, "cannot notify the service manager");
     }
 }

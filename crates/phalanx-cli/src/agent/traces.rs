@@ -1,4 +1,5 @@
-//! The spans of the agent's node, for the collector that the variables `OTEL_…` name; off unless they do.
+//! Exports the node's spans to the collector that the `OTEL_*` environment variables specify. Tracing is off
+//! if they specify none.
 
 #[cfg(feature = "otlp")]
 pub(super) use on::Traces;
@@ -17,7 +18,7 @@ mod on {
     use crate::config::Settings;
     use crate::exit::Failure;
 
-    /// How long the last spans may take when the agent ends.
+    /// Timeout for flushing the remaining spans when the agent exits.
     const CLOSING_MAX: Duration = Duration::from_secs(2);
 
     pub(in crate::agent) struct Traces(Option<Otlp>);
@@ -34,7 +35,7 @@ mod on {
             self.0.as_ref().map(Otlp::tracer)
         }
 
-        /// Sends the last spans, once the node has ended.
+        /// Flushes the remaining spans. Call this after the node has stopped.
         pub(in crate::agent) async fn close(self) {
             if let Some(spans) = self.0 {
                 spans.close(CLOSING_MAX).await;
@@ -51,10 +52,10 @@ mod off {
     use crate::config::Settings;
     use crate::exit::Failure;
 
-    /// What asks for traces.
+    /// The environment variables that enable trace export.
     const ENDPOINTS: [&str; 2] = ["OTEL_EXPORTER_OTLP_TRACES_ENDPOINT", "OTEL_EXPORTER_OTLP_ENDPOINT"];
 
-    /// There are none.
+    /// A no-op stub for builds without the `otlp` feature.
     pub(in crate::agent) struct Traces;
 
     enum Never {}
@@ -67,9 +68,9 @@ mod off {
 
     impl Traces {
         pub(in crate::agent) fn open(_: &Settings) -> Result<Self, Failure> {
-            if let Some(asked) = ENDPOINTS.iter().find(|name| std::env::var_os(name).is_some()) {
+            if let Some(variable) = ENDPOINTS.iter().find(|name| std::env::var_os(name).is_some()) {
                 tracing::warn!(
-                    "{asked} is set, and this program sends no spans: build it with --features otlp"
+                    "{variable} is set, but this build cannot export traces: rebuild with --features otlp"
                 );
             }
             Ok(Self)

@@ -1,15 +1,15 @@
-//! The user as whom programs run: by numbers, or by a name that this machine knows.
+//! Resolves the user that programs run as, given as `UID:GID` or as a local user name.
 
 use std::fs;
 use std::io::ErrorKind;
 
 use crate::exit::Failure;
 
-/// Where the names of users are. Names that another service knows are given by their numbers.
+/// The local user database. Users from a directory service must be given as `UID:GID`.
 const PASSWD: &str = "/etc/passwd";
 const GROUP: &str = "/etc/group";
 
-/// The numbers of a user and its group.
+/// Returns the UID and GID for a user name or a `UID:GID` string.
 pub(super) fn find(user: &str) -> Result<(u32, u32), Failure> {
     if let Some((user, group)) = user.split_once(':')
         && let (Ok(user), Ok(group)) = (user.parse(), group.parse())
@@ -19,12 +19,12 @@ pub(super) fn find(user: &str) -> Result<(u32, u32), Failure> {
     let known = fs::read_to_string(PASSWD).map_err(|error| Failure::usage(format!("{PASSWD}: {error}")))?;
     look_up(&known, user).ok_or_else(|| {
         Failure::usage(format!(
-            "drivers.process.user = {user:?}: {PASSWD} has no such name; give it as UID:GID"
+            "drivers.process.user = {user:?}: no such user in {PASSWD}; specify it as UID:GID"
         ))
     })
 }
 
-/// The supplementary groups of a user. One that is given as `UID:GID` has none.
+/// Returns the supplementary groups of a user. A user given as `UID:GID` has none.
 pub(super) fn groups(user: &str) -> Result<Vec<u32>, Failure> {
     if user.contains(':') {
         return Ok(Vec::new());
@@ -38,7 +38,8 @@ pub(super) fn groups(user: &str) -> Result<Vec<u32>, Failure> {
     }
 }
 
-/// The groups that list the user as a member. Each line has a name, a password, a number and the members (group(5)).
+/// Returns the GIDs of the groups that list `user` as a member. Each line of the group(5) file has a name, a
+/// password, a GID and the members.
 fn memberships(known: &str, user: &str) -> Vec<u32> {
     let group = |line: &str| {
         let mut fields = line.split(':').skip(2);
@@ -48,7 +49,8 @@ fn memberships(known: &str, user: &str) -> Vec<u32> {
     known.lines().filter_map(group).collect()
 }
 
-/// Looks a name up in the text of the file (passwd(5)): name, password, user, group, and more.
+/// Returns the UID and GID of `name` from the contents of a passwd(5) file, whose lines begin with name,
+/// password, UID and GID.
 fn look_up(known: &str, name: &str) -> Option<(u32, u32)> {
     let line = known
         .lines()

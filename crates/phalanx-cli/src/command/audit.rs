@@ -1,4 +1,4 @@
-//! The command that shows what operators have done, as all control nodes have written it down.
+//! `phalanx audit`: merges and shows the audit logs of all control nodes.
 
 use std::time::Duration;
 
@@ -13,19 +13,21 @@ use crate::output::{Format, FormatArguments, Table, json as forms, print_json, p
 use crate::target::Target;
 use phalanx_operator::forms::{Since, since};
 
-/// Without a time a day is shown.
+/// The default for `--since`.
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
 #[derive(Debug, Args)]
-#[command(
-    after_help = "Each control node keeps what was done through it: the last 64 MiB, in the folder audit of its data folder.
-Example: phalanx audit --since 7d --who night-shift"
-)]
+#[command(after_help = "\
+Each control node logs the actions that went through it, and keeps the last 64 MiB in the audit \
+subdirectory of its data directory.
+Example: phalanx audit --since 7d --who night-shift")]
 pub(crate) struct Arguments {
-    /// Only what was done in a span such as 1d, or since a time such as 2026-05-01T12:00:00Z; by default in 1d
+    /// Only show entries newer than a duration such as 1d, or a time such as 2026-05-01T12:00:00Z [default:
+    /// 1d]
     #[arg(long, value_name = "TIME", value_parser = since)]
     since: Option<Since>,
-    /// Only what this operator has done: a name, secret for a holder of that, or uid:NUMBER for a user of a machine
+    /// Only show this operator's entries: a name, "secret" for holders of the cluster's secret, or uid:NUMBER
+    /// for a local user
     #[arg(long, value_name = "NAME")]
     who: Option<String>,
     #[command(flatten)]
@@ -38,7 +40,7 @@ impl Arguments {
     pub(crate) async fn run(self) -> Result<(), Failure> {
         let since = self.since.unwrap_or(Since::Span(DAY));
         let Some(since_unix_ms) = since.unix_ms(SystemWallClock.unix_ms()) else {
-            return Err(Failure::usage("--since: give a span such as 1d, or a time"));
+            return Err(Failure::usage("--since: expected a duration such as 1d, or a time"));
         };
         let controls = Controls::connect(&self.target).await?;
         let who = self.who.as_deref();
@@ -48,13 +50,13 @@ impl Arguments {
             match answer {
                 Ok(told) => entries.extend(told.into_iter().map(|entry| (node.clone(), entry))),
                 Err(refusal) if refusal.kind == FailureKind::NotUnderstood => {
-                    say!("phalanx: {node} runs version 0.1.5 or before, and writes nothing down");
+                    say!("phalanx: {node} runs version 0.1.5 or older, which has no audit log");
                 }
                 Err(refusal) if Denied::is_told_by(&refusal.message) => {
                     return Err(Failure::new(Exit::Denied, refusal));
                 }
                 Err(refusal) => {
-                    say!("phalanx: {node} did not tell: {refusal}");
+                    say!("phalanx: cannot read the audit log of {node}: {refusal}");
                     missing.push(node.to_string());
                 }
             }
@@ -68,7 +70,7 @@ impl Arguments {
             true => Ok(()),
             false => Err(Failure::new(
                 Exit::Failed,
-                format!("what these control nodes have written down is missing: {}", missing.join(", ")),
+                format!("the audit logs of these control nodes are missing: {}", missing.join(", ")),
             )),
         }
     }
@@ -88,13 +90,13 @@ fn form((node, entry): &(NodeId, AuditEntry)) -> Value {
 }
 
 fn table(entries: &[(NodeId, AuditEntry)]) -> Table {
-    let mut table = Table::new(&["TIME", "NODE", "WHO", "FROM", "ACTION", "OBJECT", "RESULT"])
-        .keeps(&["WHO", "ACTION", "RESULT"])
+    let mut table = Table::new(&["TIME", "NODE", "OPERATOR", "SOURCE", "ACTION", "OBJECT", "RESULT"])
+        .keeps(&["OPERATOR", "ACTION", "RESULT"])
         .reads(&["OBJECT"]);
     for (node, entry) in entries {
         let object = match (&entry.object, entry.count) {
             (Some(object), _) => object.clone(),
-            (None, count) => format!("{count} times"),
+            (None, count) => crate::output::plural(count, "time"),
         };
         let AuditEntry { who, from, action, .. } = entry.clone();
         let (time, result) = (forms::time(entry.unix_ms), entry.result.as_str().to_owned());

@@ -1,4 +1,4 @@
-//! The commands that change a cluster: short questions with short answers.
+//! `phalanx join`, `leave`, `remove` and `publish`: simple requests that change the cluster.
 
 use std::io::Read;
 use std::time::Duration;
@@ -14,12 +14,13 @@ use crate::exit::{Exit, Failure};
 use crate::output::{Format, FormatArguments, Table, json, print_json, print_table};
 use crate::target::Target;
 
-/// How long a node that leaves is waited for: it hands its workers over for a minute at most, and lets its tasks end.
+/// Timeout for a node to leave. The node takes up to a minute to hand over its workers, and then waits for
+/// its tasks to end.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(90);
 
 #[derive(Debug, Args)]
 pub(crate) struct Join {
-    /// Control nodes to link to, or workers to take in
+    /// Addresses of control nodes to connect to, or of workers to adopt
     #[arg(required = true, value_name = "ADDRESS")]
     addresses: Vec<Address>,
     #[command(flatten)]
@@ -49,10 +50,7 @@ impl Join {
         if joined.iter().any(|joined| joined.outcome.is_ok()) {
             return Ok(());
         }
-        Err(Failure::new(
-            Exit::Unreachable,
-            "the node linked to none of these addresses: the list above says why",
-        ))
+        Err(Failure::new(Exit::Unreachable, "cannot connect to any of these addresses: see the errors above"))
     }
 }
 
@@ -69,17 +67,17 @@ impl Leave {
         let mut client = self.target.connect().await?;
         let node = client.status().await?.node.node;
         client.leave().await?;
-        say!("{node} leaves");
-        timeout(LEAVE_TIMEOUT, client.closed())
-            .await
-            .map_err(|_| Failure::failed("the node has not left yet: its log names what delays it"))?;
+        say!("{node} is leaving");
+        timeout(LEAVE_TIMEOUT, client.closed()).await.map_err(|_| {
+            Failure::failed("timed out waiting for the node to leave: see its log for the cause")
+        })?;
         json::done(self.format.output, &json!({"node": node.as_str(), "left": true}))
     }
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct Remove {
-    /// The control node
+    /// Name of the control node
     node: NodeId,
     #[command(flatten)]
     target: Target,
@@ -96,9 +94,9 @@ impl Remove {
 
 #[derive(Debug, Args)]
 pub(crate) struct Publish {
-    /// The name of the message
+    /// Name of the message
     name: String,
-    /// The message, as text; - for the standard input
+    /// Message text, or - to read from standard input
     #[arg(default_value = "", hide_default_value = true)]
     payload: String,
     #[command(flatten)]
@@ -112,7 +110,8 @@ impl Publish {
         let payload = match self.payload.as_str() {
             "-" => {
                 let mut payload = Vec::new();
-                // One byte more than fits, so that what does not fit is refused and not cut.
+                // Read one byte past the limit, so that an oversized message is rejected instead of
+                // truncated.
                 let most = REQUEST_BYTES_MAX as u64 + 1;
                 std::io::stdin().lock().take(most).read_to_end(&mut payload)?;
                 Bytes::from(payload)

@@ -1,4 +1,4 @@
-//! What commands are told of the worker that they are to choose.
+//! The command-line options for selecting a worker.
 
 use clap::{Args, ValueEnum};
 use phalanx::{Metric, Preferences, Requirements, Selector};
@@ -7,48 +7,48 @@ use phalanx_placement::Class;
 
 use crate::exit::Failure;
 
-/// What a worker must be, and what makes one better than another.
+/// The requirements and preferences for selecting a worker.
 #[derive(Debug, Args)]
 pub(crate) struct Choosing {
-    /// Labels that the worker must have, such as 'gpu && zone in (a, b) && !spot'
-    #[arg(long = "where", value_name = "SELECTOR", help_heading = "Choosing a worker")]
+    /// Label selector that the worker must match, such as 'gpu && zone in (a, b) && !spot'
+    #[arg(long = "where", value_name = "SELECTOR", help_heading = "Placement")]
     selector: Option<Selector>,
-    /// An object of data that the worker must have, as SET/NAME: the task finds its path in $PHALANX_DATA
-    #[arg(long, value_name = "OBJECT", value_parser = object, help_heading = "Choosing a worker")]
+    /// Run on a worker that holds this object, given as SET/NAME; the task gets its path in $PHALANX_DATA
+    #[arg(long, value_name = "OBJECT", value_parser = object, help_heading = "Placement")]
     near: Option<String>,
-    /// Labels that make a worker better, and by how much in percent of the weight of load: 'zone=a:50', 'spot:-100'. May be
-    /// given several times
-    #[arg(long, value_name = "SELECTOR:WEIGHT", value_parser = preference, allow_hyphen_values = true, help_heading = "Choosing a worker")]
+    /// Prefer or avoid workers that match a selector, such as 'zone=a:50' or 'spot:-100'; the weight is a
+    /// percentage of the weight of load. Can be repeated
+    #[arg(long, value_name = "SELECTOR:WEIGHT", value_parser = preference, allow_hyphen_values = true, help_heading = "Placement")]
     prefer: Vec<(Selector, i16)>,
-    /// Which of the matching workers comes first
-    #[arg(long, value_enum, default_value_t, help_heading = "Choosing a worker")]
+    /// Strategy for ranking the matching workers
+    #[arg(long, value_enum, default_value_t, help_heading = "Placement")]
     rank: Rank,
-    /// The usage that ranks them
-    #[arg(long, value_enum, default_value_t, help_heading = "Choosing a worker")]
+    /// Usage metric to rank workers by
+    #[arg(long, value_enum, default_value_t, help_heading = "Placement")]
     by: By,
-    /// Most tasks that the worker may run, the new one included
-    #[arg(long, value_name = "NUMBER", help_heading = "Choosing a worker")]
+    /// Maximum number of tasks on the worker, including the new one
+    #[arg(long, value_name = "NUMBER", help_heading = "Placement")]
     tasks_max: Option<u32>,
-    /// Highest usage that the worker may have, by the usage that ranks them
-    #[arg(long, value_name = "PERCENT", value_parser = clap::value_parser!(u8).range(0..=100), help_heading = "Choosing a worker")]
+    /// Maximum usage of the worker, measured by the --by metric
+    #[arg(long, value_name = "PERCENT", value_parser = clap::value_parser!(u8).range(0..=100), help_heading = "Placement")]
     used_max: Option<u8>,
 }
 
-/// Which worker comes first.
+/// The strategy for ranking eligible workers.
 #[derive(Debug, Clone, Copy, Default, ValueEnum)]
 enum Rank {
-    /// The least loaded
+    /// Prefer the least loaded worker
     #[default]
     LeastLoaded,
-    /// The most loaded, so that others stay empty
+    /// Prefer the most loaded worker, to keep others empty
     Pack,
-    /// At random, a less loaded one more likely
+    /// Pick at random, favoring less loaded workers
     Weighted,
-    /// At random
+    /// Pick at random
     Random,
 }
 
-/// What a worker can be full by.
+/// The usage metric by which workers are ranked.
 #[derive(Debug, Clone, Copy, Default, ValueEnum)]
 enum By {
     #[default]
@@ -71,7 +71,7 @@ impl From<By> for Metric {
     }
 }
 
-/// `SET/NAME`, in which nothing is wrong.
+/// Validates an object name of the form `SET/NAME`.
 fn object(text: &str) -> Result<String, String> {
     text.parse::<Object>().map(|object| object.0)
 }
@@ -98,15 +98,15 @@ impl Choosing {
         }
     }
 
-    /// The object that the task is to have beside it.
+    /// Returns the object, given with `--near`, that the task's worker must hold.
     pub(crate) fn object(&self) -> Option<&str> {
         self.near.as_deref()
     }
 
-    /// What a worker must be.
+    /// Returns the requirements that a worker must meet.
     ///
     /// # Errors
-    /// The selector and the object together are too long.
+    /// Fails if the selector and the object name are too long together.
     pub(crate) fn requirements(&self, class: Option<Class>) -> Result<Requirements, Failure> {
         Ok(self.choice().requirements(class)?)
     }

@@ -1,4 +1,4 @@
-//! The command that lets a shell complete the others.
+//! `phalanx completion`: generates shell completion scripts.
 
 use clap::{Args, CommandFactory};
 use clap_complete::{Shell, generate};
@@ -6,11 +6,11 @@ use clap_complete::{Shell, generate};
 use crate::exit::Failure;
 use crate::output::print_own;
 
-/// Print the completion script for a shell
+/// Generate a shell completion script
 #[derive(Debug, Args)]
 #[command(after_help = "Example: phalanx completion bash > /etc/bash_completion.d/phalanx")]
 pub(crate) struct Arguments {
-    /// The shell
+    /// Shell to generate the script for
     shell: Shell,
 }
 

@@ -1,4 +1,4 @@
-//! The commands that look at a configuration, and run nothing.
+//! `phalanx config`: validates and shows an agent's configuration without starting a node.
 
 use std::env;
 
@@ -13,9 +13,9 @@ use crate::output::{Format, FormatArguments, Table, print_json, print_table};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Check a configuration without starting the node
+    /// Validate a configuration without starting the node
     Check(ConfigArguments),
-    /// Show every key with its value and source; secrets stay hidden
+    /// Show every key with its value and source; secrets are not shown
     Show {
         #[command(flatten)]
         config: Box<ConfigArguments>,
@@ -43,7 +43,7 @@ fn check(config: &ConfigArguments) -> Result<(), Failure> {
     for warning in overruled.chain(warning).chain(drivers).chain(likely_mistakes(variables)) {
         say!("phalanx: {warning}");
     }
-    say!("the configuration of a {} node of {} is valid", settings.role, settings.cluster);
+    say!("the configuration for a {} node in cluster {} is valid", settings.role, settings.cluster);
     Ok(())
 }
 
@@ -65,7 +65,7 @@ fn show(layers: &Layers, format: Format) -> Result<(), Failure> {
 }
 
 fn table(layers: &Layers) -> Table {
-    let mut table = Table::new(&["KEY", "VALUE", "FROM"]).keeps(&["KEY"]).reads(&["VALUE"]);
+    let mut table = Table::new(&["KEY", "VALUE", "SOURCE"]).keeps(&["KEY"]).reads(&["VALUE"]);
     for key in KEYS {
         let (value, from) = match layers.given(key.name) {
             Some(given) => (given.values.join(" "), given.from.to_string()),

@@ -1,4 +1,4 @@
-//! The control nodes of a cluster, each asked through the one that answers.
+//! Queries all control nodes of a cluster through the node that the CLI is connected to.
 
 use futures_util::future::join_all;
 use phalanx::NodeId;
@@ -7,17 +7,17 @@ use phalanx_operator::{AskError, Calls, Denied, Failure as Refusal, FailureKind,
 use crate::exit::{Exit, Failure};
 use crate::target::Target;
 
-/// All control nodes that live.
+/// A handle for querying every live control node.
 pub(super) struct Controls {
     calls: Calls,
     nodes: Vec<NodeId>,
 }
 
-/// What each has said.
+/// The responses of all control nodes to one query.
 #[derive(Debug)]
 pub(super) struct Answers<T> {
     pub(super) told: Vec<(NodeId, T)>,
-    /// Those that did not answer.
+    /// The control nodes that did not respond.
     pub(super) silent: Vec<NodeId>,
 }
 
@@ -33,7 +33,7 @@ impl Controls {
         Ok(Self { calls, nodes: nodes.into_iter().map(|member| member.node.node).collect() })
     }
 
-    /// What each of them answers.
+    /// Sends a query to every live control node concurrently, and returns each node's result.
     pub(super) async fn each<T>(
         &self,
         ask: impl AsyncFn(&Calls, &NodeId) -> Result<T, Refusal>,
@@ -42,7 +42,8 @@ impl Controls {
         join_all(self.nodes.iter().map(async |node| (node.clone(), ask(&self.calls, node).await))).await
     }
 
-    /// Asks each of them about topics. Those that know none are named, and have none.
+    /// Sends a query about topics to every live control node. Nodes that are too old to support topics are
+    /// reported, and treated as having none.
     pub(super) async fn ask<T>(
         &self,
         ask: impl AsyncFn(&Calls, &NodeId) -> Result<T, Refusal>,
@@ -64,7 +65,7 @@ impl<T> Answers<T> {
                     return Err(Failure::new(Exit::Denied, refusal));
                 }
                 Err(refusal) => {
-                    say!("phalanx: {node} did not answer: {refusal}");
+                    say!("phalanx: {node} did not respond: {refusal}");
                     silent.push(node);
                 }
             }
@@ -78,12 +79,12 @@ impl<T> Answers<T> {
         Ok(Self { told, silent })
     }
 
-    /// The names of those that did not answer.
+    /// Returns the names of the control nodes that did not respond.
     pub(super) fn silent(&self) -> Vec<&str> {
         self.silent.iter().map(NodeId::as_str).collect()
     }
 
-    /// Fails where something is missing from what was shown.
+    /// Returns an error if a control node did not respond, because the output is then incomplete.
     pub(super) fn end(&self) -> Result<(), Failure> {
         if self.silent.is_empty() {
             return Ok(());
@@ -91,16 +92,17 @@ impl<T> Answers<T> {
         let silent = self.silent().join(", ");
         Err(Failure::new(
             Exit::Failed,
-            format!("these control nodes did not answer, so theirs is missing: {silent}"),
+            format!("the output is incomplete because these control nodes did not respond: {silent}"),
         ))
     }
 }
 
 fn without_topics(node: &NodeId) -> String {
-    format!("{node} runs a version without topics: upgrade it")
+    format!("{node} runs a version that does not support topics: upgrade it")
 }
 
-/// The answer of the connected node about topics. One that knows none is named.
+/// Unwraps the connected node's response to a request about topics. If the node is too old to support topics,
+/// the error names it.
 pub(super) async fn answered<T>(target: &Target, answer: Result<T, AskError>) -> Result<T, Failure> {
     match answer {
         Err(AskError::Failed(refusal)) if refusal.kind == FailureKind::NotUnderstood => {
@@ -127,10 +129,11 @@ mod tests {
         let all = answers([Ok(1), Err(FailureKind::NotUnderstood)]).unwrap();
         assert_eq!((all.told.len(), all.end().is_ok()), (1, true));
         let some = answers([Ok(1), Err(FailureKind::Refused)]).unwrap();
-        assert!(some.end().unwrap_err().to_string().ends_with("is missing: control-2"));
+        assert!(some.end().unwrap_err().to_string().ends_with("did not respond: control-2"));
         let none = answers([Err(FailureKind::NotUnderstood), Err(FailureKind::NotUnderstood)]).unwrap_err();
         assert!(
-            none.to_string().starts_with("control-1 runs a version without topics: upgrade it\n"),
+            none.to_string()
+                .starts_with("control-1 runs a version that does not support topics: upgrade it\n"),
             "{none}"
         );
     }

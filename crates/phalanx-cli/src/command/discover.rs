@@ -1,4 +1,4 @@
-//! The command that shows what discovery finds, without a node.
+//! `phalanx discover`: runs discovery strategies without starting a node, and shows the results.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -18,10 +18,10 @@ use crate::target::Membership;
 
 #[derive(Debug, Args)]
 pub(crate) struct Arguments {
-    /// Ways to find control nodes, as in the configuration of an agent
+    /// Discovery addresses, as in the agent's `discover` setting
     #[arg(required = true, value_name = "ADDRESS")]
     addresses: Vec<StrategyAddress>,
-    /// The name server to ask instead of the system's
+    /// DNS server to query instead of the system's resolver
     #[arg(long, value_name = "IP:PORT")]
     dns: Option<SocketAddr>,
     #[command(flatten)]
@@ -57,7 +57,8 @@ impl Arguments {
         Ok(())
     }
 
-    /// What the strategies are given: the cluster only where the name and the secret of one are.
+    /// Builds the context for the discovery strategies. It identifies a cluster only if both the cluster's
+    /// name and its secret are given.
     fn context(&self) -> Result<DiscoverContext, Failure> {
         let resolver = self.dns.map_or_else(SystemResolver::new, SystemResolver::with_server);
         let context = DiscoverContext::new(Arc::new(resolver), Arc::new(SystemEntropy::new()));
@@ -70,7 +71,7 @@ impl Arguments {
     }
 }
 
-/// What was asked, and what came of it.
+/// The queries that discovery made, and the addresses that it found.
 struct Found {
     attempts: Vec<Attempt>,
     candidates: Candidates,
@@ -102,26 +103,26 @@ impl Found {
         })
     }
 
-    /// Why there is no address.
+    /// Returns the error message that explains why discovery found no address.
     fn nothing(&self, errors: &[String]) -> String {
         let empty = self.attempts.iter().filter(|attempt| attempt.outcome.as_ref().is_ok_and(Vec::is_empty));
-        let empty = empty.map(|attempt| format!("{} names none", attempt.name));
+        let empty = empty.map(|attempt| format!("{} returned no results", attempt.name));
         let why: Vec<String> = errors.iter().cloned().chain(empty).collect();
         let colon = if why.is_empty() { "" } else { ": " };
         format!("discovery found no address{colon}{}", why.join("; "))
     }
 
     fn text(&self, room: Option<usize>) -> String {
-        let mut records = Table::new(&["ASKED", "NAME", "ANSWER"]).reads(&["ANSWER", "NAME"]);
+        let mut records = Table::new(&["QUERY", "NAME", "ANSWER"]).reads(&["ANSWER", "NAME"]);
         for attempt in &self.attempts {
             let row = |answer: String| [attempt.kind.to_owned(), attempt.name.clone(), answer];
             match &attempt.outcome {
-                Ok(answers) if answers.is_empty() => records.row(row("nothing".to_owned())),
+                Ok(answers) if answers.is_empty() => records.row(row("no results".to_owned())),
                 Ok(answers) => answers.iter().for_each(|answer| records.row(row(answer.clone()))),
                 Err(error) => records.row(row(format!("failed: {error}"))),
             }
         }
-        let mut addresses = Table::new(&["DIAL", "TRANSPORT", "SOCKET"]).keeps(&["SOCKET"]);
+        let mut addresses = Table::new(&["ORDER", "TRANSPORT", "ADDRESS"]).keeps(&["ADDRESS"]);
         for (number, candidate) in self.candidates.iter().enumerate() {
             let transport = transport(candidate).as_str().to_owned();
             addresses.row([(number + 1).to_string(), transport, candidate.socket.to_string()]);

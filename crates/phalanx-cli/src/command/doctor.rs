@@ -1,4 +1,4 @@
-//! The command that says what is wrong with a cluster, why, and what to do.
+//! `phalanx doctor`: diagnoses problems in a cluster and suggests fixes.
 
 use clap::Args;
 use phalanx_operator::forms::{finding as form, gather};
@@ -9,7 +9,7 @@ use crate::output::{Format, FormatArguments, print, print_json};
 use crate::target::Target;
 
 #[derive(Debug, Args)]
-#[command(after_help = "Ends with code 1 where something is wrong now. Example: phalanx doctor -o json")]
+#[command(after_help = "Exits with 1 if there is a current problem. Example: phalanx doctor -o json")]
 pub(crate) struct Arguments {
     #[command(flatten)]
     target: Target,
@@ -27,8 +27,8 @@ impl Arguments {
         }
         match findings.iter().filter(|finding| !finding.is_past).count() {
             0 => Ok(()),
-            1 => Err(Failure::new(Exit::Failed, "something is wrong")),
-            count => Err(Failure::new(Exit::Failed, format!("{count} things are wrong"))),
+            1 => Err(Failure::new(Exit::Failed, "found 1 problem")),
+            count => Err(Failure::new(Exit::Failed, format!("found {count} problems"))),
         }
     }
 }
@@ -36,13 +36,14 @@ impl Arguments {
 fn text(findings: &[Finding], facts: &Facts) -> String {
     if findings.is_empty() {
         return format!(
-            "Nothing is wrong: {} nodes and {} jobs are well.\n",
-            facts.metrics.len(),
-            facts.jobs.len()
+            "No problems found: checked {} and {}.\n",
+            crate::output::plural(facts.metrics.len(), "node"),
+            crate::output::plural(facts.jobs.len(), "job")
         );
     }
     let paragraph = |finding: &Finding| {
-        let past = if finding.is_past { " (since the start of these nodes; it may be over)" } else { "" };
+        let past =
+            if finding.is_past { " (occurred since these nodes started; may be resolved)" } else { "" };
         format!("{}{past}\n  {}\n  {}\n", finding.code, finding.words, finding.remedy)
     };
     findings.iter().map(paragraph).collect::<Vec<_>>().join("\n")
@@ -67,6 +68,6 @@ mod tests {
         let findings = examine(&facts);
         let forms: Value = findings.iter().map(form).collect();
         insta::assert_snapshot!(format!("{}\n{forms:#}", text(&findings, &facts)));
-        assert_eq!(text(&[], &Facts::default()), "Nothing is wrong: 0 nodes and 0 jobs are well.\n");
+        assert_eq!(text(&[], &Facts::default()), "No problems found: checked 0 nodes and 0 jobs.\n");
     }
 }

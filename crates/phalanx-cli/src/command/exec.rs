@@ -1,4 +1,4 @@
-//! The command that runs a program elsewhere as if it ran here.
+//! `phalanx exec`: runs a program on a worker as if it were local.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -16,27 +16,27 @@ use crate::output::FormatArguments;
 use crate::target::Target;
 use phalanx_operator::forms::shown;
 
-/// How long `exec` waits for the task to end once the program has exited and all of its output is here.
+/// How long `exec` waits for the task to end after the program has exited and all of its output has arrived.
 const TASK_END_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Args)]
-#[command(
-    after_help = "The exit code is that of the program; 128 plus the number of the signal that ended it; 255 when it did not start, \
-the link to it was lost, or a part of its output is missing. The program waits while this command's output is not read. Ctrl-C goes \
-to the program, and a second Ctrl-C kills it. With -t every key goes to the program.
+#[command(after_help = "\
+Exits with the program's exit code, or with 128 plus the number of the signal that killed it. Exits with \
+255 if the program did not start, the connection was lost, or output is missing. The program blocks while \
+this command's output is not being read. Ctrl-C is forwarded to the program, and a second Ctrl-C kills it. \
+With -t, all keys are forwarded.
 Examples: tar c photos | phalanx exec camera-7 -- tar xf -
-          phalanx exec -t camera-7 -- sh"
-)]
+          phalanx exec -t camera-7 -- sh")]
 pub(crate) struct Arguments {
-    /// The worker
+    /// Name of the worker
     node: NodeId,
-    /// The program, as the worker's configuration names it, and its arguments; no shell expands them
+    /// Program to run, as listed in the worker's configuration, and its arguments, without shell expansion
     #[arg(last = true, required = true, value_name = "PROGRAM")]
     command: Vec<String>,
-    /// Give the program an empty standard input
+    /// Do not forward standard input; the program reads an empty input
     #[arg(short = 'n', long)]
     no_stdin: bool,
-    /// Give the program a terminal like this one, for shells and full-screen programs
+    /// Allocate a pseudo-terminal, for shells and full-screen programs
     #[arg(short, long, conflicts_with = "no_stdin")]
     terminal: bool,
     #[command(flatten)]
@@ -63,7 +63,7 @@ impl Arguments {
         }
         let mut attached = tokio::select! {
             biased;
-            _ = interrupts.next() => return Err(ended_by_user("it may have been started")),
+            _ = interrupts.next() => return Err(ended_by_user("interrupted; the program may have started")),
             attached = attach(&worker, what) => attached?,
         };
         let program = attached.program.clone();
@@ -75,8 +75,8 @@ impl Arguments {
             never = follow_size(terminal.as_mut(), &program) => match never {},
         };
         tell_end(&mut writer, exit)?;
-        // The task holds its slot until the worker has the receipt for the output, which is lost if this process exits too early.
-        // The exit status is already known, so an error here changes nothing.
+        // The task holds its slot until the worker has the receipt for the output, which is lost if this
+        // process exits too early. The exit status is already known, so errors are ignored here.
         tokio::select! {
             biased;
             _ = timeout(TASK_END_TIMEOUT, program.finished()) => {}
@@ -86,19 +86,19 @@ impl Arguments {
     }
 }
 
-/// Gives the program's terminal the size of this one, whenever that changes.
+/// Resizes the program's terminal whenever the local terminal is resized.
 async fn follow_size(terminal: Option<&mut Terminal>, program: &Program) -> Infallible {
     let Some(terminal) = terminal else { return std::future::pending().await };
     loop {
         let size = terminal.resized().await;
-        // A size that does not arrive is put right by the next one.
+        // The next resize corrects one that failed.
         if let Err(error) = program.resize(size.rows, size.columns).await {
-            tracing::debug!(%error, "the program's terminal keeps its size");
+            tracing::debug!(%error, "cannot resize the program's terminal");
         }
     }
 }
 
-/// Passes everything on, both ways, until the program has ended.
+/// Forwards input, output and signals until the program exits.
 async fn until_end(
     worker: &WorkerHandle,
     attached: &mut Attached,
@@ -108,7 +108,7 @@ async fn until_end(
 ) -> Result<ProgramExit, Failure> {
     let program = &attached.program.clone();
     let name = shown(worker.id(), program.task().id());
-    let and_now = format!("the program may still run: see `phalanx task describe {name}`");
+    let and_now = format!("the program may still be running: see `phalanx task describe {name}`");
     let input = async {
         if has_stdin && let Err(error) = feed(program, true).await {
             return Failure::from(error);
@@ -122,6 +122,6 @@ async fn until_end(
             Err(failure) => Err(given_up(program, failure, &and_now).await),
         },
         failure = pass_on(program, interrupts) => Err(failure),
-        failure = input => Err(Failure::failed(format!("the program did not get all of its input: {failure}; {and_now}"))),
+        failure = input => Err(Failure::failed(format!("the program did not receive all of its input: {failure}; {and_now}"))),
     }
 }

@@ -1,4 +1,4 @@
-//! What a command is given to hand on: a word, or the standard input.
+//! Reads a payload that is given as a command-line argument or on standard input.
 
 use std::io::{self, Read};
 
@@ -6,13 +6,14 @@ use bytes::Bytes;
 
 use crate::size::Size;
 
-/// How far the bytes are counted that are too many, to say how many they are.
+/// Maximum number of excess bytes that are counted to report the size of an oversized input.
 const COUNTED_MAX: u64 = 1 << 30;
 
-/// The bytes of a word; `-` stands for the standard input.
+/// Returns the bytes of `argument`, or of standard input if it is `-`.
 ///
 /// # Errors
-/// What does not fit is refused and not cut, in words that say how much it is.
+/// Standard input that exceeds `bytes_max` is rejected rather than truncated. The inner error states its size
+/// and the limit.
 pub(super) fn bytes_of(word: String, bytes_max: u64) -> io::Result<Result<Bytes, String>> {
     if word == "-" { read(&mut io::stdin().lock(), bytes_max) } else { Ok(Ok(word.into())) }
 }
@@ -25,7 +26,7 @@ fn read(source: &mut impl Read, bytes_max: u64) -> io::Result<Result<Bytes, Stri
     }
     let counted = bytes.len() as u64 + io::copy(&mut source.take(COUNTED_MAX), &mut io::sink())?;
     let or_more = if counted > COUNTED_MAX { " or more" } else { "" };
-    Ok(Err(format!("the standard input has {}{or_more}, and {} fit", Size(counted), Size(bytes_max))))
+    Ok(Err(format!("standard input is {}{or_more}, but the limit is {}", Size(counted), Size(bytes_max))))
 }
 
 #[cfg(test)]
@@ -37,6 +38,6 @@ mod tests {
         let told = |bytes| read(&mut io::repeat(7).take(bytes), 768 << 10).unwrap().map(|read| read.len());
         assert_eq!(told(768 << 10), Ok(768 << 10));
         let refused = told(10 << 20).unwrap_err();
-        assert_eq!(refused, "the standard input has 10.0 MiB, and 768.0 KiB fit");
+        assert_eq!(refused, "standard input is 10.0 MiB, but the limit is 768.0 KiB");
     }
 }

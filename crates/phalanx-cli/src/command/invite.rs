@@ -1,4 +1,4 @@
-//! Invites operators and workers by name: an invitation is a file, good once.
+//! `phalanx invite`: creates single-use invitation files for operators and workers.
 
 use std::fs::{self, File};
 use std::io::Write;
@@ -20,30 +20,29 @@ use crate::target::Target;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Invite {
-    /// Invite a person or a script to operate the cluster, by a name and with some rights
-    #[command(
-        after_help = "read shows the cluster. run also works there, with the classes that --classes lists. admin may do \
+    /// Invite a person or a script to operate the cluster with a given role
+    #[command(after_help = "\
+Roles: read can view the cluster; run can also run work, limited to --classes if given; admin can do \
 everything.
-Example: phalanx invite operator night-shift --may run --classes process,driver.files --out invitation"
-    )]
+Example: phalanx invite operator night-shift --role run --classes process,driver.files --out invitation")]
     Operator(Operator),
-    /// Invite a worker, which gets a key of its own: no other worker can take its name then
-    #[command(
-        after_help = "The worker's agent needs a data folder, and finds the cluster, its name and control nodes in the invitation.
+    /// Invite a worker, which gets its own key so that no other worker can use its name
+    #[command(after_help = "\
+The worker's agent needs a data directory. It reads the cluster, its name and the control nodes' addresses \
+from the invitation.
 Example: phalanx invite worker camera-7 --out invitation
-         phalanx agent --invitation-file invitation --data-dir /var/lib/phalanx"
-    )]
+         phalanx agent --invitation-file invitation --data-dir /var/lib/phalanx")]
     Worker(Worker),
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct Operator {
-    /// The name of the operator, as the audit log will have it
+    /// Name of the operator, as it will appear in the audit log
     name: NodeId,
-    /// What the operator may do: read, run or admin
-    #[arg(long, value_name = "RIGHT")]
+    /// Role of the operator: read, run or admin
+    #[arg(long, value_name = "ROLE")]
     may: Right,
-    /// Only work of these job classes; by default of all
+    /// Only allow running these job classes [default: all]
     #[arg(long, value_name = "CLASS", value_delimiter = ',')]
     classes: Vec<String>,
     #[command(flatten)]
@@ -52,22 +51,22 @@ pub(crate) struct Operator {
 
 #[derive(Debug, Args)]
 pub(crate) struct Worker {
-    /// The name of the worker
+    /// Name of the worker
     name: NodeId,
     #[command(flatten)]
     paper: Paper,
 }
 
-/// What each invitation needs.
+/// The options that operator and worker invitations share.
 #[derive(Debug, Args)]
 struct Paper {
-    /// The file for the invitation; - for the standard output
+    /// File to write the invitation to, or - for standard output
     #[arg(long, value_name = "FILE")]
     out: PathBuf,
-    /// How long the invitation may wait until it is used, 24h at most
+    /// Time until the invitation expires if it is not used, at most 24h
     #[arg(long, value_name = "DURATION", default_value = "15m")]
     within: TimeSpan,
-    /// Where its holder reaches a control node; by default where control nodes reach each other
+    /// Control node address for the invitee to connect to [default: the control nodes' advertised addresses]
     #[arg(long, value_name = "HOST:PORT")]
     reach: Vec<Address>,
     #[command(flatten)]
@@ -94,7 +93,7 @@ impl Operator {
         };
         let (mut client, life, sheet) = paper.begin().await?;
         let invitation = client.invite(name.clone(), rights, life).await.map_err(of_older)?;
-        let use_it = format!("{name}, who uses it by `phalanx login FILE`");
+        let use_it = format!("{name}, who runs `phalanx login FILE`");
         let (may, classes) = told(invitation.passport().rights.as_ref());
         let about = json!({"name": name.as_str(), "may": may, "classes": classes});
         paper.end(sheet, invitation, &use_it, about)
@@ -106,12 +105,12 @@ impl Worker {
         let Self { name, paper } = self;
         let (mut client, life, sheet) = paper.begin().await?;
         let invitation = client.invite_worker(name.clone(), life).await.map_err(of_older)?;
-        let use_it = format!("the machine of {name}, whose agent takes it by --invitation-file");
+        let use_it = format!("the machine of {name}, whose agent reads it with --invitation-file");
         paper.end(sheet, invitation, &use_it, json!({"name": name.as_str()}))
     }
 }
 
-/// The file of an invitation, which goes again unless it is written.
+/// A newly created invitation file, which is deleted on drop unless the invitation was written to it.
 struct Sheet {
     file: File,
     path: PathBuf,
@@ -121,25 +120,25 @@ struct Sheet {
 impl Drop for Sheet {
     fn drop(&mut self) {
         if !self.is_written {
-            // It is empty.
+            // Best effort: at worst, an empty file is left behind.
             let _ = fs::remove_file(&self.path);
         }
     }
 }
 
 impl Paper {
-    /// Checks what was given, makes the file, and connects.
+    /// Validates the options, creates the output file, and connects to the cluster.
     async fn begin(&self) -> Result<(Client, Duration, Option<Sheet>), Failure> {
         let life = Duration::from(self.within);
         if life.is_zero() || life > Passports::INVITATION_LIFE_MAX {
-            return Err(Failure::usage(format!("--within {}: give 1s to 24h", self.within)));
+            return Err(Failure::usage(format!("--within {}: must be between 1s and 24h", self.within)));
         }
         let sheet = match self.out == Path::new("-") {
             true => None,
             false => {
                 let taken = |error| {
                     Failure::usage(format!(
-                        "{}: {error}: name a file that is not there yet",
+                        "cannot create {}: {error}; specify a file that does not exist yet",
                         self.out.display()
                     ))
                 };
@@ -153,7 +152,7 @@ impl Paper {
         Ok((self.target.connect().await?, life, sheet))
     }
 
-    /// Writes the invitation, and says whom it is for.
+    /// Writes the invitation, and tells the user who to give it to.
     fn end(
         self,
         sheet: Option<Sheet>,
@@ -168,7 +167,7 @@ impl Paper {
         let path = sheet.path.display().to_string();
         sheet.file.write_all(text.as_bytes()).map_err(|error| Failure::failed(format!("{path}: {error}")))?;
         sheet.is_written = true;
-        say!("give {path} to {for_whom} within {}; it is good once", self.within);
+        say!("wrote a single-use invitation to {path}, valid for {}; give it to {for_whom}", self.within);
         about["until"] = until.into();
         about["file"] = path.into();
         forms::done(self.format.output, &about)

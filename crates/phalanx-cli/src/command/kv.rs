@@ -1,4 +1,4 @@
-//! The commands for the small data of a worker.
+//! `phalanx kv`: the commands for a worker's key-value store.
 
 use bytes::Bytes;
 use clap::{Args, Subcommand};
@@ -15,7 +15,7 @@ use crate::size::Size;
 use crate::target::Target;
 
 #[derive(Debug, Args)]
-#[command(after_help = "The worker's configuration has to allow it: drivers.kv.enabled = true.
+#[command(after_help = "The worker's configuration must enable the store: drivers.kv.enabled = true.
 Example: phalanx kv put camera-7 mode night && phalanx kv get camera-7 mode")]
 pub(crate) struct Arguments {
     #[command(subcommand)]
@@ -36,9 +36,9 @@ enum Command {
 
 #[derive(Debug, Args)]
 struct Get {
-    /// The worker
+    /// Name of the worker
     node: NodeId,
-    /// The key
+    /// Key to read
     key: String,
     #[command(flatten)]
     target: Target,
@@ -51,11 +51,11 @@ struct Get {
 #[derive(Debug, Args)]
 #[command(after_help = "Example: phalanx kv put camera-7 mode night --if-absent")]
 struct Put {
-    /// The worker
+    /// Name of the worker
     node: NodeId,
-    /// The key
+    /// Key to set
     key: String,
-    /// The value, as text; - for the standard input
+    /// Value as text, or - to read from standard input
     value: String,
     #[command(flatten)]
     condition: ConditionArguments,
@@ -67,11 +67,11 @@ struct Put {
 
 #[derive(Debug, Args)]
 struct Remove {
-    /// The worker
+    /// Name of the worker
     node: NodeId,
-    /// The key
+    /// Key to remove
     key: String,
-    /// Only if the key has this version, as `kv get -o json` shows it
+    /// Only remove the key if it has this version, as shown by `kv get -o json`
     #[arg(long, value_name = "VERSION", value_parser = version)]
     if_version: Option<Version>,
     #[command(flatten)]
@@ -82,9 +82,9 @@ struct Remove {
 
 #[derive(Debug, Args)]
 struct List {
-    /// The worker
+    /// Name of the worker
     node: NodeId,
-    /// Only keys with this prefix
+    /// Only list keys with this prefix
     #[arg(default_value = "", hide_default_value = true)]
     prefix: String,
     #[command(flatten)]
@@ -93,13 +93,13 @@ struct List {
     format: FormatArguments,
 }
 
-/// When a key is set.
+/// The conditions under which `kv put` sets a key.
 #[derive(Debug, Args)]
 struct ConditionArguments {
-    /// Only if the key is not there
+    /// Only set the key if it does not exist
     #[arg(long, conflicts_with = "if_version")]
     if_absent: bool,
-    /// Only if the key has this version, as `kv get -o json` shows it
+    /// Only set the key if it has this version, as shown by `kv get -o json`
     #[arg(long, value_name = "VERSION", value_parser = version)]
     if_version: Option<Version>,
 }
@@ -114,7 +114,7 @@ impl ConditionArguments {
     }
 }
 
-/// A version as this program prints it: the whole of it, which its own short form is not.
+/// Formats a version in full, so that it can be parsed again. Its `Display` format is abbreviated.
 fn shown(version: Version) -> String {
     format!("{:016x}.{}", version.life, version.number)
 }
@@ -144,11 +144,11 @@ async fn client(target: &Target, node: &NodeId) -> Result<KvClient, Failure> {
 fn absent(node: &NodeId, key: &str) -> Failure {
     Failure::new(
         Exit::NotFound,
-        format!("{node} has no key {key:?}: `phalanx kv ls {node}` lists those it has"),
+        format!("{node} has no key {key:?}: run `phalanx kv ls {node}` to list its keys"),
     )
 }
 
-/// A value as text, or in hexadecimal digits where it is none.
+/// Returns a value as JSON: always in hexadecimal, and also as text if it is valid UTF-8.
 fn value(bytes: &Bytes) -> Value {
     json!({"value": std::str::from_utf8(bytes).ok(), "value_hex": forms::hex(bytes)})
 }
@@ -171,7 +171,7 @@ impl Get {
 impl Put {
     async fn run(self) -> Result<(), Failure> {
         let value = bytes_of(self.value, VALUE_BYTES_CEILING as u64)?
-            .map_err(|words| Failure::failed(format!("{words} into a value: send it as a file")))?;
+            .map_err(|words| Failure::failed(format!("{words} for a value: send it as a file instead")))?;
         let client = client(&self.target, &self.node).await?;
         let version = client.put_if(&self.key, value, self.condition.condition()).await?;
         match self.format.output {

@@ -1,4 +1,4 @@
-//! The commands, a file for each noun.
+//! The CLI's commands, with one module per noun.
 
 pub(crate) mod audit;
 pub(crate) mod change;

@@ -1,4 +1,4 @@
-//! The commands for those who come by name: logs an operator in, lists passports, and takes one back.
+//! `phalanx login`, `passports` and `revoke`: log an operator in, and list and revoke certificates.
 
 use std::path::PathBuf;
 
@@ -13,26 +13,27 @@ use crate::login::{Logins, read_text};
 use crate::output::{Format, FormatArguments, Table, json as forms, print_json, print_table};
 use crate::target::Target;
 
-/// A node of an earlier version knows no passports.
+/// Converts a request's error, with a clearer message if the node is too old to support certificates.
 pub(super) fn of_older(error: AskError) -> Failure {
     match error {
         AskError::Failed(refusal) if refusal.kind == FailureKind::NotUnderstood => Failure::failed(
-            "this control node runs version 0.1.5 or before, and knows no passports: ask one that is upgraded",
+            "this control node runs version 0.1.5 or older, which does not support certificates: \
+             connect to an upgraded one",
         ),
         error => error.into(),
     }
 }
 
 #[derive(Debug, Args)]
-#[command(
-    after_help = "Later commands use the login where neither --socket nor a secret is given, and no agent runs on this machine.
-To log out, remove the file that this command names.
-Example: phalanx login invitation"
-)]
+#[command(after_help = "\
+Later commands use the login if neither --socket nor a secret is given and no agent is running on this \
+machine.
+To log out, delete the file whose path this command prints.
+Example: phalanx login invitation")]
 pub(crate) struct Login {
-    /// The invitation; - for the standard input
+    /// Invitation file, or - to read from standard input
     file: PathBuf,
-    /// Where a control node is; by default where the invitation says
+    /// Address of a control node [default: the addresses in the invitation]
     #[arg(long, value_name = "HOST:PORT")]
     address: Vec<Address>,
     #[command(flatten)]
@@ -44,15 +45,15 @@ impl Login {
         let from = self.file.display();
         let text = read_text(&self.file).map_err(|error| Failure::usage(format!("{from}: {error}")))?;
         let invitation: Kept = text.parse().map_err(|error| {
-            Failure::usage(format!("{from}: {error}; `phalanx invite operator` makes an invitation"))
+            Failure::usage(format!("{from}: {error}; create an invitation with `phalanx invite operator`"))
         })?;
         if invitation.passport().role == Role::Worker {
             let words = "this invitation is for a worker: start its agent with --invitation-file";
             return Err(Failure::usage(format!("{from}: {words}")));
         }
         if invitation.passport().kind != PassportKind::Invitation {
-            let words =
-                "this is the login of another machine, whose key must stay there: ask for an invitation";
+            let words = "this is another machine's login, and its key must stay on that machine: ask for a new \
+                 invitation";
             return Err(Failure::usage(format!("{from}: {words}")));
         }
         let invitation = match &self.address[..] {
@@ -67,7 +68,7 @@ impl Login {
         let until = forms::time(passport.until_unix_ms);
         let rights = passport.rights.as_ref();
         say!(
-            "logged in to {} as {}, who may {} until {until}: {}",
+            "logged in to {} as {} with role {}, valid until {until}; saved to {}",
             login.cluster(),
             passport.name,
             rights.map_or_else(String::new, ToString::to_string),
@@ -107,11 +108,11 @@ impl Passports {
 
 #[derive(Debug, Args)]
 #[command(
-    after_help = "The links of this operator or worker end at all control nodes within seconds. `phalanx invite` lets the same name in \
-again."
+    after_help = "All control nodes close the connections of this operator or worker within seconds. Use \
+         `phalanx invite` to admit the same name again."
 )]
 pub(crate) struct Revoke {
-    /// The name of the operator or worker
+    /// Name of the operator or worker
     name: NodeId,
     #[command(flatten)]
     target: Target,
@@ -126,7 +127,7 @@ impl Revoke {
     }
 }
 
-/// A right, and the classes that it holds for.
+/// Returns an operator's role and the job classes that it is limited to, for output.
 pub(super) fn told(rights: Option<&Rights>) -> (Option<&'static str>, Option<Vec<&str>>) {
     let classes = rights.and_then(Rights::classes).map(|all| all.iter().map(String::as_str).collect());
     (rights.map(|rights| rights.right().as_str()), classes)
@@ -140,7 +141,8 @@ fn state(passport: &OperatorPassport, now: u64) -> &'static str {
     }
 }
 
-/// What the holder takes part as; `None` of a name that was revoked without ever having had a passport.
+/// Returns whether a certificate belongs to an operator or a worker. Returns `None` for a name that was
+/// revoked without ever having had a certificate.
 fn role(passport: &OperatorPassport) -> Option<Role> {
     match passport.rights {
         Some(_) => Some(Role::Operator),
@@ -163,7 +165,7 @@ fn form(passport: &OperatorPassport, now: u64) -> Value {
 }
 
 fn table(passports: &[OperatorPassport], now: u64) -> Table {
-    let mut table = Table::new(&["NAME", "ROLE", "MAY", "CLASSES", "UNTIL", "STATE"]);
+    let mut table = Table::new(&["NAME", "TYPE", "ROLE", "CLASSES", "EXPIRES", "STATE"]);
     for passport in passports {
         let ((may, classes), role) = (told(passport.rights.as_ref()), role(passport));
         let classes = classes.map_or_else(String::new, |classes| classes.join(","));
@@ -177,5 +179,5 @@ fn table(passports: &[OperatorPassport], now: u64) -> Table {
             state(passport, now).to_owned(),
         ]);
     }
-    table.keeps(&["NAME", "STATE", "ROLE", "MAY"])
+    table.keeps(&["NAME", "STATE", "TYPE", "ROLE"])
 }

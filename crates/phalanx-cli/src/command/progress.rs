@@ -1,4 +1,5 @@
-//! How far a copy is: a bar for who watches a terminal, some lines for a log, nothing for programs.
+//! Reports transfer progress: as bars on a terminal, as periodic lines if standard error is redirected, and
+//! not at all with JSON output.
 
 use std::io::IsTerminal;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -10,10 +11,10 @@ use tokio::time::Instant;
 use crate::output::{Format, visible};
 use crate::size::Size;
 
-/// How often a log gets a line.
+/// Interval between progress lines when standard error is not a terminal.
 const LINE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The bars of all copies of a command.
+/// The progress bars of all transfers of one command.
 pub(crate) struct Bars {
     kind: Kind,
 }
@@ -24,7 +25,7 @@ enum Kind {
     Nothing,
 }
 
-/// How far one copy is.
+/// The progress indicator of one transfer.
 #[derive(Clone)]
 pub(crate) struct Bar(Arc<Shown>);
 
@@ -46,7 +47,7 @@ impl Bars {
         Self { kind }
     }
 
-    /// Another copy.
+    /// Adds a progress indicator for a transfer.
     pub(crate) fn bar(&self, name: &str) -> Bar {
         Bar(Arc::new(match &self.kind {
             Kind::Bars(bars) => {
@@ -65,7 +66,7 @@ impl Bars {
 }
 
 impl Bar {
-    /// So many bytes of so many are there.
+    /// Reports that `bytes` of `bytes_total` have been transferred.
     pub(crate) fn tell(&self, bytes: u64, bytes_total: u64) {
         match &*self.0 {
             Shown::Bar(bar) => {
@@ -84,7 +85,7 @@ impl Bar {
         }
     }
 
-    /// It is over.
+    /// Removes the bar when the transfer has ended.
     pub(crate) fn finish(&self) {
         if let Shown::Bar(bar) = &*self.0 {
             bar.finish_and_clear();

@@ -1,4 +1,4 @@
-//! The command that shows how a node is, and waits until it serves.
+//! `phalanx status`: shows a node's state, and optionally waits until it is ready.
 
 use std::time::Duration;
 
@@ -11,15 +11,16 @@ use crate::exit::{Exit, Failure};
 use crate::output::{Format, FormatArguments, Table, json, print, print_json, room, visible};
 use crate::target::Target;
 
-/// How often a node that does not serve yet is asked again: at once for people, seldom for the node.
+/// Interval between polls of a node that is not ready yet: short enough to feel instant, long enough not to
+/// load the node.
 const WAIT_PAUSE: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Args)]
 pub(crate) struct Arguments {
-    /// Fail with code 1 unless the node serves
+    /// Exit with 1 unless the node is ready
     #[arg(long)]
     ready: bool,
-    /// Wait up to this time until the node serves, such as 30s; implies --ready
+    /// Wait up to this time for the node to become ready, such as 30s; implies --ready
     #[arg(long, value_name = "DURATION")]
     wait: Option<TimeSpan>,
     #[command(flatten)]
@@ -40,7 +41,10 @@ impl Arguments {
             Format::Table => print(&text(&status, room()))?,
         }
         if (self.ready || self.wait.is_some()) && !status.ready {
-            return Err(Failure::new(Exit::Failed, format!("not ready: {}", status.explanation)));
+            return Err(Failure::new(
+                Exit::Failed,
+                format!("not ready: {}", status.explanation.trim_start_matches("ready: ")),
+            ));
         }
         Ok(())
     }
@@ -51,9 +55,9 @@ impl Arguments {
         Ok((status, client.notices().await?))
     }
 
-    /// Asks until the node serves; at the end of the time the last answer counts.
+    /// Polls until the node is ready. If `limit` expires first, returns the last result.
     async fn wait_for(&self, patience: TimeSpan) -> Result<(Status, Vec<NodeNotice>), Failure> {
-        let mut last = Err(Failure::new(Exit::Unreachable, format!("no node answered within {patience}")));
+        let mut last = Err(Failure::new(Exit::Unreachable, format!("no node responded within {patience}")));
         let asking = async {
             loop {
                 last = self.ask().await;
@@ -64,7 +68,7 @@ impl Arguments {
                 }
             }
         };
-        // Whether it is over because of the time does not matter.
+        // The last result is returned whether or not the timeout expired.
         let _ = timeout(patience.into(), asking).await;
         last
     }
@@ -79,8 +83,9 @@ fn text(status: &Status, room: Option<usize>) -> String {
     let mut lines = vec![
         format!("cluster  {}", status.cluster),
         format!("node     {} ({role}, {})", status.node, status.version),
-        format!("listens  {}", status.listen),
-        format!("state    {state}: {}", status.explanation),
+        format!("address  {}", status.listen),
+        // A worker's explanation begins with its own status, which is usually `ready`.
+        format!("state    {state}: {}", status.explanation.trim_start_matches("ready: ")),
     ];
     let tables = match &status.part {
         Part::Worker(worker) => {

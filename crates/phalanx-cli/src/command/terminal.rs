@@ -1,4 +1,5 @@
-//! The terminal of this program, lent to a program elsewhere: every key goes there, and it is put back however this ends.
+//! Puts the local terminal in raw mode for a remote program, so that every key is forwarded, and restores it
+//! on exit.
 
 use std::io::{self, IsTerminal};
 
@@ -9,28 +10,28 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use crate::exit::Failure;
 use crate::output::Format;
 
-/// What is on the other end does not know what this is, unless it is told by this variable.
+/// The environment variable that tells the remote program the terminal's type.
 const KIND: &str = "TERM";
 
-/// A terminal that takes keys as they come, and shows what comes as it is. Dropping it puts it back as it was.
+/// The local terminal in raw mode. Dropping it restores the previous mode.
 pub(super) struct Terminal {
     before: Termios,
     changes: Signal,
 }
 
 impl Terminal {
-    /// Takes the terminal of the standard input. That and the standard output must be one: where output goes elsewhere this
-    /// program may end without a word when its reader has gone, and the terminal would stay as it is.
+    /// Puts the terminal in raw mode. Both standard input and standard output must be terminals: with piped
+    /// output, the CLI may exit abruptly when the pipe closes, which would leave the terminal in raw mode.
     pub(super) fn take(format: Format) -> Result<Self, Failure> {
         if format == Format::Json {
-            return Err(Failure::usage("a terminal has no JSON form: leave out -o json, or -t"));
+            return Err(Failure::usage("-t cannot be combined with -o json"));
         }
         if !io::stdin().is_terminal() || !io::stdout().is_terminal() {
             return Err(Failure::usage(
-                "-t needs a terminal: leave it out when input or output is a file or a pipe",
+                "-t needs a terminal: omit it when input or output is a file or a pipe",
             ));
         }
-        // From here on no change of the size is missed.
+        // Subscribe first, so that no resize is missed.
         let changes = signal(SignalKind::window_change()).map_err(Failure::failed)?;
         let before = tcgetattr(io::stdin()).map_err(io::Error::from)?;
         let mut raw = before.clone();
@@ -39,7 +40,7 @@ impl Terminal {
         Ok(Self { before, changes })
     }
 
-    /// The same run with a terminal of this kind and size.
+    /// Returns `run` with a pseudo-terminal of the same type and size as the local terminal.
     pub(super) fn give(&self, run: Run) -> Result<Run, Failure> {
         let mut run = run;
         if let Ok(kind) = std::env::var(KIND) {
@@ -49,7 +50,7 @@ impl Terminal {
         Ok(run)
     }
 
-    /// Waits until it has another size. Cancellation safe.
+    /// Waits until the terminal is resized, and returns its new size. Cancellation safe.
     pub(super) async fn resized(&mut self) -> TerminalSize {
         loop {
             self.changes.recv().await;
@@ -67,7 +68,7 @@ fn size() -> io::Result<TerminalSize> {
 
 impl Drop for Terminal {
     fn drop(&mut self) {
-        // One that has gone needs it no more.
+        // A terminal that has been closed does not need to be restored.
         let _ = tcsetattr(io::stdin(), OptionalActions::Now, &self.before);
     }
 }

@@ -1,4 +1,4 @@
-//! The command that makes a token for the HTTP API.
+//! `phalanx token create`: creates a token for the HTTP API.
 
 use clap::{Args, Subcommand};
 use phalanx::{NodeId, Right, Rights};
@@ -12,25 +12,26 @@ use crate::target::Target;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Create a token for the HTTP API of control nodes, and print it
+    /// Create and print a token for the HTTP API of the control nodes
     Create(Create),
 }
 
 #[derive(Debug, Args)]
-#[command(
-    after_help = "Who has the token is that operator: keep it secret. `phalanx revoke NAME` ends all tokens of a name.
-Example: curl -H \"Authorization: Bearer $(phalanx token create board --may read)\" http://127.0.0.1:7070/v1/nodes"
-)]
+#[command(after_help = "\
+Anyone who has the token can act as that operator, so keep it secret. `phalanx revoke NAME` revokes all of \
+an operator's tokens.
+Example: curl -H \"Authorization: Bearer $(phalanx token create dashboard --role read)\" \
+http://127.0.0.1:7070/v1/nodes")]
 pub(crate) struct Create {
-    /// The operator, as the audit log will have it; by default who is logged in
+    /// Name of the operator, as it will appear in the audit log [default: the logged-in operator]
     name: Option<NodeId>,
-    /// What the token allows: read, run or admin; by default all that its maker may do
-    #[arg(long, value_name = "RIGHT")]
+    /// Role of the token: read, run or admin [default: your own permissions]
+    #[arg(long, value_name = "ROLE")]
     may: Option<Right>,
-    /// Only work of these job classes; by default of all
+    /// Only allow running these job classes [default: all]
     #[arg(long, value_name = "CLASS", value_delimiter = ',', requires = "may")]
     classes: Vec<String>,
-    /// How long it is good, 30d at most
+    /// Time until the token expires, at most 30d
     #[arg(long, value_name = "DURATION", default_value = "12h")]
     within: TimeSpan,
     #[command(flatten)]
@@ -47,11 +48,12 @@ impl Command {
     }
 }
 
-/// A node of an earlier version knows no tokens.
+/// Converts a request's error, with a clearer message if the node is too old to support tokens.
 fn of_older(error: AskError) -> Failure {
     match error {
         AskError::Failed(refusal) if refusal.kind == FailureKind::NotUnderstood => Failure::failed(
-            "this control node is of an earlier version, and knows no tokens: ask one that is upgraded",
+            "this control node runs an older version that does not support tokens: connect to an \
+             upgraded one",
         ),
         error => error.into(),
     }
@@ -69,7 +71,9 @@ impl Create {
             (None, rights) => client.make_token(rights, *self.within).await,
             (Some(name), Some(rights)) => client.make_token_of(name, rights, *self.within).await,
             (Some(name), None) => {
-                return Err(Failure::usage(format!("say what {name} may do: give --may read, run or admin")));
+                return Err(Failure::usage(format!(
+                    "a token for {name} needs a role: specify --role read, run or admin"
+                )));
             }
         };
         let (text, token) = made.map_err(of_older)?;

@@ -1,4 +1,4 @@
-//! The command that shows all nodes and how full they are, again and again.
+//! `phalanx top`: shows the resource usage of all nodes, and refreshes it periodically.
 
 use std::collections::BTreeMap;
 use std::io::{IsTerminal, stdout};
@@ -18,13 +18,13 @@ use crate::target::Target;
 
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Prints the nodes once when the output is no terminal. Example: phalanx top --interval 5s"
+    after_help = "If the output is not a terminal, prints the table once. Example: phalanx top --interval 5s"
 )]
 pub(crate) struct Arguments {
-    /// The time between refreshes, from 100ms to 30s
+    /// Time between refreshes, from 100ms to 30s
     #[arg(long, value_name = "DURATION", default_value = "2s", value_parser = pace)]
     interval: Duration,
-    /// End after N refreshes
+    /// Exit after N refreshes
     #[arg(short = 'n', long, value_name = "N")]
     limit: Option<u64>,
     #[command(flatten)]
@@ -33,7 +33,8 @@ pub(crate) struct Arguments {
     format: FormatArguments,
 }
 
-/// A node drops a client that is silent for a minute.
+/// Parses the refresh interval. It has an upper bound because a node disconnects a client that is idle for a
+/// minute.
 fn pace(text: &str) -> Result<Duration, String> {
     let pace: Duration = text.parse::<TimeSpan>().map_err(|error| error.to_string())?.into();
     let range = Duration::from_millis(100)..=Duration::from_secs(30);
@@ -56,7 +57,7 @@ impl Arguments {
             let missing = match missing {
                 Some(missing) => away(&nodes, missing),
                 None => {
-                    // It has ended the connection.
+                    // An older node closes the connection after a request that it does not know.
                     (client, is_earlier) = (client.another().await?, true);
                     earlier(&client.status().await?.node.node);
                     Vec::new()
@@ -71,9 +72,9 @@ impl Arguments {
     }
 }
 
-/// Those that are missing, and not back since.
+/// Returns the missing workers that have not reconnected since.
 fn away(nodes: &Nodes, mut missing: Vec<MissingNode>) -> Vec<MissingNode> {
-    // Both lists are in the order of the names.
+    // Both lists are sorted by name.
     missing.retain(|missing| nodes.nodes.binary_search_by(|node| node.node.cmp(&missing.node)).is_err());
     missing
 }
@@ -87,9 +88,15 @@ fn head(nodes: &Nodes, missing: &[MissingNode]) -> String {
     };
     let silent = match nodes.silent.len() {
         0 => String::new(),
-        count => format!(", {count} control nodes do not answer, so their workers are missing"),
+        count => {
+            format!("; workers of {} not listed", crate::output::plural(count, "unreachable control node"))
+        }
     };
-    format!("{} nodes, {ready} ready, {tasks} tasks{away}{silent}\n\n", nodes.nodes.len())
+    format!(
+        "{}, {ready} ready, {}{away}{silent}\n\n",
+        crate::output::plural(nodes.nodes.len(), "node"),
+        crate::output::plural(tasks, "task")
+    )
 }
 
 fn table(nodes: &Nodes, missing: &[MissingNode]) -> Table {
@@ -141,7 +148,7 @@ fn form(nodes: &Nodes, missing: &[MissingNode]) -> Value {
             "node": missing.node.as_str(),
             "status": forms::word(NodeStatus::NotConnected),
             "owner": missing.owner.as_str(),
-            // None that is known to run, so that sums stay right.
+            // No task is known to be running there, so report 0 to keep sums correct.
             "tasks": 0,
             "usage": forms::usage(&Usage::default()),
             "since": forms::time(missing.since_unix_ms),

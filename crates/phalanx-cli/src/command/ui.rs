@@ -1,4 +1,4 @@
-//! The command that shows a cluster in a browser: it serves the page on this machine, and asks the cluster as any other command does.
+//! `phalanx ui`: serves the dashboard on localhost, and connects to the cluster like any other command.
 
 use std::fs;
 use std::io::Write;
@@ -24,19 +24,18 @@ use crate::output::print;
 use crate::target::Target;
 
 #[derive(Debug, Args)]
-#[command(
-    after_help = "Open the printed link. Its token lets a page in for as long as this command runs; give it to no other person. No \
-node opens a port for this, and only this machine reaches the page.
-Example: phalanx ui --port 7070"
-)]
+#[command(after_help = "\
+Open the printed link. Its token grants access for as long as this command runs, so do not share it. The \
+dashboard is reachable only from this machine, and no node needs to open a port for it.
+Example: phalanx ui --port 7070")]
 pub(crate) struct Arguments {
-    /// The port of this machine; by default a free one
+    /// Local port to listen on [default: any free port]
     #[arg(long, value_name = "PORT", default_value = "0", hide_default_value = true)]
     port: u16,
-    /// Print the link only, and open no browser
+    /// Only print the link; do not open a browser
     #[arg(long)]
     no_open: bool,
-    /// End once no browser has been connected for this time
+    /// Exit after no browser has been connected for this long
     #[arg(long, value_name = "DURATION")]
     idle: Option<TimeSpan>,
     #[command(flatten)]
@@ -45,11 +44,12 @@ pub(crate) struct Arguments {
 
 impl Arguments {
     pub(crate) async fn run(self) -> Result<(), Failure> {
-        // What is wrong is said here, and not in a browser.
+        // Connect first, so that errors are reported in the terminal and not in the browser.
         let way =
             Arc::new(ReachedNode { client: Mutex::new(self.target.connect().await?), target: self.target });
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, self.port));
-        let failed = |error| Failure::failed(format!("{address}: {error}: give another --port"));
+        let failed =
+            |error| Failure::failed(format!("cannot listen on {address}: {error}; use another --port"));
         let server = HttpServer::bind(address).await.map_err(failed)?;
         let address = server.local_addr().map_err(failed)?;
         let token = format!("{:032x}", SystemEntropy::new().bits128());
@@ -71,7 +71,7 @@ impl Arguments {
     }
 }
 
-/// Returns once no browser has been connected for so long.
+/// Completes once no browser has been connected for `idle`. Stays pending if `idle` is `None`.
 async fn rests(mut connections: watch::Receiver<usize>, idle: Option<Duration>) {
     let Some(idle) = idle else { return std::future::pending().await };
     loop {
@@ -84,7 +84,7 @@ async fn rests(mut connections: watch::Receiver<usize>, idle: Option<Duration>) 
     }
 }
 
-/// The node, which is connected to anew when it was lost.
+/// A connection to a node that is reopened when it is lost.
 struct ReachedNode {
     client: Mutex<Client>,
     target: Target,
@@ -101,11 +101,12 @@ impl ReachedNode {
     }
 }
 
-/// A file that leads a browser to the link: what stands on a command line is seen by all users of the machine.
+/// A temporary HTML file that redirects the browser to the link. Passing the link as an argument would expose
+/// its token to all users of the machine.
 struct Shortcut(PathBuf);
 
 impl Shortcut {
-    /// Opens the link in the user's browser, where there is one.
+    /// Opens the link in the user's browser. Returns `None` if no browser can be started.
     fn open(link: &str) -> Option<Self> {
         let folder = runtime_folder().unwrap_or_else(std::env::temp_dir);
         let path = folder.join(format!("phalanx-ui-{:016x}.html", SystemEntropy::new().bits64()));
@@ -117,7 +118,7 @@ impl Shortcut {
         let opener = if cfg!(target_os = "macos") { "open" } else { "xdg-open" };
         let mut command = Command::new(opener);
         command.arg(&shortcut.0).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
-        // Without a browser the link is there all the same.
+        // Without a browser, the user can still open the printed link.
         let mut opening = command.spawn().ok()?;
         drop(tokio::task::spawn_blocking(move || opening.wait()));
         Some(shortcut)

@@ -1,5 +1,5 @@
-//! Files that the service manager hands over, in the folder that `CREDENTIALS_DIRECTORY` names: the agent finds them itself,
-//! since a unit can name that folder only from systemd 251 on.
+//! Reads the credentials that systemd provides in `$CREDENTIALS_DIRECTORY`. The agent looks them up itself,
+//! because a unit file can refer to that directory only since systemd 251.
 //!
 //! <https://systemd.io/CREDENTIALS>
 
@@ -8,10 +8,10 @@ use std::path::Path;
 use super::key;
 use super::layers::{Layers, Origin};
 
-/// What names the folder.
+/// The environment variable that names the credentials directory.
 pub(super) const VARIABLE: &str = "CREDENTIALS_DIRECTORY";
 
-/// What a credential is called, and the key that it is a file for.
+/// The name of each systemd credential, and the configuration key that is set to its path.
 const NAMES: [(&str, &str); 6] = [
     ("secret", "secret-file"),
     ("worker-credential", "worker-credential-file"),
@@ -21,7 +21,8 @@ const NAMES: [(&str, &str); 6] = [
     ("mqtt-client-authorities", "mqtt-client-authorities"),
 ];
 
-/// Puts what is in the folder over what is there: it was given for this start, as a variable is.
+/// Overrides keys with the credentials found in `directory`. Like environment variables, they are specific to
+/// this start, and so take precedence over the file.
 pub(super) fn read(layers: &mut Layers, folder: &Path) {
     for (name, key) in NAMES {
         let path = folder.join(name);

@@ -1,4 +1,4 @@
-//! The flags of the configuration, made of the same list of keys as the rest.
+//! The command-line flags of the configuration, generated from the list of keys.
 
 use std::path::PathBuf;
 
@@ -7,17 +7,18 @@ use clap::{Arg, ArgAction, ArgMatches, Args, Command, Error, FromArgMatches};
 use super::key::{Count, KEYS};
 use super::layers::{Layers, Origin};
 
-/// The configuration of an agent on the command line.
+/// The command-line arguments that specify an agent's configuration.
 #[derive(Debug, Args)]
 pub(crate) struct ConfigArguments {
-    /// The configuration in TOML; each key is also a flag, and PHALANX_KEY_NAME in the environment
+    /// Configuration file in TOML. Each key can also be set as a flag, or as an environment variable
+    /// PHALANX_KEY_NAME
     #[arg(long, value_name = "PATH", env = "PHALANX_CONFIG", hide_env_values = true)]
     pub(crate) config: Option<PathBuf>,
     #[command(flatten)]
     pub(crate) flags: Flags,
 }
 
-/// What was given by flags, in the order of the keys.
+/// The values given as flags, each with the index of its key in `KEYS`.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Flags(Vec<(usize, Vec<String>)>);
 
@@ -42,7 +43,7 @@ impl Args for Flags {
             };
             let mut flag = Arg::new(key.name).long(key.name).value_name(key.value).help(help).action(action);
             if key.value == "BOOL" {
-                // The flag alone says yes.
+                // A boolean flag without a value means `true`.
                 flag = flag.num_args(0..=1).default_missing_value("true");
             }
             command.arg(flag.help_heading(key.heading()))

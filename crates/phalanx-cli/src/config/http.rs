@@ -1,4 +1,4 @@
-//! Where the node answers the HTTP API.
+//! The settings of the HTTP API.
 
 use std::net::SocketAddr;
 
@@ -6,11 +6,11 @@ use phalanx::{Role, WebOrigin};
 
 use super::settings::Reader;
 
-/// Where operators are let in over HTTP.
+/// Settings of the HTTP API listener.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Http {
     pub(crate) listen: SocketAddr,
-    /// The sites whose pages may ask.
+    /// The web origins that may send requests.
     pub(crate) origins: Vec<WebOrigin>,
 }
 
@@ -20,17 +20,17 @@ pub(super) fn read(reader: &mut Reader<'_>, role: Role) -> Option<Http> {
     let is_behind_proxy = reader.must("http-behind-proxy", false);
     let is_given = reader.layers.given("http").is_some();
     if !is_given && !origins.is_empty() {
-        let words = "http-origins: it is for the HTTP API only: set http, such as 127.0.0.1:7070";
+        let words = "http-origins: requires the HTTP API: set http, such as 127.0.0.1:7070";
         reader.mistake("http-origins", words.to_owned());
     }
     if is_given && role != Role::Control {
-        let words = "http: only control nodes answer the HTTP API: set it at a control node";
+        let words = "http: only control nodes serve the HTTP API: set it on a control node";
         reader.mistake("http", words.to_owned());
     }
     let listen = listen?;
     if !listen.ip().is_loopback() && !is_behind_proxy {
-        let words = "http: tokens would go over the network in the clear: set it to 127.0.0.1:7070; or set \
-                     http-behind-proxy = true where a proxy with a certificate is the only way to it";
+        let words = "http: tokens would cross the network unencrypted: use 127.0.0.1:7070, or set \
+             http-behind-proxy = true if the address is reachable only through a TLS proxy";
         reader.mistake("http", words.to_owned());
     }
     Some(Http { listen, origins })
@@ -64,6 +64,6 @@ mod tests {
         assert!(read(&[("http", "0.0.0.0:7070"), ("http-behind-proxy", "true")]).unwrap().is_some());
         assert!(read(&[("http-origins", "https://a.example")]).unwrap_err().contains("set http"));
         let worker = read_as(Role::Worker, &[("http", "127.0.0.1:7070")]).unwrap_err();
-        assert!(worker.contains("at a control node"), "{worker}");
+        assert!(worker.contains("on a control node"), "{worker}");
     }
 }

@@ -1,4 +1,5 @@
-//! What the invitation of a worker says: its cluster, its role and its name. Any other layer may say the cluster too, if it is the same.
+//! Reads the cluster, role and node name from a worker's invitation. Other layers may set the cluster and the
+//! name too, but only to the same values.
 
 use std::path::Path;
 
@@ -8,21 +9,23 @@ use super::layers::{Layers, Origin};
 use super::{Mistake, key};
 use crate::login::read_text;
 
-/// The key that names the file.
+/// The configuration key for the invitation file.
 const FILE: &str = "invitation-file";
 
-/// Reads the invitation of a worker.
+/// Reads a worker's invitation from a file.
 pub(crate) fn invitation(path: &Path) -> Result<Login, String> {
     let text = read_text(path).map_err(|error| error.to_string())?;
-    let invitation: Login =
-        text.parse().map_err(|error| format!("{error}; `phalanx invite worker` makes an invitation"))?;
+    let invitation: Login = text
+        .parse()
+        .map_err(|error| format!("{error}; create an invitation with `phalanx invite worker`"))?;
     match invitation.passport().role {
         Role::Worker => Ok(invitation),
         _ => Err("this invitation is for an operator: use `phalanx login`".to_owned()),
     }
 }
 
-/// Puts what the invitation says below what was given.
+/// Sets the keys that the invitation implies, unless another layer has set them. Fails if that layer
+/// contradicts the invitation.
 pub(super) fn read(layers: &mut Layers) -> Result<(), Mistake> {
     let Some(given) = layers.given(FILE) else { return Ok(()) };
     let (path, place) = (given.values.concat(), given.from.to_string());
@@ -36,9 +39,12 @@ pub(super) fn read(layers: &mut Layers) -> Result<(), Mistake> {
     ];
     for (name, value) in told {
         match layers.given(name).filter(|given| given.from != Origin::Default) {
-            // People write a role in other letters too.
+            // The role is not compared, because it may be written in a different case.
             Some(given) if given.values.concat().trim() != value && name != "role" => {
-                return Err(wrong(format!("it is for {name} {value}, and {} says otherwise", given.from)));
+                return Err(wrong(format!(
+                    "the invitation is for {name} {value}, which conflicts with the value from {}",
+                    given.from
+                )));
             }
             Some(_) => {}
             None => layers.extend(key::find(name).map(|key| (key, value))),

@@ -1,22 +1,25 @@
-//! The keys of the configuration: one list, from which the file, the environment and the flags are read.
+//! The list of configuration keys, which defines the file format, the environment variables and the flags.
 
 pub(crate) use phalanx_operator::forms::{distance, nearest};
 
-/// How many values a key has.
+/// Whether a key takes one value or a list.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Count {
     One,
     Many,
 }
 
-/// One key: `some-key` in the file, `PHALANX_SOME_KEY` in the environment, `--some-key` on the command line. A dot stands
-/// for a table of the file: `drivers.kv.enabled` is `enabled` below `[drivers.kv]`, `PHALANX_DRIVERS_KV_ENABLED`, and
-/// `--drivers.kv.enabled`.
+/// A configuration key: `some-key` in the file, `PHALANX_SOME_KEY` in the environment, and `--some-key` on
+/// the command line.
+///
+/// A dot denotes a TOML table: `drivers.kv.enabled` is `enabled` under `[drivers.kv]`,
+/// `PHALANX_DRIVERS_KV_ENABLED`, and `--drivers.kv.enabled`.
 #[derive(Debug)]
 pub(crate) struct Key {
     pub(crate) name: &'static str,
     pub(crate) count: Count,
-    /// What stands for a value in the help.
+    /// The value's placeholder in the help, such as `PATH`. Some placeholders also determine how the value is
+    /// parsed.
     pub(crate) value: &'static str,
     pub(crate) default: Option<&'static str>,
     pub(crate) help: &'static str,
@@ -35,40 +38,73 @@ const fn many(name: &'static str, value: &'static str, help: &'static str) -> Ke
     Key { name, count: Count::Many, value, default: None, help }
 }
 
-/// Every key, in the order in which people are shown them.
+/// All configuration keys, in the order in which the help and the manual list them.
 pub(crate) const KEYS: &[Key] = &[
-    one("cluster", "NAME", None, "Name of the cluster; required"),
+    one("cluster", "NAME", None, "Name of the cluster (required)"),
     one("role", "ROLE", Some("control"), "Role of the node: control or worker"),
-    one("node", "ID", None, "Name of the node; by default a random one, kept in the data folder"),
+    one(
+        "node",
+        "ID",
+        None,
+        "Name of the node; defaults to a random name that is stored in the data directory",
+    ),
     one(
         "listen",
         "IP:PORT",
         None,
-        "Address to listen on; by default 0.0.0.0:7000, for a worker any free port",
+        "Address to listen on; defaults to 0.0.0.0:7000 for a control node, and to any free port for a \
+         worker",
     ),
     many(
         "advertise",
         "HOST:PORT",
-        "Address where other nodes reach this one, best first; by default where it listens",
+        "Addresses at which other nodes can reach this one, in order of preference; defaults to the \
+         listen address",
     ),
-    many("discover", "ADDRESS", "Way to find control nodes, such as phalanx://control-1:7000"),
-    one("secret-file", "PATH", None, "File with the cluster's secret; or set PHALANX_SECRET"),
-    one("worker-credential-file", "PATH", None, "File with a worker's credential, instead of the secret"),
+    many(
+        "discover",
+        "ADDRESS",
+        "Discovery addresses for finding control nodes, such as phalanx://control-1:7000",
+    ),
+    one(
+        "secret-file",
+        "PATH",
+        None,
+        "File that contains the cluster's secret; alternatively, set PHALANX_SECRET",
+    ),
+    one(
+        "worker-credential-file",
+        "PATH",
+        None,
+        "File that contains the worker credential, used instead of the secret",
+    ),
     one(
         "invitation-file",
         "PATH",
         None,
-        "File with a worker's invitation, instead of its credential; says the cluster, the name and where it is",
+        "File that contains a worker's invitation, used instead of the credential; also sets the \
+         cluster, the node name and the control nodes' addresses",
     ),
     one(
         "worker-key",
-        "WORD",
+        "POLICY",
         Some("accept"),
-        "The credential that workers share: accept it, or refuse it, and let in workers with an invitation only",
+        "Whether to admit workers that use the shared credential: accept, or refuse to admit only \
+         invited workers",
     ),
-    one("data-dir", "PATH", None, "Folder for what outlives a restart; without it, nothing does"),
-    one("expected-controls", "NUMBER", Some("1"), "Control nodes to wait for at first start"),
-    one("form-deadline", "DURATION", Some("60s"), "Time to wait for them; then the agent ends with code 4"),
+    one("data-dir", "PATH", None, "Directory for persistent state; without it, nothing survives a restart"),
+    one(
+        "expected-controls",
+        "NUMBER",
+        Some("1"),
+        "Number of control nodes to wait for when the cluster first forms",
+    ),
+    one(
+        "form-deadline",
+        "DURATION",
+        Some("60s"),
+        "Time to wait for the expected control nodes before the agent exits with code 4",
+    ),
     one(
         "autoclean",
         "DURATION",
@@ -76,294 +112,323 @@ pub(crate) const KEYS: &[Key] = &[
         "Time after which the cluster removes a control node that is down",
     ),
     one("zone", "NAME", None, "Failure zone of the node, such as a rack"),
-    one("weight", "NUMBER", Some("1"), "Shares of the workers that a control node takes"),
+    one("weight", "NUMBER", Some("1"), "Relative share of the workers that this control node hosts"),
     one("labels", "LABELS", None, "Labels of the node, such as core;group=a,gpu"),
-    one("preset", "PRESET", Some("lan"), "Timing: lan, wan or local; the same for all nodes of a cluster"),
+    one(
+        "preset",
+        "PRESET",
+        Some("lan"),
+        "Timing preset: lan, wan or local; must be the same on all nodes of a cluster",
+    ),
     one(
         "socket",
         "PATH",
         None,
-        "Socket for operators; by default $XDG_RUNTIME_DIR/phalanx/NAME.sock, or in /run",
+        "Unix socket for the CLI; defaults to $XDG_RUNTIME_DIR/phalanx/NAME.sock, or to a socket under /run",
     ),
     one(
         "probe",
         "IP:PORT",
         None,
-        "Address to answer GET /live, /ready, /status and /metrics over HTTP; by default none",
+        "Address to serve /live, /ready, /status and /metrics on, over HTTP; disabled by default",
     ),
     one(
         "http",
         "IP:PORT",
         None,
-        "Address to answer the HTTP API and its page on, such as 127.0.0.1:7070; by default none",
+        "Address to serve the HTTP API and the dashboard on, such as 127.0.0.1:7070; disabled by default",
     ),
     one(
         "http-behind-proxy",
         "BOOL",
         Some("false"),
-        "That address is reached only through a proxy with a certificate: true or false",
+        "Allow a non-loopback http address, because it is reachable only through a TLS proxy",
     ),
     many(
         "http-origins",
-        "SITE",
-        "Other site whose web pages may use the HTTP API, and name of this one behind a proxy",
+        "ORIGIN",
+        "Web origins that may use the HTTP API, including this node's own origin behind a proxy",
     ),
     one(
         "audit",
-        "WORD",
+        "MODE",
         Some("log"),
-        "What operators do is written into the data folder: log, or must, to refuse what cannot be written",
+        "Mode of the audit log in the data directory: log, or must to refuse actions that cannot be logged",
     ),
-    one("mqtt", "IP:PORT", None, "Address to let MQTT clients in, such as 0.0.0.0:1883; by default none"),
+    one(
+        "mqtt",
+        "IP:PORT",
+        None,
+        "Address to accept MQTT clients on, such as 0.0.0.0:1883; disabled by default",
+    ),
     one(
         "mqtt-open",
         "BOOL",
         Some("false"),
-        "Let them in without a password, from this machine only: true or false",
+        "Accept MQTT clients without a password; requires a loopback address",
     ),
     one(
         "mqtt-tls",
         "IP:PORT",
         None,
-        "Address to let MQTT clients in with TLS, such as 0.0.0.0:8883; by default none",
+        "Address to accept MQTT clients on over TLS, such as 0.0.0.0:8883; disabled by default",
     ),
     one(
         "mqtt-websocket",
         "IP:PORT",
         None,
-        "Address to let MQTT clients in over WebSocket, such as 0.0.0.0:8083; by default none",
+        "Address to accept MQTT clients on over WebSocket, such as 0.0.0.0:8083; disabled by default",
     ),
     one(
         "mqtt-websocket-tls",
         "IP:PORT",
         None,
-        "Address to let MQTT clients in over WebSocket with TLS, such as 0.0.0.0:8084; by default none",
+        "Address to accept MQTT clients on over WebSocket with TLS, such as 0.0.0.0:8084; disabled by \
+         default",
     ),
     many(
         "mqtt-websocket-origins",
-        "SITE",
-        "Site whose web pages may connect, such as https://board.example.net; by default none",
+        "ORIGIN",
+        "Web origins that may connect over WebSocket, such as https://dashboard.example.net; none by default",
     ),
-    one("mqtt-certificate", "PATH", None, "File with the node's certificate for TLS, and its chain, in PEM"),
-    one("mqtt-key", "PATH", None, "File with the private key of that certificate, in PEM"),
+    one(
+        "mqtt-certificate",
+        "PATH",
+        None,
+        "PEM file that contains the TLS certificate chain for the MQTT listeners",
+    ),
+    one("mqtt-key", "PATH", None, "PEM file that contains the private key for mqtt-certificate"),
     one(
         "mqtt-client-authorities",
         "PATH",
         None,
-        "File with the authorities that sign certificates of MQTT clients, in PEM",
+        "PEM file that contains the certificate authorities for MQTT client certificates",
     ),
-    one("log", "FILTER", Some("info"), "Filter of the log, such as info or phalanx=debug"),
-    one("log-format", "WORD", Some("text"), "Form of the log: text, or json for one object a line"),
+    one("log", "FILTER", Some("info"), "Log filter, such as info or phalanx=debug"),
+    one("log-format", "FORMAT", Some("text"), "Log format: text, or json for one object per line"),
     one(
         "drivers.data.folder",
         "PATH",
         None,
-        "Folder to keep copies of the cluster's data in; by default none",
+        "Directory in which to store replicas of the cluster's objects; disabled by default",
     ),
-    one("drivers.data.bytes-max", "BYTES", None, "Size limit of all data in that folder; required with it"),
-    one("drivers.kv.enabled", "BOOL", Some("false"), "Store small data for callers: true or false"),
-    one("drivers.kv.keys-max", "NUMBER", Some("10000"), "Limit of keys"),
-    one("drivers.kv.value-bytes-max", "BYTES", Some("64KiB"), "Size limit of a value"),
-    one("drivers.kv.bytes-max", "BYTES", Some("16MiB"), "Size limit of all keys and values together"),
-    many("drivers.files.read", "NAME=PATH", "Folder that callers may read, with a name for it"),
-    many("drivers.files.write", "NAME=PATH", "Folder that callers may write, with a name for it"),
-    many(
-        "drivers.files.read-write",
-        "NAME=PATH",
-        "Folder that callers may read and write, with a name for it",
+    one(
+        "drivers.data.bytes-max",
+        "BYTES",
+        None,
+        "Maximum total size of the stored replicas; required with drivers.data.folder",
     ),
-    one("drivers.files.file-bytes-max", "BYTES", None, "Size limit of a file; by default none"),
-    one("drivers.files.transfers-max", "NUMBER", Some("16"), "Files that are copied at one time"),
+    one("drivers.kv.enabled", "BOOL", Some("false"), "Enable the key-value store"),
+    one("drivers.kv.keys-max", "NUMBER", Some("10000"), "Maximum number of keys"),
+    one("drivers.kv.value-bytes-max", "BYTES", Some("64KiB"), "Maximum size of a value"),
+    one("drivers.kv.bytes-max", "BYTES", Some("16MiB"), "Maximum total size of all keys and values"),
+    many("drivers.files.read", "NAME=PATH", "Named directories that callers may read"),
+    many("drivers.files.write", "NAME=PATH", "Named directories that callers may write"),
+    many("drivers.files.read-write", "NAME=PATH", "Named directories that callers may read and write"),
+    one("drivers.files.file-bytes-max", "BYTES", None, "Maximum size of a file; unlimited by default"),
+    one("drivers.files.transfers-max", "NUMBER", Some("16"), "Maximum number of concurrent file transfers"),
     many(
         "drivers.process.programs",
         "PROGRAM",
-        "Program that callers may run: a name, or an absolute path. A shell allows everything",
+        "Programs that callers may run, by name or absolute path. Allowing a shell allows every program",
     ),
     many(
         "drivers.process.roots",
         "PATH",
-        "Folder where programs may work, with all folders in it; the first is the default",
+        "Directories under which programs may have their working directory; the first is the default",
     ),
     one(
         "drivers.process.logs",
         "PATH",
         None,
-        "Folder for the output of programs; by default programs in the data folder",
+        "Directory for the output of programs; defaults to the subdirectory programs of the data directory",
     ),
-    one("drivers.process.programs-max", "NUMBER", Some("64"), "Programs that run at one time"),
     one(
-        "drivers.process.log-bytes-max",
-        "BYTES",
-        Some("8MiB"),
-        "Output of one program that the worker keeps",
+        "drivers.process.programs-max",
+        "NUMBER",
+        Some("64"),
+        "Maximum number of concurrently running programs",
     ),
+    one("drivers.process.log-bytes-max", "BYTES", Some("8MiB"), "Maximum output kept per program"),
     one(
         "drivers.process.logs-bytes-max",
         "BYTES",
         Some("1GiB"),
-        "Output of all programs that the worker keeps",
+        "Maximum output kept for all programs together",
     ),
-    one("drivers.process.memory-max", "BYTES", None, "Memory limit of one program"),
-    one("drivers.process.processes-max", "NUMBER", None, "Limit of processes of one program"),
+    one("drivers.process.memory-max", "BYTES", None, "Memory limit per program"),
+    one("drivers.process.processes-max", "NUMBER", None, "Maximum number of processes per program"),
     one(
         "drivers.process.cpu-percent-max",
         "NUMBER",
         None,
-        "Processor limit of one program in percent; 100 is one core",
+        "CPU limit per program, in percent; 100 is one core",
     ),
-    one(
-        "drivers.process.cpu-seconds-max",
-        "NUMBER",
-        None,
-        "Limit of processor time of one process, in seconds",
-    ),
-    one("drivers.process.open-files-max", "NUMBER", None, "Limit of open files of one process"),
+    one("drivers.process.cpu-seconds-max", "NUMBER", None, "CPU time limit per process, in seconds"),
+    one("drivers.process.open-files-max", "NUMBER", None, "Maximum number of open files per process"),
     one(
         "drivers.process.keep",
         "BOOL",
         Some("false"),
-        "Let callers start programs that go on when the agent ends: true or false",
+        "Allow callers to start programs that keep running when the agent exits",
     ),
-    one("drivers.process.user", "USER", None, "User that programs run as: a name, or UID:GID; needs root"),
+    one("drivers.process.user", "USER", None, "User to run programs as: a name, or UID:GID; requires root"),
     one(
         "drivers.process.no-new-privileges",
         "BOOL",
         Some("false"),
-        "Keep programs from gaining privileges, as setuid programs such as sudo do: true or false",
+        "Prevent programs from gaining privileges, for example through setuid programs such as sudo",
     ),
     many(
         "drivers.process.environment-allowed",
         "NAME",
-        "Variable that callers may set although it makes programs run other code, such as LD_PRELOAD",
+        "Environment variables that callers may set even though they can inject code, such as LD_PRELOAD",
     ),
     one(
         "drivers.process.cgroup",
         "PATH",
         None,
-        "Parent of the control groups of programs, such as ./programs below that of the agent",
+        "Parent cgroup for programs, such as ./programs, which is relative to the agent's own cgroup",
     ),
     many(
         "drivers.docker.images",
         "PATTERN",
-        "Images that callers may run, such as busybox, team/app:3.* or *; needs node",
+        "Images that callers may run, such as busybox, team/app:3.* or *; requires a node name",
     ),
     one(
         "drivers.docker.socket",
         "PATH",
         Some("/var/run/docker.sock"),
-        "Socket of the machine's Docker daemon; a user who can open it controls the machine",
+        "Socket of the Docker daemon; anyone who can open it controls the machine",
     ),
-    one("drivers.docker.pull", "BOOL", Some("false"), "Pull these images from registries: true or false"),
+    one(
+        "drivers.docker.pull",
+        "BOOL",
+        Some("false"),
+        "Allow pulling the allowed images from their registries",
+    ),
     one(
         "drivers.docker.archive-bytes-max",
         "BYTES",
         None,
-        "Size limit of image archives that callers send; by default the worker takes none",
+        "Maximum size of an image archive that callers upload; uploads are disabled by default",
     ),
-    one("drivers.docker.memory-max", "BYTES", None, "Memory limit of one container"),
+    one("drivers.docker.memory-max", "BYTES", None, "Memory limit per container"),
     one(
         "drivers.docker.cpu-percent-max",
         "NUMBER",
         None,
-        "Processor limit of one container in percent; 100 is one core",
+        "CPU limit per container, in percent; 100 is one core",
     ),
-    one("drivers.docker.processes-max", "NUMBER", Some("1024"), "Limit of processes of one container"),
-    many("drivers.docker.networks", "NETWORK", "Network that containers may use; by default none"),
+    one("drivers.docker.processes-max", "NUMBER", Some("1024"), "Maximum number of processes per container"),
+    many("drivers.docker.networks", "NETWORK", "Networks that containers may use; none by default"),
     one(
         "drivers.docker.ports",
         "IP:FIRST-LAST",
         None,
-        "Ports of the machine that containers may publish, with their address",
+        "Host address and port range on which containers may publish ports",
     ),
-    many("drivers.docker.read", "PATH", "Folder that containers may mount read-only"),
+    many("drivers.docker.read", "PATH", "Directories that containers may mount read-only"),
     many(
         "drivers.docker.read-write",
         "PATH",
-        "Folder that containers may mount and write, as root of the machine",
+        "Directories that containers may mount read-write, with the access of the machine's root user",
     ),
-    many("drivers.docker.volumes-read", "VOLUME", "Volume that containers may mount read-only"),
-    many("drivers.docker.volumes-read-write", "VOLUME", "Volume that containers may mount and write"),
-    one(
-        "drivers.docker.exec",
-        "BOOL",
-        Some("false"),
-        "Let callers run commands in running containers: true or false",
-    ),
+    many("drivers.docker.volumes-read", "VOLUME", "Volumes that containers may mount read-only"),
+    many("drivers.docker.volumes-read-write", "VOLUME", "Volumes that containers may mount read-write"),
+    one("drivers.docker.exec", "BOOL", Some("false"), "Allow callers to run commands in running containers"),
     one(
         "drivers.docker.privileged",
         "BOOL",
         Some("false"),
-        "Let callers run privileged containers, which control the machine as root: true or false",
+        "Allow callers to run privileged containers, which have root access to the machine",
     ),
-    one("drivers.docker.kept-max", "NUMBER", Some("0"), "Ended containers that callers may keep"),
-    one("drivers.docker.containers-max", "NUMBER", Some("16"), "Containers that run at one time"),
+    one(
+        "drivers.docker.kept-max",
+        "NUMBER",
+        Some("0"),
+        "Maximum number of exited containers that callers may keep",
+    ),
+    one(
+        "drivers.docker.containers-max",
+        "NUMBER",
+        Some("16"),
+        "Maximum number of concurrently running containers",
+    ),
     one(
         "drivers.docker.log-bytes-max",
         "BYTES",
         Some("10MiB"),
-        "Size limit of the daemon's own log of one container",
+        "Maximum size of the Docker daemon's own log, per container",
     ),
     one(
         "drivers.docker.daemon-away-max",
         "DURATION",
         Some("30s"),
-        "Time that the daemon may be away while a container runs",
+        "Time that the Docker daemon may be unreachable before the tasks of running containers end",
     ),
     one(
         "drivers.docker.orphans",
-        "WORD",
+        "POLICY",
         Some("remove"),
-        "Containers of an earlier start: remove or report them",
+        "What to do with containers left from an earlier run of the agent: remove or report",
     ),
     many(
         "drivers.wasm.signers",
         "NAME=KEY",
-        "Signer whose code callers may ship: a name, and the public key that phalanx class keygen prints",
+        "Signers whose modules callers may deploy: a name, and the public key that phalanx class keygen \
+         prints",
     ),
     one(
         "drivers.wasm.folder",
         "PATH",
         None,
-        "Folder for shipped code; by default modules in the data folder",
+        "Directory for WebAssembly modules; defaults to the subdirectory modules of the data directory",
     ),
-    many("drivers.wasm.grants", "GRANT", "Right of shipped code: log, emit, commands or data"),
-    one("drivers.wasm.module-bytes-max", "BYTES", Some("4MiB"), "Size limit of a module"),
-    one("drivers.wasm.modules-max", "NUMBER", Some("32"), "Limit of modules"),
-    one("drivers.wasm.memory-max", "BYTES", Some("16MiB"), "Memory limit of one call or task"),
-    one("drivers.wasm.turn-time", "DURATION", Some("500ms"), "Time limit of a call"),
-    one("drivers.wasm.task-time", "DURATION", Some("1h"), "Time limit of a task"),
-    one("drivers.wasm.calls-max", "NUMBER", Some("8"), "Calls that run at one time"),
-    one("drivers.wasm.tasks-max", "NUMBER", Some("8"), "Tasks that run at one time"),
+    many("drivers.wasm.grants", "GRANT", "Capabilities granted to modules: log, emit, commands or data"),
+    one("drivers.wasm.module-bytes-max", "BYTES", Some("4MiB"), "Maximum size of a module"),
+    one("drivers.wasm.modules-max", "NUMBER", Some("32"), "Maximum number of modules"),
+    one("drivers.wasm.memory-max", "BYTES", Some("16MiB"), "Memory limit per call or task"),
+    one(
+        "drivers.wasm.turn-time",
+        "DURATION",
+        Some("500ms"),
+        "Time limit of a call, or of one turn of a task",
+    ),
+    one("drivers.wasm.task-time", "DURATION", Some("1h"), "Total time limit of a task"),
+    one("drivers.wasm.calls-max", "NUMBER", Some("8"), "Maximum number of concurrent calls"),
+    one("drivers.wasm.tasks-max", "NUMBER", Some("8"), "Maximum number of concurrent tasks"),
     one(
         "provision.start",
         "PATH",
         None,
-        "Program that starts a worker named PHALANX_NODE, while jobs wait for room",
+        "Program that starts a worker named PHALANX_NODE when jobs are waiting for capacity",
     ),
-    one("provision.stop", "PATH", None, "Program that ends the worker PHALANX_NODE, once it is idle"),
-    one("provision.min", "NUMBER", Some("0"), "Workers of this kind that there always are"),
-    one("provision.max", "NUMBER", Some("10"), "Workers of this kind that there are at most"),
-    one("provision.idle", "DURATION", Some("10m"), "Time after which one without a task ends"),
-    one("provision.prefix", "NAME", Some("auto"), "What the names of these workers begin with"),
+    one(
+        "provision.stop",
+        "PATH",
+        None,
+        "Program that stops the worker named PHALANX_NODE when it is idle or lost",
+    ),
+    one("provision.min", "NUMBER", Some("0"), "Minimum number of provisioned workers"),
+    one("provision.max", "NUMBER", Some("10"), "Maximum number of provisioned workers"),
+    one("provision.idle", "DURATION", Some("10m"), "Idle time after which a provisioned worker is stopped"),
+    one("provision.prefix", "NAME", Some("auto"), "Name prefix of provisioned workers"),
 ];
 
 impl Key {
-    /// Its name in the environment.
+    /// Returns the name of the key's environment variable.
     pub(crate) fn variable(&self) -> String {
         format!("PHALANX_{}", self.name.to_ascii_uppercase().replace(['-', '.'], "_"))
     }
 
-    /// Where it stands in the help of the command line.
+    /// Returns the heading under which `--help` lists the key.
     pub(crate) fn heading(&self) -> &'static str {
-        if self.name.starts_with("drivers.") {
-            "What callers may do on this node (by default nothing)"
-        } else {
-            "Configuration"
-        }
+        if self.name.starts_with("drivers.") { "Drivers (all disabled by default)" } else { "Configuration" }
     }
 }
 
-/// The key of a name.
+/// Looks up a configuration key by name.
 pub(crate) fn find(name: &str) -> Option<&'static Key> {
     KEYS.iter().find(|key| key.name == name)
 }

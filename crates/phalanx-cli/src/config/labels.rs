@@ -1,11 +1,12 @@
-//! The labels of a node as a configuration has them.
+//! Parses the `labels` setting of a node.
 
 use std::str::FromStr;
 
 use phalanx::Labels;
 use phalanx_base::LabelsError;
 
-/// Labels, among which `zone=a` is the label `zone` with that value, as `phalanx node label` takes it.
+/// A node's labels. As in `phalanx node label`, `zone=a` is short for the label `zone` with the key `zone`
+/// set to `a`.
 #[derive(Debug, Clone, Default)]
 pub(super) struct NodeLabels(pub(super) Labels);
 
@@ -19,20 +20,24 @@ impl FromStr for NodeLabels {
         };
         read.map(Self).map_err(|error: LabelsError| match error {
             LabelsError::TooManyItems => {
-                format!("{} labels are more than {}: remove some", text.split(',').count(), Labels::ITEMS_MAX)
+                format!(
+                    "too many labels: {}, but the limit is {}",
+                    text.split(',').count(),
+                    Labels::ITEMS_MAX
+                )
             }
             error => error.to_string(),
         })
     }
 }
 
-/// The same labels, each of which has its value as a key.
+/// Expands each `name=value` label to `name;name=value`.
 fn with_values(text: &str) -> Result<String, String> {
     let items = text.split(',').map(|item| {
         let (label, keys) = item.split_once(';').unwrap_or((item, ""));
         let Some((name, _)) = label.split_once('=') else { return Ok(item.to_owned()) };
         if name.trim().contains(char::is_whitespace) {
-            return Err("separate labels by commas, such as gpu,zone=a".to_owned());
+            return Err("separate labels with commas, such as gpu,zone=a".to_owned());
         }
         let keys = if keys.is_empty() { String::new() } else { format!(";{keys}") };
         Ok(format!("{name};{label}{keys}"))
@@ -55,12 +60,15 @@ mod tests {
         ] {
             assert_eq!(text.parse::<NodeLabels>().unwrap().0.to_string(), expected, "{text}");
         }
-        assert!("gpu zone=a".parse::<NodeLabels>().unwrap_err().contains("by commas"));
+        assert!("gpu zone=a".parse::<NodeLabels>().unwrap_err().contains("with commas"));
         let many = vec!["a=1"; 100].join(",");
-        assert!(many.parse::<NodeLabels>().unwrap_err().contains("item \"a\""), "a name counts once");
+        assert!(
+            many.parse::<NodeLabels>().unwrap_err().contains("item \"a\""),
+            "a duplicate name is an error"
+        );
         let many: Vec<String> = (0..100).map(|number| format!("l{number}=1")).collect();
         let refused = many.join(",").parse::<NodeLabels>().unwrap_err();
-        assert_eq!(refused, "100 labels are more than 64: remove some");
+        assert_eq!(refused, "too many labels: 100, but the limit is 64");
         assert!("=a".parse::<NodeLabels>().is_err());
     }
 }

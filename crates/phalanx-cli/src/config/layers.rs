@@ -1,4 +1,4 @@
-//! The layers of the configuration: the flags win over the environment, the environment over the file.
+//! Merges the configuration layers. Flags override environment variables, which override the file.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -12,18 +12,18 @@ use super::spelling::list;
 use crate::size::Size;
 use crate::written;
 
-/// The largest file: a configuration has a page or two.
+/// Size limit of a configuration file, far above that of any real one.
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
 
-/// Where a value comes from.
+/// The source of a configuration value.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Origin {
     Default,
     File(PathBuf),
-    /// The service manager has handed a file over under this name.
+    /// A systemd credential with this name.
     Credential(&'static str),
     Variable(String),
-    /// The invitation of a worker.
+    /// The worker's invitation file.
     Invitation,
     Flag,
 }
@@ -41,28 +41,29 @@ impl fmt::Display for Origin {
     }
 }
 
-/// What a key was given.
+/// The values of a configuration key, and their source.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Given {
     pub(crate) values: Vec<String>,
     pub(crate) from: Origin,
 }
 
-/// Keys with what they were given; of several layers the last.
+/// The merged configuration: for each key, the values from the last layer that set it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Layers {
     given: BTreeMap<&'static str, Given>,
-    /// The last file that was read.
+    /// The configuration file that was read last.
     file: Option<PathBuf>,
-    /// What variables have changed in it, by key.
+    /// Warnings about environment variables that override the file, by key.
     overruled: BTreeMap<&'static str, String>,
 }
 
-/// Keys whose variables commands read too: a shell that is set up for commands may start an agent.
+/// The keys whose environment variables the CLI's client commands also read. A shell that is set up for those
+/// commands may pass them to an agent by accident.
 const OF_COMMANDS: [&str; 3] = ["cluster", "socket", "secret-file"];
 
 impl Layers {
-    /// What is so unless a layer says otherwise.
+    /// Returns a configuration that has only the default values.
     pub(crate) fn defaults() -> Self {
         let given = KEYS.iter().filter_map(|key| {
             let values = vec![key.default?.to_owned()];
@@ -71,10 +72,10 @@ impl Layers {
         Self { given: given.collect(), ..Self::default() }
     }
 
-    /// Puts a value over what is there.
+    /// Sets a key, and overrides any earlier layer.
     pub(crate) fn set(&mut self, key: &Key, values: Vec<String>, from: Origin) {
         if let Some(key) = key::find(key.name) {
-            // What a later layer says counts, whatever the variable was.
+            // This layer takes precedence, so a warning about the environment variable no longer applies.
             self.overruled.remove(key.name);
             self.given.insert(key.name, Given { values, from });
         }
@@ -84,23 +85,24 @@ impl Layers {
         self.given.get(name)
     }
 
-    /// What variables that are there for commands have changed in a file, in words.
+    /// Returns the warnings about environment variables that are meant for client commands but override the
+    /// file.
     pub(crate) fn overruled(&self) -> impl Iterator<Item = &str> {
         self.overruled.values().map(String::as_str)
     }
 
-    /// The keys that have other values there.
+    /// Returns the keys whose values differ in `other`.
     pub(crate) fn changed(&self, other: &Self) -> Vec<&'static str> {
         let values = |layers: &Self, name| layers.given(name).map(|given| given.values.clone());
         KEYS.iter().map(|key| key.name).filter(|name| values(self, name) != values(other, name)).collect()
     }
 
-    /// Puts a file over what is there.
+    /// Reads a configuration file as a new layer.
     pub(crate) fn read_file(&mut self, path: &Path) -> Result<(), Vec<Mistake>> {
         let wrong = |words: String| vec![Mistake { place: path.display().to_string(), words }];
         let length = std::fs::metadata(path).map_err(|error| wrong(error.to_string()))?.len();
         if length > FILE_BYTES_MAX {
-            return Err(wrong(format!("{} are no configuration: give another file", Size(length))));
+            return Err(wrong(format!("too large for a configuration file: {}", Size(length))));
         }
         let bytes = std::fs::read(path).map_err(|error| wrong(error.to_string()))?;
         let text = saved_text(&bytes).map_err(|error| wrong(error.to_string()))?;
@@ -122,7 +124,7 @@ impl Layers {
         if mistakes.is_empty() { Ok(()) } else { Err(mistakes) }
     }
 
-    /// Puts the environment over what is there. The values of a list are separated by spaces or commas.
+    /// Reads the environment variables as a new layer. List values are separated by spaces or commas.
     pub(crate) fn read_environment(&mut self, variable: impl Fn(&str) -> Option<String>) {
         for key in KEYS {
             let name = key.variable();
@@ -139,23 +141,27 @@ impl Layers {
 }
 
 impl Layers {
-    /// What these values of a variable change in a file. The name of a socket follows from what the file says, also where that names none.
+    /// Returns a warning if an environment variable that client commands share overrides the file. For
+    /// `socket`, it warns even if the file does not set it, because the default path depends on the file's
+    /// settings.
     fn change_of_file(&self, key: &Key, values: &[String]) -> Option<String> {
         let file = self.file.as_ref().filter(|_| OF_COMMANDS.contains(&key.name))?;
         let before = self.given(key.name).filter(|given| matches!(given.from, Origin::File(_)));
         let is_changed = before.map_or(key.name == "socket", |before| before.values != values);
         let (variable, name, file) = (key.variable(), key.name, file.display());
         let words = format!(
-            "{variable}, which commands read too, wins over {name} in {file}: unset it unless that is meant"
+            "{variable}, which client commands also read, overrides {name} in {file}: unset it unless \
+             this is intended"
         );
         is_changed.then_some(words)
     }
 }
 
-/// The values of a file under their whole names: a table whose name is no key is one of keys.
+/// Flattens a TOML table into dotted key names and their values. A nested table is expanded only if its name
+/// is the prefix of a known key.
 fn flat(table: toml::Table) -> Vec<(String, toml::Value)> {
     let mut found = Vec::new();
-    // As deep as tables lie in one another; the parser bounds that.
+    // The parser limits how deeply tables can nest.
     let mut left: Vec<(String, toml::Value)> = table.into_iter().rev().collect();
     while let Some((name, value)) = left.pop() {
         let begins = |key: &Key| key.name.strip_prefix(&name).is_some_and(|rest| rest.starts_with('.'));
@@ -176,14 +182,15 @@ fn known(name: &str) -> Result<&'static Key, String> {
     }
     if matches!(name, "secret" | "password" | "worker-credential") {
         return Err(format!(
-            "{name:?} has no place in a file that many may read: name a file by \"secret-file\", or set PHALANX_SECRET"
+            "{name:?} must not be stored in the configuration file, which others may read: use \
+             \"secret-file\", or set PHALANX_SECRET"
         ));
     }
     let nearest = key::nearest(name, KEYS.iter().map(|key| key.name)).unwrap_or_default();
     Err(format!("unknown key {name:?}: did you mean {nearest:?}?"))
 }
 
-/// The values of a key as text, whichever way TOML writes them.
+/// Converts a key's TOML value, a scalar or an array, into strings.
 fn values(key: &Key, value: toml::Value) -> Result<Vec<String>, String> {
     match (key.count, value) {
         (Count::Many, toml::Value::Array(values)) => {
@@ -204,10 +211,10 @@ fn text(key: &Key, value: toml::Value) -> Result<String, String> {
         toml::Value::Boolean(is_so) if key.value == "BOOL" => Ok(is_so.to_string()),
         value => {
             let wanted = match key.count {
-                Count::One => "a text",
-                Count::Many => "a list of texts",
+                Count::One => "a string",
+                Count::Many => "a list of strings",
             };
-            Err(format!("{:?} is given a {}: give it {wanted}", key.name, value.type_str()))
+            Err(format!("{:?} has type {}: expected {wanted}", key.name, value.type_str()))
         }
     }
 }
@@ -253,15 +260,15 @@ mod tests {
         assert!(!words("secret = \"hush\"").contains("hush"));
         let broken = words("cluster = \"a\"\nsecret-file = hush");
         assert!(broken.starts_with("p.toml:2: ") && !broken.contains("hush"), "{broken}");
-        assert!(words("zone = [\"a\"]").contains("give it a text"));
-        assert!(words("discover = { a = 1 }").contains("a list of texts"));
-        assert_eq!(words("a = 1\nb = 2").lines().count(), 2, "all of them at once");
+        assert!(words("zone = [\"a\"]").contains("expected a string"));
+        assert!(words("discover = { a = 1 }").contains("a list of strings"));
+        assert_eq!(words("a = 1\nb = 2").lines().count(), 2, "all errors are reported together");
         let inside = words("[drivers.kv]\nkey-max = 2");
         assert!(inside.contains("\"drivers.kv.key-max\": did you mean \"drivers.kv.keys-max\"?"), "{inside}");
         assert!(words("[driver.kv]\nenabled = true").contains("unknown key \"driver\""));
         assert!(words("[drivers]\nkv = true").contains("unknown key \"drivers.kv\""));
         assert!(words("drivers = 1").contains("unknown key \"drivers\""));
-        assert!(words("cluster = true").contains("give it a text"));
+        assert!(words("cluster = true").contains("expected a string"));
     }
 
     #[test]
@@ -300,7 +307,7 @@ mod tests {
         let mut told = file("cluster = \"a\"").unwrap();
         told.read_environment(|name| (name == "PHALANX_CLUSTER").then(|| "b".to_owned()));
         told.set(key::find("cluster").unwrap(), vec!["c".to_owned()], Origin::Flag);
-        assert_eq!(told.overruled().next(), None, "the flag counts");
+        assert_eq!(told.overruled().next(), None, "the flag takes precedence");
     }
 
     #[test]

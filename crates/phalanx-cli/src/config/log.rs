@@ -1,16 +1,16 @@
-//! What an agent logs, and in which form.
+//! The agent's log settings.
 
 use std::str::FromStr;
 
-/// The log.
+/// The filter and format of the agent's log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Log {
     pub(crate) filter: String,
-    /// Whether each line is an object of JSON.
+    /// Whether each log line is a JSON object.
     pub(crate) is_json: bool,
 }
 
-/// The form of its lines.
+/// The parsed value of `log-format`.
 #[derive(Default)]
 pub(super) struct Form {
     pub(super) is_json: bool,
@@ -22,7 +22,7 @@ impl FromStr for Form {
         match text {
             "text" => Ok(Self { is_json: false }),
             "json" => Ok(Self { is_json: true }),
-            _ => Err("unknown form: use text or json"),
+            _ => Err("unknown log format: use text or json"),
         }
     }
 }

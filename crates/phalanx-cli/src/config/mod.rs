@@ -1,4 +1,5 @@
-//! The configuration of an agent: a file, the environment and flags, in one list of keys.
+//! The agent's configuration, read from a file, environment variables and flags, all defined by one list of
+//! keys.
 
 mod credentials;
 mod drivers;
@@ -48,7 +49,7 @@ pub(crate) use source::Source;
 
 use crate::exit::Failure;
 
-/// One thing that is wrong with a configuration.
+/// One error in a configuration, with the source that it comes from.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Mistake {
     place: String,
@@ -61,13 +62,13 @@ impl fmt::Display for Mistake {
     }
 }
 
-/// Where this user's sockets are, if the system has such a place.
+/// Returns `$XDG_RUNTIME_DIR`, the directory for this user's sockets, if it is set.
 pub(crate) fn runtime_folder() -> Option<PathBuf> {
     env::var_os("XDG_RUNTIME_DIR").filter(|folder| !folder.is_empty()).map(PathBuf::from)
 }
 
 impl ConfigArguments {
-    /// Reads all layers.
+    /// Reads and merges all configuration layers.
     pub(crate) fn layers(&self) -> Result<Layers, Failure> {
         let mut layers = Layers::defaults();
         if let Some(path) = &self.config {
@@ -82,7 +83,7 @@ impl ConfigArguments {
         Ok(layers)
     }
 
-    /// Reads all layers, and checks them.
+    /// Reads all configuration layers and validates them.
     pub(crate) fn settings(&self) -> Result<Settings, Failure> {
         Settings::read(&self.layers()?, runtime_folder().as_deref()).map_err(|mistakes| failure(&mistakes))
     }
@@ -93,8 +94,8 @@ fn failure(mistakes: &[Mistake]) -> Failure {
     Failure::usage(lines.join("\n"))
 }
 
-/// Variables of the environment that are most likely a key with a typing error in it. Not an error: others give names to
-/// variables too.
+/// Returns a warning for each `PHALANX_*` environment variable that looks like a misspelled key. These are
+/// not errors, because other software may use the prefix too.
 pub(crate) fn likely_mistakes(variables: impl Iterator<Item = String>) -> Vec<String> {
     let known: Vec<String> = KEYS.iter().map(key::Key::variable).collect();
     let ours = |name: &String| name.starts_with("PHALANX_") && !known.contains(name);
@@ -105,7 +106,7 @@ pub(crate) fn likely_mistakes(variables: impl Iterator<Item = String>) -> Vec<St
         if let Some(nearest) = key::nearest(&name, known.iter().map(String::as_str))
             && key::distance(&name, nearest) <= 2
         {
-            found.push(format!("unknown variable {name} in the environment: did you mean {nearest}?"));
+            found.push(format!("unknown environment variable {name}: did you mean {nearest}?"));
         }
     }
     found
@@ -115,7 +116,7 @@ pub(crate) fn likely_mistakes(variables: impl Iterator<Item = String>) -> Vec<St
 mod tests {
     use super::*;
 
-    /// What an agent is told by a file with these bytes.
+    /// Returns the settings that a configuration file with these contents produces.
     fn told(bytes: &[u8]) -> Result<Settings, String> {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("agent.toml");
@@ -179,7 +180,10 @@ mod tests {
         let programs = "cluster = \"a\"\n[drivers.process]\nprograms = [\"sh\"]\nroots = [\"/\"]\nlogs = \"/l\"\nprograms-max = ";
         let warnings = |text: String| told(text.as_bytes()).unwrap().drivers.warnings(false).join("\n");
         let many = warnings(format!("{programs}2000"));
-        assert!(many.contains("128 programs run at one time") && many.contains("15.6 GiB"), "{many}");
+        assert!(
+            many.contains("only 128 programs can run concurrently") && many.contains("15.6 GiB"),
+            "{many}"
+        );
         assert_eq!(warnings(format!("{programs}128")), "");
         let kv =
             warnings("cluster = \"a\"\n[drivers.kv]\nenabled = true\nvalue-bytes-max = \"10M\"".to_owned());

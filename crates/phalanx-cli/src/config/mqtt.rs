@@ -1,4 +1,4 @@
-//! Where the node lets MQTT clients in.
+//! The settings of the MQTT listeners.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -7,7 +7,7 @@ use phalanx::{Role, WebOrigin};
 
 use super::settings::Reader;
 
-/// The keys, of which none has a meaning at a worker.
+/// The MQTT configuration keys, none of which is valid on a worker.
 const KEYS: [&str; 9] = [
     "mqtt",
     "mqtt-open",
@@ -20,32 +20,32 @@ const KEYS: [&str; 9] = [
     "mqtt-client-authorities",
 ];
 
-/// Where MQTT clients are let in; by default nowhere.
+/// Settings of the MQTT listeners. By default there are none.
 #[derive(Debug, Default)]
 pub(crate) struct Mqtt {
-    /// Without TLS.
+    /// The listeners without TLS.
     pub(crate) plain: Listen,
-    /// Whether clients need no password there.
+    /// Whether clients of the listeners without TLS can connect without a password.
     pub(crate) is_open: bool,
     pub(crate) tls: Option<MqttTls>,
-    /// The sites whose pages may connect over WebSocket.
+    /// The web origins that may connect over WebSocket.
     pub(crate) origins: Vec<WebOrigin>,
 }
 
-/// Where clients come over TCP, and where over WebSocket.
+/// The addresses of a TCP listener and a WebSocket listener for MQTT.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Listen {
     pub(crate) tcp: Option<SocketAddr>,
     pub(crate) websocket: Option<SocketAddr>,
 }
 
-/// With TLS.
+/// Settings of the MQTT listeners that use TLS.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct MqttTls {
     pub(crate) listen: Listen,
     pub(crate) certificate: PathBuf,
     pub(crate) key: PathBuf,
-    /// Who signs the certificates of clients, where these have some.
+    /// The file with the certificate authorities for client certificates, if those are used.
     pub(crate) client_authorities: Option<PathBuf>,
 }
 
@@ -60,7 +60,7 @@ pub(super) fn read(reader: &mut Reader<'_>, role: Role) -> Mqtt {
         let is_given =
             |key: &&str| reader.layers.given(key).is_some() && (*key != "mqtt-open" || mqtt.is_open);
         if let Some(key) = KEYS.into_iter().find(is_given) {
-            let words = format!("{key}: only control nodes let MQTT clients in: set it at a control node");
+            let words = format!("{key}: only control nodes accept MQTT clients: set it on a control node");
             reader.mistake(key, words);
         }
         return Mqtt::default();
@@ -75,14 +75,14 @@ pub(super) fn read(reader: &mut Reader<'_>, role: Role) -> Mqtt {
             "mqtt = \"127.0.0.1:1883\""
         };
         let words =
-            format!("mqtt-open: without passwords, only this machine may reach the node: set {listen}");
+            format!("mqtt-open: a listener without passwords must use a loopback address: set {listen}");
         reader.mistake("mqtt-open", words);
     }
     let has_websocket =
         ["mqtt-websocket", "mqtt-websocket-tls"].iter().any(|key| reader.layers.given(key).is_some());
     if !mqtt.origins.is_empty() && !has_websocket {
         let words =
-            "mqtt-websocket-origins: it is for WebSocket only: set mqtt-websocket, such as 0.0.0.0:8083";
+            "mqtt-websocket-origins: requires a WebSocket listener: set mqtt-websocket, such as 0.0.0.0:8083";
         reader.mistake("mqtt-websocket-origins", words.to_owned());
     }
     mqtt
@@ -96,7 +96,7 @@ fn tls(reader: &mut Reader<'_>) -> Option<MqttTls> {
     let Some(given) = given else {
         let useless = [&certificate, &key, &client_authorities].into_iter().find(|(_, path)| path.is_some());
         if let Some((name, _)) = useless {
-            let words = format!("{name}: it is for TLS only: set mqtt-tls, such as 0.0.0.0:8883");
+            let words = format!("{name}: requires a TLS listener: set mqtt-tls, such as 0.0.0.0:8883");
             reader.mistake(name, words);
         }
         return None;
@@ -162,8 +162,8 @@ mod tests {
     fn what_is_missing_is_told_with_its_key() {
         for (values, words) in [
             (&[("mqtt-open", "true")][..], "set mqtt = \"127.0.0.1:1883\""),
-            (&[("mqtt", "0.0.0.0:1883"), ("mqtt-open", "true")], "only this machine may reach the node"),
-            (&[("mqtt-key", "k.pem")], "mqtt-key: it is for TLS only: set mqtt-tls"),
+            (&[("mqtt", "0.0.0.0:1883"), ("mqtt-open", "true")], "must use a loopback address"),
+            (&[("mqtt-key", "k.pem")], "mqtt-key: requires a TLS listener: set mqtt-tls"),
             (
                 &[("mqtt-tls", "0.0.0.0:8883"), ("mqtt-key", "k.pem")],
                 "TLS needs a certificate: set mqtt-certificate",
@@ -178,14 +178,20 @@ mod tests {
                 &[("mqtt-websocket-tls", "0.0.0.0:8084"), ("mqtt-key", "k.pem")],
                 "mqtt-websocket-tls: TLS needs a",
             ),
-            (&[("mqtt-websocket-origins", "https://a.example")], "for WebSocket only: set mqtt-websocket"),
+            (
+                &[("mqtt-websocket-origins", "https://a.example")],
+                "requires a WebSocket listener: set mqtt-websocket",
+            ),
             (&[("mqtt-websocket-origins", "a.example")], "mqtt-websocket-origins = \"a.example\": "),
         ] {
             let mistakes = read_as(Role::Control, values).unwrap_err();
             assert!(mistakes.contains(words), "{values:?}: {mistakes}");
         }
         let worker = read_as(Role::Worker, &[("mqtt", "127.0.0.1:1883")]).unwrap_err();
-        assert_eq!(worker, "flag: mqtt: only control nodes let MQTT clients in: set it at a control node");
-        assert!(read_as(Role::Worker, &[("mqtt-open", "false")]).is_ok(), "that is the default");
+        assert_eq!(worker, "flag: mqtt: only control nodes accept MQTT clients: set it on a control node");
+        assert!(
+            read_as(Role::Worker, &[("mqtt-open", "false")]).is_ok(),
+            "the default value is allowed on a worker"
+        );
     }
 }

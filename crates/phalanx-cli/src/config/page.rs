@@ -1,28 +1,29 @@
-//! The page of the configuration has the keys of this program: its tables are made of the same list as `--help`.
+//! Checks that the manual's configuration reference matches the list of keys behind `--help`, and regenerates
+//! its tables on request.
 
 use std::fmt::Write;
 use std::path::Path;
 
 use super::key::{Count, KEYS, Key};
 
-/// Around what this test writes.
+/// The markers around the generated part of the page.
 const BEGIN: &str =
     "<!-- made of the list of keys by the test config::page; write anew with PHALANX_WRITE_PAGES=1 -->\n";
 const END: &str = "<!-- end of the keys -->\n";
 
-/// What a table of the file begins with; keys that stand in no table come first.
+/// The key prefix and the heading of each table on the page. Top-level keys come first.
 const TABLES: &[(&str, &str)] = &[
     ("", "The node"),
     ("drivers.process.", "`[drivers.process]`: programs"),
-    ("drivers.files.", "`[drivers.files]`: files and folders"),
-    ("drivers.data.", "`[drivers.data]`: data with copies"),
-    ("drivers.kv.", "`[drivers.kv]`: small data"),
+    ("drivers.files.", "`[drivers.files]`: files and directories"),
+    ("drivers.data.", "`[drivers.data]`: replicated object storage"),
+    ("drivers.kv.", "`[drivers.kv]`: key-value store"),
     ("drivers.docker.", "`[drivers.docker]`: containers"),
-    ("drivers.wasm.", "`[drivers.wasm]`: shipped code"),
+    ("drivers.wasm.", "`[drivers.wasm]`: WebAssembly modules"),
     ("provision.", "`[provision]`: workers on demand"),
 ];
 
-/// The table of a key, and what is left of its name in there.
+/// Splits a key's name into its table prefix and its name within that table.
 fn place(key: &Key) -> (&'static str, &'static str) {
     let inside = TABLES.iter().skip(1).find_map(|(table, _)| Some((*table, key.name.strip_prefix(table)?)));
     inside.unwrap_or(("", key.name))
@@ -31,7 +32,8 @@ fn place(key: &Key) -> (&'static str, &'static str) {
 fn tables() -> String {
     let mut page = String::new();
     for (table, title) in TABLES {
-        write!(page, "\n### {title}\n\n| key | value | default | |\n|---|---|---|---|\n").unwrap();
+        write!(page, "\n### {title}\n\n| key | value | default | description |\n|---|---|---|---|\n")
+            .unwrap();
         for key in KEYS.iter().filter(|key| place(key).0 == *table) {
             let value = match key.count {
                 Count::One => key.value.to_owned(),
@@ -49,12 +51,12 @@ fn tables() -> String {
 fn the_page_lists_the_keys_of_the_help() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/configuration.md");
     let page = std::fs::read_to_string(&path).unwrap();
-    let (before, rest) = page.split_once(BEGIN).expect("the page has the place of the keys");
-    let (present, after) = rest.split_once(END).expect("and its end");
+    let (before, rest) = page.split_once(BEGIN).expect("the page has the start marker");
+    let (present, after) = rest.split_once(END).expect("the page has the end marker");
     let wanted = tables();
     if std::env::var_os("PHALANX_WRITE_PAGES").is_some() {
         std::fs::write(&path, format!("{before}{BEGIN}{wanted}{END}{after}")).unwrap();
     } else {
-        assert_eq!(present, wanted, "run this test once with PHALANX_WRITE_PAGES=1, and look at the change");
+        assert_eq!(present, wanted, "run this test once with PHALANX_WRITE_PAGES=1, and review the change");
     }
 }

@@ -1,4 +1,5 @@
-//! By which commands a control node has more workers, and how many.
+//! The autoscaling settings: the programs with which a control node starts and stops workers, and the limits
+//! on their number.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -7,19 +8,19 @@ use phalanx::{NodeId, Role};
 
 use super::settings::Reader;
 
-/// What a control node does to have workers.
+/// Settings for provisioning workers on demand.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Provision {
-    /// Starts a worker of the name in `PHALANX_NODE`.
+    /// The program that starts the worker named in `PHALANX_NODE`.
     pub(crate) start: PathBuf,
-    /// Ends it.
+    /// The program that stops the worker named in `PHALANX_NODE`.
     pub(crate) stop: PathBuf,
-    /// What the names of these workers begin with.
+    /// The name prefix of provisioned workers.
     pub(crate) prefix: String,
     pub(crate) limits: Limits,
 }
 
-/// How many of these workers there may be, and how long one of them may be idle.
+/// The minimum and maximum number of provisioned workers, and how long one may be idle before it is stopped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Limits {
     pub(crate) min: usize,
@@ -27,10 +28,10 @@ pub(crate) struct Limits {
     pub(crate) idle: Duration,
 }
 
-/// What a name may have behind the prefix.
+/// A sample of the suffix that is appended to the prefix, for validating the length of worker names.
 const NUMBER: &str = "-00000000";
 
-/// By default there are no such commands.
+/// Reads the provisioning settings. Returns `None` if neither program is set, which is the default.
 pub(super) fn read(reader: &mut Reader<'_>, role: Role) -> Option<Provision> {
     let [start, stop]: [Option<PathBuf>; 2] =
         ["provision.start", "provision.stop"].map(|key| reader.one(key));
@@ -48,23 +49,25 @@ pub(super) fn read(reader: &mut Reader<'_>, role: Role) -> Option<Provision> {
             };
             reader.mistake(
                 given,
-                format!("{given}: it needs {lacks} too: what starts workers must be able to end them"),
+                format!(
+                    "{given}: requires {lacks}, because provisioned workers must be both started and stopped"
+                ),
             );
             return None;
         }
     };
     if role != Role::Control {
-        let words = "provision.start: only control nodes start workers: set it at a control node".to_owned();
+        let words =
+            "provision.start: only control nodes provision workers: set it on a control node".to_owned();
         reader.mistake("provision.start", words);
     }
     if min > max {
-        reader.mistake(
-            "provision.min",
-            format!("provision.min: {min} are more than provision.max, which is {max}"),
-        );
+        reader.mistake("provision.min", format!("provision.min: {min} is more than provision.max ({max})"));
     }
     if NodeId::new(&format!("{prefix}{NUMBER}")).is_err() {
-        let words = format!("provision.prefix = {prefix:?}: use 1 to 50 of a-z, A-Z, 0-9, '.', '_' and '-'");
+        let words = format!(
+            "provision.prefix = {prefix:?}: use 1 to 50 of the characters a-z, A-Z, 0-9, '.', '_' and '-'"
+        );
         reader.mistake("provision.prefix", words);
     }
     Some(Provision { start, stop, prefix, limits: Limits { min, max, idle } })
@@ -95,7 +98,7 @@ mod tests {
         let provision = read(&both).unwrap().unwrap();
         let limits = Limits { min: 0, max: 10, idle: Duration::from_secs(600) };
         assert_eq!((provision.limits, provision.prefix.as_str()), (limits, "auto"));
-        assert!(read(&both[..1]).unwrap_err().contains("needs provision.stop too"));
+        assert!(read(&both[..1]).unwrap_err().contains("requires provision.stop"));
         for (key, value, words) in [
             ("role", "worker", "only control nodes"),
             ("provision.min", "11", "more than provision.max"),

@@ -1,4 +1,4 @@
-//! The configuration as values: checked, and complete.
+//! Converts the configuration layers into typed, validated settings.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -21,7 +21,7 @@ use super::spelling::plain;
 use super::values::{AgentRole, Audit, Autoclean, SharedKey, Strategy, Told};
 use super::{Mistake, key};
 
-/// Timing for a kind of network.
+/// A preset of protocol timings for a kind of network.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Preset {
     Lan,
@@ -29,7 +29,7 @@ pub(crate) enum Preset {
     Local,
 }
 
-/// What an agent is told.
+/// The validated settings of an agent.
 #[derive(Debug)]
 pub(crate) struct Settings {
     pub(crate) cluster: String,
@@ -39,11 +39,11 @@ pub(crate) struct Settings {
     pub(crate) advertise: Vec<Address>,
     pub(crate) discover: Vec<StrategyAddress>,
     pub(crate) secret_file: Option<PathBuf>,
-    /// Whether the file was named by a flag, and so wins over the environment.
+    /// Whether `secret_file` was given as a flag, and so takes precedence over `PHALANX_SECRET`.
     pub(crate) secret_file_is_flag: bool,
     pub(crate) worker_credential_file: Option<PathBuf>,
     pub(crate) invitation_file: Option<PathBuf>,
-    /// Whether only workers with a passport are let in.
+    /// Whether only workers with their own certificate are admitted.
     pub(crate) refuses_shared_key: bool,
     pub(crate) data_folder: Option<PathBuf>,
     pub(crate) expected_controls: usize,
@@ -55,14 +55,14 @@ pub(crate) struct Settings {
     pub(crate) preset: Preset,
     pub(crate) socket: PathBuf,
     pub(crate) probe: Option<SocketAddr>,
-    /// Whether nothing is done for operators that cannot be written down.
+    /// Whether operator actions are refused if they cannot be written to the audit log.
     pub(crate) audit_is_must: bool,
     pub(crate) http: Option<Http>,
     pub(crate) mqtt: Mqtt,
     pub(crate) log: Log,
     pub(crate) drivers: Drivers,
     pub(crate) provision: Option<Provision>,
-    /// What variables have changed that are there for commands, in words.
+    /// Warnings about environment variables that are meant for client commands but override the file.
     pub(crate) overruled: Vec<String>,
 }
 
@@ -78,21 +78,23 @@ impl FromStr for Preset {
     }
 }
 
-/// The name of a cluster.
+/// A validated cluster name.
 struct ClusterName(String);
 
 impl FromStr for ClusterName {
     type Err = &'static str;
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        // The two have the same letters and the same length.
+        // Cluster names and node names have the same character set and length limit.
         match NodeId::new(text) {
             Ok(_) => Ok(Self(text.to_owned())),
-            Err(_) => Err("invalid name of a cluster: use 1 to 64 of a-z, A-Z, 0-9, '.', '_' and '-'"),
+            Err(_) => {
+                Err("invalid cluster name: use 1 to 64 of the characters a-z, A-Z, 0-9, '.', '_' and '-'")
+            }
         }
     }
 }
 
-/// Reads the layers, and notes what is wrong.
+/// Parses values from the configuration layers, and collects the errors.
 pub(super) struct Reader<'a> {
     pub(super) layers: &'a Layers,
     pub(super) mistakes: Vec<Mistake>,
@@ -124,7 +126,7 @@ impl Reader<'_> {
         self.one(name).unwrap_or(instead)
     }
 
-    /// Notes what is wrong with a key that is right by itself.
+    /// Records an error for a key whose value is valid on its own, but conflicts with other settings.
     pub(super) fn mistake(&mut self, key: &str, words: String) {
         let place = self.layers.given(key).map_or("configuration".to_owned(), |given| given.from.to_string());
         self.mistakes.push(Mistake { place, words });
@@ -136,14 +138,14 @@ impl Reader<'_> {
 }
 
 impl Settings {
-    /// What the layers say.
+    /// Builds the settings from the configuration layers.
     ///
     /// # Errors
-    /// Everything that is wrong, at once.
+    /// Returns all errors in the configuration, not just the first.
     pub(crate) fn read(layers: &Layers, runtime_folder: Option<&Path>) -> Result<Self, Vec<Mistake>> {
         let mut reader = Reader { layers, mistakes: Vec::new() };
         if layers.given("cluster").is_none() {
-            let words = "cluster is not set: name the cluster of the node".to_owned();
+            let words = "cluster is not set: specify the name of the node's cluster".to_owned();
             reader.mistakes.push(Mistake { place: "configuration".to_owned(), words });
         }
         let cluster = reader.must("cluster", ClusterName(String::new())).0;
@@ -154,11 +156,14 @@ impl Settings {
         let role = reader.must("role", AgentRole(Role::Control)).0;
         let audit_is_must = reader.must("audit", Audit { is_must: false }).is_must;
         if audit_is_must && data_folder.is_none() {
-            reader.mistake("audit", "audit = \"must\": set data-dir, where it is written".to_owned());
+            reader.mistake(
+                "audit",
+                "audit = \"must\" needs a directory for the audit log: set data-dir".to_owned(),
+            );
         }
         if layers.given("invitation-file").is_some() && data_folder.is_none() {
             let words =
-                "an invitation is good once: set data-dir, where the worker keeps what it gets for it";
+                "an invitation can be used only once: set data-dir, where the worker stores its certificate";
             reader.mistake("invitation-file", words.to_owned());
         }
         let settings = Self {
@@ -336,7 +341,7 @@ mod tests {
         let programs = words(&[("cluster", "m"), ("drivers.process.programs", "true")]);
         assert!(programs.contains("drivers.process.roots") && programs.contains("data-dir"), "{programs}");
         let twice = [("cluster", "m"), ("drivers.files.read", "a=/a"), ("drivers.files.write", "a=/b")];
-        assert!(words(&twice).contains("\"a\" is given twice"));
+        assert!(words(&twice).contains("\"a\" is defined twice"));
         let wrong = [
             ("cluster", "m"),
             ("drivers.kv.enabled", "maybe"),

@@ -1,13 +1,13 @@
-//! Where the configuration of a running agent came from, to be read again.
+//! Remembers the sources of a running agent's configuration, so that it can be reloaded.
 
 use super::layers::Layers;
 use super::{ConfigArguments, Settings};
 use crate::exit::Failure;
 
-/// The keys that hold at once when they are read again. All others hold from the next start on.
+/// The keys that take effect on a reload. All others take effect only after a restart.
 const RENEWED: [&str; 3] = ["log", "mqtt-certificate", "mqtt-key"];
 
-/// The arguments of an agent, and what is in force of its configuration.
+/// An agent's command-line arguments, and the configuration that it started with.
 #[derive(Debug)]
 pub(crate) struct Source {
     arguments: ConfigArguments,
@@ -21,10 +21,11 @@ impl Source {
         Ok((settings, Self { arguments, in_force }))
     }
 
-    /// Reads everything again. Besides the settings it gives the keys that have another value now, and hold from the next start on.
+    /// Reloads the configuration. Returns the new settings, and the changed keys that take effect only after
+    /// a restart.
     ///
     /// # Errors
-    /// The configuration is wrong, and what is in force stays.
+    /// Fails if the new configuration is invalid. The active configuration is unaffected.
     pub(crate) fn read_again(&self) -> Result<(Settings, Vec<&'static str>), Failure> {
         let settings = self.arguments.settings()?;
         let mut changed = self.in_force.changed(&self.arguments.layers()?);

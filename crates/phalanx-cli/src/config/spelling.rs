@@ -1,17 +1,20 @@
-//! How people write values of a configuration: lists in one variable, paths that begin at home.
+//! Parses the convenient forms of configuration values: lists in one environment variable, and paths that
+//! begin with the home directory.
 
 use std::borrow::Cow;
 use std::path::Path;
 
 use phalanx::{Address, NodeId};
 
-/// The values of a list that stands in one variable: separated by blanks, or by commas.
+/// Splits a list in an environment variable at whitespace and commas. `kind` is the key's value placeholder,
+/// such as `PATH`.
 pub(super) fn list(kind: &str, text: &str) -> Vec<String> {
     let words = text.split_whitespace().flat_map(|word| parts(kind, word));
     words.filter(|word| !word.is_empty()).map(str::to_owned).collect()
 }
 
-/// The parts of a word between commas. Where a value may have a comma in it, one separates only what begins like another value.
+/// Splits a token at commas. If values of this `kind` can contain commas, splits only before text that looks
+/// like the start of another value.
 fn parts<'a>(kind: &str, word: &'a str) -> Vec<&'a str> {
     let mut parts = Vec::new();
     let mut begin = 0;
@@ -29,7 +32,7 @@ fn parts<'a>(kind: &str, word: &'a str) -> Vec<&'a str> {
 fn begins(kind: &str, text: &str) -> bool {
     let is_path = |text: &str| text.starts_with(['/', '~', '$']);
     match kind {
-        // An address has commas between its hosts.
+        // One discovery address can list several hosts, separated by commas.
         "ADDRESS" => {
             text.split_once("://").is_some_and(|(scheme, _)| scheme.eq_ignore_ascii_case(Address::SCHEME))
         }
@@ -41,10 +44,10 @@ fn begins(kind: &str, text: &str) -> bool {
     }
 }
 
-/// The text of one value, as its reader takes it.
+/// Normalizes one value before it is parsed: trims whitespace, and expands the home directory in paths.
 ///
 /// # Errors
-/// What to write instead.
+/// Returns a message that explains what to write instead.
 pub(super) fn plain<'a>(kind: &str, text: &'a str, home: Option<&Path>) -> Result<Cow<'a, str>, String> {
     match kind {
         "PATH" => path(text, home),
@@ -56,8 +59,8 @@ pub(super) fn plain<'a>(kind: &str, text: &'a str, home: Option<&Path>) -> Resul
     }
 }
 
-/// A path, in which the home of this user may be written as in a shell. No shell reads a configuration: what it would replace besides
-/// is refused, since a folder of that name is never meant.
+/// Expands a leading `~` or `$HOME` in a path. Other shell expansions are rejected, because no shell reads
+/// the configuration and a directory with such a literal name is never intended.
 fn path<'a>(text: &'a str, home: Option<&Path>) -> Result<Cow<'a, str>, String> {
     let start = text.trim_start();
     let text = if start.starts_with(['/', '~', '$']) { start } else { text };
@@ -66,17 +69,17 @@ fn path<'a>(text: &'a str, home: Option<&Path>) -> Result<Cow<'a, str>, String> 
             && (rest.is_empty() || rest.starts_with('/'))
         {
             let home = home.and_then(Path::to_str).filter(|home| home.starts_with('/'));
-            let home = home.ok_or("this user has no home folder: write the whole path")?;
+            let home = home.ok_or("the current user has no home directory: use an absolute path")?;
             return Ok(format!("{}{rest}", home.trim_end_matches('/')).into());
         }
     }
     if text.starts_with('~') && text.contains('/') {
         return Err(
-            "~ is the home of the user who runs the agent: write the whole path of another one".to_owned()
+            "~ expands only to the home directory of the agent's user: use an absolute path".to_owned()
         );
     }
     if text.starts_with('$') || text.contains("${") {
-        return Err("a path has no variable but HOME, at its begin: write the whole path".to_owned());
+        return Err("only a leading $HOME is expanded in paths: use an absolute path".to_owned());
     }
     Ok(text.into())
 }
@@ -121,8 +124,8 @@ mod tests {
         assert_eq!(read("NAME=PATH", "box=~/x").as_deref(), Ok("box=/srv/of-a/x"));
         assert_eq!(read("NUMBER", " 7 ").as_deref(), Ok("7"));
         for text in ["~other/x", "$DATA/x", "/srv/${NAME}/x"] {
-            assert!(read("PATH", text).unwrap_err().contains("write the whole path"), "{text}");
+            assert!(read("PATH", text).unwrap_err().contains("use an absolute path"), "{text}");
         }
-        assert!(plain("PATH", "~/x", None).unwrap_err().contains("no home folder"));
+        assert!(plain("PATH", "~/x", None).unwrap_err().contains("no home directory"));
     }
 }

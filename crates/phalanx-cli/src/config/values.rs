@@ -1,4 +1,4 @@
-//! Values of a configuration with a rule of their own.
+//! Parsers for the configuration values that have their own validation rules.
 
 use std::str::FromStr;
 use std::time::Duration;
@@ -6,7 +6,7 @@ use std::time::Duration;
 use phalanx::{Address, Role, StrategyAddress};
 use phalanx_operator::forms::{TimeSpan, TimeSpanError};
 
-/// How strict the audit log is.
+/// The parsed value of `audit`: whether an action that cannot be logged is refused.
 pub(super) struct Audit {
     pub(super) is_must: bool,
 }
@@ -17,12 +17,12 @@ impl FromStr for Audit {
         match text {
             "log" => Ok(Self { is_must: false }),
             "must" => Ok(Self { is_must: true }),
-            _ => Err("unknown word: use log or must"),
+            _ => Err("unknown mode: use log or must"),
         }
     }
 }
 
-/// Whether the credential counts that workers share.
+/// The parsed value of `worker-key`: whether the shared worker credential is refused.
 pub(super) struct SharedKey {
     pub(super) is_refused: bool,
 }
@@ -33,12 +33,12 @@ impl FromStr for SharedKey {
         match text {
             "accept" => Ok(Self { is_refused: false }),
             "refuse" => Ok(Self { is_refused: true }),
-            _ => Err("unknown word: use accept or refuse"),
+            _ => Err("unknown policy: use accept or refuse"),
         }
     }
 }
 
-/// A role that an agent may have.
+/// A role that an agent can have: control node or worker.
 pub(super) struct AgentRole(pub(super) Role);
 
 impl FromStr for AgentRole {
@@ -52,10 +52,10 @@ impl FromStr for AgentRole {
     }
 }
 
-/// The longest time that membership takes.
+/// The largest `autoclean` time that the membership protocol accepts.
 const AUTOCLEAN_MAX: Duration = Duration::from_secs(365 * 24 * 3_600);
 
-/// When the cluster removes what is down.
+/// The time after which the cluster removes a control node that is down.
 #[derive(Default)]
 pub(super) struct Autoclean(pub(super) Duration);
 
@@ -67,25 +67,25 @@ impl FromStr for Autoclean {
         if range.contains(&time) {
             Ok(Self(time))
         } else {
-            Err("use a time above zero, and a year at most".to_owned())
+            Err("use a duration above zero and of at most a year".to_owned())
         }
     }
 }
 
-/// A strategy that this program can make.
+/// The address of a discovery strategy that this build supports.
 pub(super) struct Strategy(pub(super) StrategyAddress);
 
 impl FromStr for Strategy {
     type Err = phalanx::StrategyError;
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let address: StrategyAddress = text.parse()?;
-        // Made once to see that it can be; it does no I/O.
+        // Build the strategy once to validate it. This does no I/O.
         address.clone().strategy()?;
         Ok(Self(address))
     }
 }
 
-/// An address that other nodes are told.
+/// An address that is advertised to other nodes.
 pub(super) struct Told(pub(super) Address);
 
 impl FromStr for Told {
@@ -93,8 +93,12 @@ impl FromStr for Told {
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let address: Address = text.parse().map_err(|error| format!("{error}"))?;
         match address.host().to_string().contains('_') {
-            // They read it, whichever version they have.
-            true => Err("nodes of earlier versions refuse a name with an underscore: give another name, or an IP address".to_owned()),
+            // Nodes of every version must be able to parse the address.
+            true => {
+                Err("older nodes reject host names that contain an underscore: use another name, or an IP \
+                 address"
+                    .to_owned())
+            }
             false => Ok(Self(address)),
         }
     }
@@ -114,7 +118,7 @@ mod tests {
     #[test]
     fn what_is_down_is_removed_after_a_time_that_can_be() {
         assert_eq!("1D".parse::<Autoclean>().unwrap().0.as_secs(), 86_400);
-        for (wrong, told) in [("0s", "above zero"), ("2 years", "a year at most"), ("5M", "5m for minutes")] {
+        for (wrong, told) in [("0s", "above zero"), ("2 years", "at most a year"), ("5M", "5m for minutes")] {
             assert!(wrong.parse::<Autoclean>().err().unwrap().contains(told), "{wrong}");
         }
     }

@@ -1,13 +1,13 @@
-//! What tasks run, and how they have ended, in a line.
+//! Formats a task's command line and exit status on one line.
 
 pub(crate) use phalanx_operator::forms::Ending;
 
-/// The words of an end for a table.
+/// Returns the text of an exit status as a single line, for a table cell.
 pub(crate) fn words_in_line(ending: &Ending) -> String {
     in_line(&ending.words)
 }
 
-/// A program and its arguments in one line, as a shell would take them.
+/// Formats a program and its arguments as a command line, with shell quoting.
 pub(crate) fn command_line(program: &[String]) -> String {
     let is_plain = |letter: char| letter.is_alphanumeric() || "-_=+,./:@%…".contains(letter);
     let quoted = |word: &String| match !word.is_empty() && word.chars().all(is_plain) {
@@ -17,12 +17,12 @@ pub(crate) fn command_line(program: &[String]) -> String {
     program.iter().map(quoted).collect::<Vec<_>>().join(" ")
 }
 
-/// The same for a table.
+/// Returns a program's command line as a single line, for a table cell.
 pub(crate) fn program_in_line(program: &[String]) -> String {
     in_line(&command_line(program))
 }
 
-/// The ends of lines count as blanks: they only make a script longer.
+/// Replaces newlines and tabs with spaces, which is shorter than escaping them.
 fn in_line(text: &str) -> String {
     text.replace(['\n', '\t'], " ")
 }

@@ -1,12 +1,15 @@
-//! The standard error: what the program says to the people who run it.
+//! Writes diagnostics and the agent's log to standard error.
 //!
-//! Nothing that is said there ends anything. A line that cannot be written, since the disk is full or the reader has gone, is lost; that
-//! is why no code here uses `eprintln!`, which panics then.
+//! A failed write never ends the process. A line that cannot be written, because the disk is full or the pipe
+//! is closed, is dropped. For that reason this crate avoids `eprintln!`, which would panic.
 //!
-//! A command waits for a slow reader, as other programs do. An agent must not: who reads its log may be stuck, and a pipe that is full
-//! blocks. So its lines wait in a buffer with a bound, and a thread of its own writes them. What finds no room is counted, and the log
-//! says so where the lines would have stood. (`tracing-appender` has such a writer: its bound counts lines whatever their length, it
-//! does not say in the log that something is missing, and it ends with a `println!` where its reader is stuck.)
+//! Client commands block on a slow reader, like other programs. The agent must not, because its log's reader
+//! may be stuck and a full pipe blocks. Its lines therefore go into a bounded buffer, which a dedicated
+//! thread writes out. Lines that do not fit are counted, and a note in their place reports the count.
+//!
+//! `tracing-appender` has a similar writer. It is not used because its bound counts lines regardless of their
+//! length, it does not report dropped lines in the log, and it calls `println!` on shutdown if its reader is
+//! stuck.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -26,34 +29,36 @@ use tracing_subscriber::fmt::time::{FormatTime, SystemTime};
 use super::{events, visible};
 use crate::arguments::Arguments;
 
-/// How much may wait for the reader: some thousand lines, which is more than a node says in a minute of trouble.
+/// Capacity of the log buffer: several thousand lines, which is more than a node logs in a minute of
+/// failures.
 const WAITING_BYTES_MAX: usize = 1 << 20;
 
-/// How long the end of the program waits for what is still to be written.
+/// Timeout for flushing the log buffer when the process exits.
 const END_MAX: Duration = Duration::from_secs(1);
 
-/// The pause after a terminal, or a pipe that another program has made so, has said that it takes nothing now.
+/// Backoff after a write returns `WouldBlock`, which happens if another program has made the terminal or pipe
+/// non-blocking.
 const FULL_PAUSE: Duration = Duration::from_millis(10);
 
-/// Goes to the begin of the line and clears it.
+/// The escape sequence that moves the cursor to the start of the line and clears the line.
 const CLEAR_LINE: &str = "\r\u{1b}[K";
 
-/// What an agent says, once it has begun to log.
+/// The agent's buffered log writer. Unset in client commands, which write directly.
 static LOG: OnceLock<Log> = OnceLock::new();
 
-/// Says a line on the standard error, as `eprintln!` does, but ends nothing where it cannot be written.
+/// Prints a line to standard error like `eprintln!`, but does not panic if the write fails.
 macro_rules! say {
-    ($($words:tt)*) => {
-        $crate::output::errors::write(format_args!("{}\n", format_args!($($words)*)))
+    ($($arguments:tt)*) => {
+        $crate::output::errors::write(format_args!("{}\n", format_args!($($arguments)*)))
     };
 }
 
-/// Writes text to the standard error, where people see also what a terminal would obey. Text that cannot be written is lost.
+/// Writes text to standard error, with terminal control characters escaped. Write errors are ignored.
 pub(crate) fn write(text: fmt::Arguments<'_>) {
     write_shown(&visible::text(&text.to_string()));
 }
 
-/// Says how far something is: a terminal shows it in the place of what was said so last, a log gets a line.
+/// Prints a progress message. On a terminal it replaces the previous one, and elsewhere it gets its own line.
 pub(crate) fn say_progress(words: &str, is_last: bool) {
     let words = visible::line(words);
     match io::stderr().is_terminal() {
@@ -62,24 +67,25 @@ pub(crate) fn say_progress(words: &str, is_last: bool) {
     }
 }
 
-/// Says why a command line is none.
+/// Prints clap's error for an invalid command line, or the help or version text that was requested.
 pub(crate) fn say_refusal(error: &clap::Error) {
-    // The colours cannot be told from escape sequences in the arguments that it quotes, so there are none where it quotes any.
+    // Clap's colors cannot be distinguished from escape sequences in the arguments that it quotes, so print
+    // without colors if there are any.
     let plain = Arguments::command().styles(Styles::plain()).try_get_matches().err();
     let plain = plain.map(|error| error.render().ansi().to_string()).unwrap_or_default();
     match visible::text(&plain) {
         Cow::Owned(shown) if error.use_stderr() => write_shown(&shown),
-        // Where even this cannot be said, the code of the program says it.
+        // If this write fails too, the exit code still reports the error.
         _ => _ = error.print(),
     }
 }
 
-/// What comes here is fit for a terminal.
+/// Writes text that is already escaped to standard error, or to the agent's log.
 fn write_shown(text: &str) {
-    // In one piece, so that the lines of several programs do not mix.
+    // Use a single write, so that lines from different processes do not interleave.
     match LOG.get() {
         Some(log) if log.0.is_json => {
-            // What an agent says beside its log is why it ends.
+            // An agent prints outside its log only to report why it is exiting, so log this as an error.
             text.lines().for_each(|line| log.0.push(events::line(Level::ERROR, line).as_bytes()));
         }
         Some(log) => log.0.push(text.as_bytes()),
@@ -87,20 +93,22 @@ fn write_shown(text: &str) {
     }
 }
 
-/// From the first call on no code here waits for the reader of the standard error. Each line is an object of JSON then, where that is wanted.
+/// Starts the buffered log writer. Afterwards, writes to standard error through this module never block. If
+/// `is_json` is set, each line is a JSON object.
 ///
 /// # Errors
-/// When there can be no thread for it.
+/// Fails if standard error cannot be duplicated or the writer thread cannot be spawned.
 pub(crate) fn begin_log(is_json: bool) -> io::Result<Log> {
     if let Some(log) = LOG.get() {
         return Ok(log.clone());
     }
-    // A descriptor of its own: `io::stderr` has a lock, which a write that blocks would keep from everybody else.
+    // Use a duplicate descriptor, because a blocked write would hold the lock of `io::stderr` and block every
+    // other user.
     let log = Log::start(File::from(io::stderr().as_fd().try_clone_to_owned()?), is_json)?;
     Ok(LOG.get_or_init(|| log).clone())
 }
 
-/// Dropped at the end of the program, also by a panic: the last words are the ones that people look for.
+/// Flushes the log when it is dropped at exit, including during a panic, because the last lines matter most.
 pub(crate) struct LastWords;
 
 impl Drop for LastWords {
@@ -111,7 +119,7 @@ impl Drop for LastWords {
     }
 }
 
-/// Takes lines without ever waiting. Cheap to clone.
+/// A non-blocking log writer. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Log(Arc<Shared>);
 
@@ -124,7 +132,7 @@ struct Shared {
 #[derive(Default)]
 struct Waiting {
     text: Vec<u8>,
-    /// How many lines found no room after that text.
+    /// The number of lines that were dropped after `text` because the buffer was full.
     lost: u64,
     is_writing: bool,
 }
@@ -138,7 +146,7 @@ impl Log {
     }
 }
 
-/// One event at a time, as `tracing` writes them.
+/// Each call to `write` must pass one complete event, as `tracing` does.
 impl Write for Log {
     fn write(&mut self, event: &[u8]) -> io::Result<usize> {
         let text = String::from_utf8_lossy(event);
@@ -160,7 +168,7 @@ impl Shared {
 
     fn push(&self, line: &[u8]) {
         let mut waiting = self.waiting();
-        // After one that was lost all are, until the log can say so in their place.
+        // After one line is dropped, drop all further lines until the count has been reported in their place.
         if waiting.lost == 0 && waiting.text.len() + line.len() <= WAITING_BYTES_MAX {
             waiting.text.extend_from_slice(line);
         } else {
@@ -173,11 +181,11 @@ impl Shared {
     fn wait_until_written(&self, limit: Duration) {
         let is_left =
             |waiting: &mut Waiting| waiting.is_writing || waiting.lost > 0 || !waiting.text.is_empty();
-        // Whether all was written changes nothing any more.
+        // The process is exiting, so a timeout needs no handling.
         drop(self.has_changed.wait_timeout_while(self.waiting(), limit, is_left));
     }
 
-    /// The next text, and how many lines are missing after it.
+    /// Waits for buffered text and takes it. Also returns the number of lines that were dropped after it.
     fn take(&self) -> (Vec<u8>, u64) {
         let mut waiting = self.waiting();
         waiting.is_writing = false;
@@ -199,24 +207,25 @@ impl Shared {
                 missing += lines_in(&text);
             }
             missing += lost;
-            // Where even that cannot be written, it is tried with the next line.
+            // If the note cannot be written either, it is retried before the next line.
             let _ = self.write_missing(&mut out, &mut missing);
         }
     }
 
-    /// Says how many lines are missing here, if any are.
+    /// Writes a note with the number of dropped lines, if there are any, and resets `missing`.
     fn write_missing(&self, out: &mut impl Write, missing: &mut u64) -> io::Result<()> {
         if *missing == 0 {
             return Ok(());
         }
         let words = format!(
-            "{missing} lines are missing here: the reader of the log was too slow or away, or the disk was full"
+            "{} dropped here: the log's reader was too slow or disconnected, or the disk was full",
+            super::plural(*missing, "line")
         );
         let line = if self.is_json {
             events::line(Level::WARN, &words)
         } else {
             let mut time = String::new();
-            // A line without a time is one too.
+            // If formatting the time fails, write the line without it.
             let _ = SystemTime.format_time(&mut Writer::new(&mut time));
             format!("{time}  WARN phalanx::log: {words}\n")
         };
@@ -231,13 +240,13 @@ fn lines_in(text: &[u8]) -> u64 {
     text.iter().filter(|byte| **byte == b'\n').count() as u64
 }
 
-/// Writes lines, and says how many could not be.
+/// Writes lines, and returns how many of them could not be written.
 fn write_lines(out: &mut impl Write, text: &[u8]) -> u64 {
     match write_all(out, text) {
         (_, Ok(())) => 0,
         (done, Err(_)) => {
             if done > 0 && text[done - 1] != b'\n' {
-                // So that the next one is a line of its own; where that fails too, it is not.
+                // Try to terminate the partial line, so that the next one starts on its own line.
                 let _ = write_all(out, b"\n");
             }
             lines_in(&text[done..])
@@ -245,7 +254,7 @@ fn write_lines(out: &mut impl Write, text: &[u8]) -> u64 {
     }
 }
 
-/// As [`Write::write_all`], and says how far it came. One that takes nothing *now* is waited for.
+/// Like [`Write::write_all`], but also returns the number of bytes written, and retries on `WouldBlock`.
 fn write_all(out: &mut impl Write, bytes: &[u8]) -> (usize, io::Result<()>) {
     let mut done = 0;
     while done < bytes.len() {
@@ -266,14 +275,14 @@ mod tests {
 
     use super::*;
 
-    /// Far more than anything here takes.
+    /// A timeout far longer than any of these tests takes.
     const PATIENCE: Duration = Duration::from_secs(30);
 
     fn lines(reader: PipeReader) -> impl Iterator<Item = String> {
         BufReader::new(reader).lines().map(|line| line.unwrap())
     }
 
-    /// A line that is long, so that few of them fill everything.
+    /// Returns a numbered line of 1 KiB, so that few lines fill the buffer.
     fn long(number: usize) -> Vec<u8> {
         format!("{number:06}{}\n", "-".repeat(1_017)).into_bytes()
     }
@@ -282,7 +291,7 @@ mod tests {
     fn a_reader_that_is_stuck_blocks_nobody_and_hears_what_it_has_missed() {
         let (reader, writer) = pipe().unwrap();
         let mut log = Log::start(writer, false).unwrap();
-        // Some times what has room: the pipe, the text in hand, and what waits.
+        // Several times the combined capacity of the pipe, the write in progress and the buffer.
         let count = 4 * WAITING_BYTES_MAX / 1_024;
         for number in 0..count {
             log.write_all(&long(number)).unwrap();
@@ -290,11 +299,11 @@ mod tests {
         let (mut lines, mut next, mut missing) = (lines(reader), 0, 0);
         while next < count {
             let line = lines.next().unwrap();
-            if let Some((before, _)) = line.split_once(" lines are missing here") {
-                let here: usize = before.rsplit(' ').next().unwrap().parse().unwrap();
+            if let Some((before, _)) = line.split_once(" dropped here") {
+                let here: usize = before.rsplit(' ').nth(1).unwrap().parse().unwrap();
                 (next, missing) = (next + here, missing + here);
             } else {
-                assert_eq!(line[..6].parse(), Ok(next), "each one is in its place, or counted there");
+                assert_eq!(line[..6].parse(), Ok(next), "each line is either in order or counted as dropped");
                 next += 1;
             }
         }
@@ -303,7 +312,7 @@ mod tests {
         assert_eq!(lines.next().unwrap(), "again");
     }
 
-    /// Fails for as long as it is told to.
+    /// A writer that fails while `is_full` is set.
     struct Disk {
         is_full: Arc<Mutex<bool>>,
         file: Arc<Mutex<Vec<u8>>>,
@@ -335,7 +344,7 @@ mod tests {
         log.0.wait_until_written(PATIENCE);
         let text = String::from_utf8(file.lock().unwrap().clone()).unwrap();
         let lines: Vec<&str> = text.lines().collect();
-        assert!(lines.len() == 2 && lines[0].contains(" 3 lines are missing here"), "{text}");
+        assert!(lines.len() == 2 && lines[0].contains(" 3 lines dropped here"), "{text}");
         assert_eq!(lines[1], "four");
     }
 }

@@ -1,11 +1,11 @@
-//! The log as JSON, for programs that collect it: one object a line.
+//! Formats the log as JSON for log collectors, one object per line.
 //!
-//! | key | has |
+//! | key | content |
 //! |---|---|
-//! | `time`, `level`, `target`, `message` | what the text has |
-//! | `fields` | what belongs to the message, by name |
-//! | `spans` | the parts of the program that it comes from, the outermost first |
-//! | `trace_id`, `span_id` | the trace of the handler that has logged it, as collectors of traces name it |
+//! | `time`, `level`, `target`, `message` | the same as in the text format |
+//! | `fields` | the event's fields, by name |
+//! | `spans` | the spans that enclose the event, outermost first |
+//! | `trace_id`, `span_id` | the trace context of the handler that logged the event, as trace collectors identify it |
 
 use std::error::Error;
 use std::fmt;
@@ -19,10 +19,10 @@ use tracing_subscriber::fmt::time::{FormatTime, SystemTime};
 use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields, FormattedFields};
 use tracing_subscriber::registry::LookupSpan;
 
-/// The field that has the words.
+/// The name of the field that holds an event's message.
 const MESSAGE: &str = "message";
 
-/// Writes events as JSON.
+/// Formats `tracing` events as JSON.
 pub(crate) struct JsonEvents;
 
 impl<S, N> FormatEvent<S, N> for JsonEvents
@@ -58,7 +58,7 @@ where
         }
         if let Some(trace) = current_trace() {
             let text = trace.to_string();
-            // Version, trace, span and flags.
+            // The `traceparent` format is `version-trace-span-flags`.
             for (key, id) in ["trace_id", "span_id"].into_iter().zip(text.split('-').skip(1)) {
                 line.insert(key.to_owned(), id.into());
             }
@@ -67,10 +67,10 @@ where
     }
 }
 
-/// What each line has.
+/// Returns a JSON object with the keys that every log line has.
 fn object(level: Level, target: &str, message: &Value) -> Map<String, Value> {
     let mut time = String::new();
-    // A line without a time is one too.
+    // If formatting the time fails, leave it empty.
     let _ = SystemTime.format_time(&mut Writer::new(&mut time));
     let pairs = [
         ("time", time.into()),
@@ -81,12 +81,12 @@ fn object(level: Level, target: &str, message: &Value) -> Map<String, Value> {
     pairs.map(|(key, value)| (key.to_owned(), value)).into_iter().collect()
 }
 
-/// A line that comes from elsewhere than the log's own events.
+/// Formats a JSON log line for a message that is not a `tracing` event.
 pub(super) fn line(level: Level, message: &str) -> String {
     format!("{}\n", Value::from(object(level, "phalanx::log", &message.into())))
 }
 
-/// The fields of an event.
+/// Collects the fields of a `tracing` event as JSON values.
 #[derive(Default)]
 struct Fields(Map<String, Value>);
 

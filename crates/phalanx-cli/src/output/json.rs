@@ -1,4 +1,5 @@
-//! The JSON form of everything. The HTTP API has the same, so that the forms are in `phalanx-operator`.
+//! The JSON views of the CLI's output. They are defined in `phalanx-operator`, because the HTTP API shares
+//! them.
 
 pub(crate) use phalanx_operator::forms::{
     Known, add, class, details, event_name, hex, joined, last_seen, node, role, status, time, usage, word,
@@ -8,7 +9,8 @@ use serde_json::Value;
 use super::{Format, print_json};
 use crate::exit::Failure;
 
-/// Says what was done to a program; people see no news in that.
+/// Prints the result of a successful change if the output format is JSON. Table output prints nothing on
+/// success.
 pub(crate) fn done(format: Format, form: &Value) -> Result<(), Failure> {
     match format {
         Format::Json => print_json(form),

@@ -1,7 +1,8 @@
-//! What the program says: data on the standard output, in tables or JSON; everything else on the standard error.
+//! The CLI's output: data goes to standard output as tables or JSON, and everything else to standard error.
 //!
-//! All of it goes through here, so that no text of others steers a terminal: [`visible`] shows what one would obey, JSON escapes it, and
-//! [`RawOutput`] writes bytes that are no text. Only code of this module writes escape sequences, all of them its own.
+//! All output passes through this module, so that untrusted text cannot control the terminal. [`escape`]
+//! makes control characters visible, JSON output escapes them, and [`RawOutput`] handles binary data. Only
+//! this module writes escape sequences, and only its own.
 
 #[macro_use]
 pub(crate) mod errors;
@@ -26,17 +27,17 @@ pub(crate) use table::Table;
 
 use crate::exit::Failure;
 
-/// In which form.
+/// The output format of a command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum)]
 pub(crate) enum Format {
-    /// For people
+    /// Human-readable text
     #[default]
     Table,
-    /// For programs; keys are added over time, and never change
+    /// Machine-readable JSON; keys may be added, but never change
     Json,
 }
 
-/// How a command shows what it has found
+/// The option that selects a command's output format
 #[derive(Debug, Clone, Copy, clap::Args)]
 pub(crate) struct FormatArguments {
     /// Output format
@@ -44,31 +45,34 @@ pub(crate) struct FormatArguments {
     pub(crate) output: Format,
 }
 
-/// Whether the output may be coloured: on a terminal, and unless <https://no-color.org> says no.
+/// Returns whether to color the output: only on a terminal, and unless `NO_COLOR` is set
+/// (<https://no-color.org>).
 pub(crate) fn may_colour(terminal: &impl IsTerminal) -> bool {
     terminal.is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty())
 }
 
-/// Goes to the upper left corner of a terminal and clears what is below.
+/// The escape sequence that moves the cursor to the top left corner and clears the screen.
 const HOME: &str = "\u{1b}[H\u{1b}[J";
 
-/// Writes lines to the standard output. A reader that has gone, as `head` does, has had enough: that changes neither what the command
-/// does nor the code that it ends with.
+/// Writes escaped text to standard output. A closed pipe, for example after `head`, is ignored: it affects
+/// neither the command nor its exit code.
 pub(crate) fn print(text: &str) -> Result<(), Failure> {
     unless_gone(write_out(&visible::text(text)))
 }
 
-/// Writes text of this program alone, such as a script, as it is.
+/// Writes trusted text that the CLI generated, such as a completion script, without escaping it.
 pub(crate) fn print_own(text: &str) -> Result<(), Failure> {
     unless_gone(write_out(text))
 }
 
-/// Writes lines of what may go on for ever. When their reader has gone, the program ends.
+/// Writes escaped text that is part of a possibly endless stream. Exits the process if the output pipe is
+/// closed.
 pub(crate) fn print_while_read(text: &str) -> Result<(), Failure> {
     end_if_gone(write_out(&visible::text(text)))
 }
 
-/// Writes a value as [`print`] does: for people a line ends, for a pipe the value is what it is.
+/// Writes a binary value, and ignores a closed pipe as [`print`] does. A terminal gets a trailing newline,
+/// and a pipe gets the exact bytes.
 #[cfg(any(feature = "kv", feature = "wasm"))]
 pub(crate) fn print_value(value: &[u8], raw: RawArguments) -> Result<(), Failure> {
     let mut output = RawOutput::new(raw.raw);
@@ -76,50 +80,93 @@ pub(crate) fn print_value(value: &[u8], raw: RawArguments) -> Result<(), Failure
     unless_gone(output.write_out(&[value, end].concat()))
 }
 
-/// Writes a JSON value over several lines.
+/// Writes a pretty-printed JSON value.
 pub(crate) fn print_json(value: &Value) -> Result<(), Failure> {
     unless_gone(write_out(&format!("{}\n", json_text(value))))
 }
 
-/// Writes a JSON value on a line of its own.
+/// Writes a JSON value as one line.
 pub(crate) fn print_json_line(value: &Value) -> Result<(), Failure> {
     unless_gone(write_out(&json_line(value)))
 }
 
-/// Writes a JSON value on a line of its own, as [`print_while_read`] does.
+/// Writes a JSON value as one line. Exits the process if the output pipe is closed, as [`print_while_read`]
+/// does.
 pub(crate) fn print_json_while_read(value: &Value) -> Result<(), Failure> {
     end_if_gone(write_out(&json_line(value)))
 }
 
-/// Writes lines of serialized JSON at once, as [`print_while_read`] does.
+/// Writes a batch of serialized JSON lines. Exits the process if the output pipe is closed, as
+/// [`print_while_read`] does.
 pub(crate) fn print_json_lines_while_read(lines: String) -> Result<(), Failure> {
     end_if_gone(write_out(&visible::json(lines)))
 }
 
-/// A JSON value over several lines, fit for a terminal.
+/// Pretty-prints a JSON value, with terminal control characters escaped.
 pub(crate) fn json_text(value: &Value) -> String {
     visible::json(format!("{value:#}"))
 }
 
-/// A JSON value as a line, fit for a terminal.
+/// Formats a JSON value as one line, with terminal control characters escaped.
 pub(crate) fn json_line(value: &Value) -> String {
     visible::json(format!("{value}\n"))
 }
 
-/// How many columns the terminal has that shows the output. Files and pipes get tables whole.
+/// Formats a count followed by a noun whose plural ends in `s`, such as `1 object` or `2 objects`.
+pub(crate) fn plural(count: impl std::fmt::Display, noun: &str) -> String {
+    let count = count.to_string();
+    let suffix = if count == "1" { "" } else { "s" };
+    format!("{count} {noun}{suffix}")
+}
+
+/// Formats labels for text output. Shortens `zone;zone=a` to `zone=a`, which is how users write it.
+pub(crate) fn short_labels(labels: &phalanx::Labels) -> String {
+    let shorten = |item: &str| match item.split_once(';') {
+        Some((name, keys)) if keys.split_once('=').is_some_and(|(key, _)| key == name) => keys.to_owned(),
+        _ => item.to_owned(),
+    };
+    let labels = labels.to_string();
+    labels.split(',').map(shorten).collect::<Vec<_>>().join(",")
+}
+
+/// Formats a job's instance for text output: `JOB#N`, or `JOB@WORKER` in a per-node job.
+///
+/// `instance` is the name that nodes report, such as `[0]`, `#0`, `[worker-1]` or `worker-1`.
+pub(crate) fn instance_name(job: impl std::fmt::Display, instance: impl std::fmt::Display) -> String {
+    let instance = instance.to_string();
+    let name = instance.trim_matches(['[', ']', '#']);
+    let separator = if name.parse::<u32>().is_ok() { '#' } else { '@' };
+    format!("{job}{separator}{name}")
+}
+
+/// Formats an attempt for text output, such as `web#0 attempt 2`.
+///
+/// `tag` is the name that nodes report, such as `web[0]#2` or `web/#0#2`. Other text is returned unchanged.
+pub(crate) fn attempt_name(tag: impl std::fmt::Display) -> String {
+    let tag = tag.to_string();
+    let formatted = tag.rsplit_once('#').and_then(|(rest, attempt)| {
+        let (job, instance) = rest.rsplit_once(['[', '/'])?;
+        Some(format!("{} attempt {attempt}", instance_name(job, instance)))
+    });
+    formatted.unwrap_or(tag)
+}
+
+/// Returns the width of the terminal on standard output. Returns `None` for files and pipes, which get
+/// untruncated tables.
 pub(crate) fn room() -> Option<usize> {
     let output = io::stdout();
     let size = output.is_terminal().then(|| tcgetwinsize(&output).ok()).flatten()?;
-    // Some terminals do not tell.
+    // Some terminals report a width of 0.
     Some(usize::from(size.ws_col)).filter(|columns| *columns > 0)
 }
 
-/// Writes a table, in bold where that is wanted.
+/// Writes a table, with a bold header if color is enabled.
 pub(crate) fn print_table(table: &Table) -> Result<(), Failure> {
     unless_gone(write_out(&table.render_in(room(), may_colour(&io::stdout()))))
 }
 
-/// Writes a table below its title while it is read; if `is_live` in the place of all that the terminal shows.
+/// Writes a title and a table, and clears the screen first if `is_live` is set. Exits the process if the
+/// output pipe is closed.
 pub(crate) fn print_page(title: &str, table: &Table, is_live: bool) -> Result<(), Failure> {
     let home = if is_live { HOME } else { "" };
     end_if_gone(write_out(&format!(
@@ -143,7 +190,7 @@ fn end_if_gone(written: io::Result<()>) -> Result<(), Failure> {
     }
 }
 
-/// What comes here is fit for a terminal.
+/// Writes text that is already escaped to standard output, and flushes it.
 fn write_out(text: &str) -> io::Result<()> {
     let mut out = io::stdout().lock();
     out.write_all(text.as_bytes())?;

@@ -1,4 +1,5 @@
-//! Bytes of programs, and values: exact in files and pipes, and on terminals that ask for them as they are.
+//! Writes program output and binary values: unchanged to files and pipes, and escaped on a terminal unless
+//! `--raw` is given.
 
 use std::io::{self, IsTerminal, Write};
 
@@ -6,17 +7,18 @@ use super::end_if_gone;
 use super::visible::{self, Pieces};
 use crate::exit::Failure;
 
-/// What a terminal gets of others' bytes
+/// The option that disables escaping on a terminal
 #[derive(Debug, Clone, Copy, clap::Args)]
 pub(crate) struct RawArguments {
-    /// Write the bytes as they are to a terminal too, which obeys the colours, cursor movements and all else in them. Files and
-    /// pipes get them so in any case
+    /// Do not escape control characters on a terminal, so that colors and cursor movements take effect.
+    /// Output to files and pipes is never escaped
     #[arg(long)]
     pub(crate) raw: bool,
 }
 
-/// Writes a line of others' bytes, as [`print_while_read`](super::print_while_read) does. A terminal that did not ask for the bytes is
-/// shown one line, whatever is in them.
+/// Writes untrusted bytes and a newline, and exits on a closed pipe as
+/// [`print_while_read`](super::print_while_read) does. Without `--raw`, a terminal gets exactly one escaped
+/// line.
 pub(crate) fn print_line_while_read(line: &[u8], raw: RawArguments) -> Result<(), Failure> {
     let is_exact = raw.raw || !io::stdout().is_terminal();
     let mut shown = if is_exact { line.to_vec() } else { visible::bytes(line).into_bytes() };
@@ -24,16 +26,16 @@ pub(crate) fn print_line_while_read(line: &[u8], raw: RawArguments) -> Result<()
     end_if_gone(write(io::stdout().lock(), None, &shown))
 }
 
-/// The standard output and the standard error, for others' bytes.
+/// Writes untrusted bytes to standard output and standard error.
 #[derive(Debug)]
 pub(crate) struct RawOutput {
-    /// What a terminal is shown, where it did not ask for the bytes.
+    /// The escaper for standard output. `None` if bytes are written unchanged.
     out: Option<Pieces>,
     err: Option<Pieces>,
 }
 
 impl RawOutput {
-    /// `is_raw`: the user has asked for these very bytes, whatever a terminal makes of them.
+    /// Creates a writer. If `is_raw` is set, a terminal also gets the bytes unescaped.
     pub(crate) fn new(is_raw: bool) -> Self {
         let pieces = |is_terminal: bool| (is_terminal && !is_raw).then(Pieces::default);
         Self { out: pieces(io::stdout().is_terminal()), err: pieces(io::stderr().is_terminal()) }
@@ -45,13 +47,13 @@ impl RawOutput {
 
     #[cfg_attr(
         not(any(feature = "process", feature = "docker")),
-        allow(dead_code, reason = "only programs elsewhere have errors of their own")
+        allow(dead_code, reason = "only remote programs write to standard error")
     )]
     pub(crate) fn write_err(&mut self, bytes: &[u8]) -> io::Result<()> {
         write(io::stderr().lock(), self.err.as_mut(), bytes)
     }
 
-    /// Writes what was kept back, since more could have followed.
+    /// Writes the bytes that were held back because they could have continued in the next chunk.
     pub(crate) fn end(&mut self) -> io::Result<()> {
         let rest = |pieces: &mut Option<Pieces>| pieces.as_mut().map(Pieces::end).unwrap_or_default();
         let (out, err) = (rest(&mut self.out), rest(&mut self.err));

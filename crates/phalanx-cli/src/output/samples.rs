@@ -1,4 +1,4 @@
-//! Fixed values of which the forms are recorded.
+//! Fixed sample values for the snapshot tests.
 
 use bytes::Bytes;
 use phalanx::{Boot, CallId, Fence, Generation, Instance, NodeId, NodeStatus, TaskId, TaskState, Usage};
@@ -129,7 +129,7 @@ fn task_told(attempt: Option<u64>) -> TaskTold {
     }
 }
 
-/// One of each kind.
+/// Returns one event of each kind.
 pub(crate) fn events() -> Vec<ToldEvent> {
     let node = || boot("control-2");
     let user = |payload: &'static [u8]| EventKind::User {
@@ -174,7 +174,7 @@ pub(crate) fn events() -> Vec<ToldEvent> {
             attempt: Some("shop/web[0]#2".into()),
             node: Some(id("worker-1")),
             what: "lost".into(),
-            reason: "its worker has started anew".into(),
+            reason: "its worker has restarted".into(),
         },
     ];
     let numbered = kinds.into_iter().zip(1_700_000_000_000_000..);

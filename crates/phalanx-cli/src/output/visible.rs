@@ -1,7 +1,7 @@
-//! Texts of others, fit for a terminal.
+//! Escapes untrusted text for display on a terminal.
 //!
-//! The name of a program, a label or an error may hold characters that a terminal obeys, or that turn the order of what it shows.
-//! People see them as Rust and JSON write them, such as `\u{1b}`. What is shown so stays the same when it goes through here again.
+//! A program name, a label or an error may contain control characters, or characters that change the text's
+//! direction. They are shown in Rust or JSON escape syntax, such as `\u{1b}`. Escaping is idempotent.
 
 use std::borrow::Cow;
 use std::fmt::Write;
@@ -9,7 +9,8 @@ use std::fmt::Write;
 use unicode_segmentation::UnicodeSegmentation;
 use unicode_width::UnicodeWidthStr;
 
-/// Whether a terminal obeys this character instead of showing it. Joiners are none of them: emoji and many languages need them.
+/// Returns whether a terminal interprets this character instead of displaying it. Zero-width joiners are
+/// excluded, because emoji and many scripts need them.
 fn is_hidden(letter: char) -> bool {
     let turns_order = matches!(
         letter,
@@ -19,7 +20,8 @@ fn is_hidden(letter: char) -> bool {
     letter.is_control() || turns_order || ends_line
 }
 
-/// Whether a text has only printable ASCII and line ends. Checking bytes is much faster than decoding characters.
+/// Returns whether `text` has only printable ASCII, and newlines if `line_ends` is set. Checking bytes is
+/// much faster than decoding characters.
 fn is_plain(text: &str, line_ends: bool) -> bool {
     let mut rest = text.as_bytes();
     while let [byte, tail @ ..] = rest {
@@ -43,7 +45,7 @@ fn show(letters: impl Iterator<Item = char>, stays: impl Fn(char) -> bool) -> St
     shown
 }
 
-/// A text of one or more lines, which may have tabs.
+/// Escapes multi-line text, and preserves its newlines and tabs.
 pub(crate) fn text(text: &str) -> Cow<'_, str> {
     let stays = |letter| matches!(letter, '\n' | '\t');
     if is_plain(text, true) || !text.chars().any(|letter| is_hidden(letter) && !stays(letter)) {
@@ -52,7 +54,7 @@ pub(crate) fn text(text: &str) -> Cow<'_, str> {
     show(text.replace("\r\n", "\n").chars(), stays).into()
 }
 
-/// A text that is to stay one line.
+/// Escapes text, including its newlines, so that it stays on one line.
 pub(crate) fn line(text: &str) -> Cow<'_, str> {
     if !is_plain(text, false) && text.chars().any(is_hidden) {
         show(text.chars(), |_| false).into()
@@ -61,7 +63,7 @@ pub(crate) fn line(text: &str) -> Cow<'_, str> {
     }
 }
 
-/// Bytes that are text for the most part, and are to stay one line.
+/// Escapes bytes that are mostly UTF-8, so that they stay on one line.
 pub(super) fn bytes(bytes: &[u8]) -> String {
     bytes
         .utf8_chunks()
@@ -69,14 +71,15 @@ pub(super) fn bytes(bytes: &[u8]) -> String {
         .collect()
 }
 
-/// Texts of which each is to stay one line, below each other. That they may end as Windows ends lines is not shown.
+/// Escapes each item to one line, and ends it with a newline. A trailing carriage return is dropped.
 pub(crate) fn lines(lines: impl IntoIterator<Item = impl AsRef<str>>) -> String {
     let shown = |text: &str| line(text.strip_suffix('\r').unwrap_or(text)).into_owned() + "\n";
     lines.into_iter().map(|text| shown(text.as_ref())).collect()
 }
 
-/// What `tracing` has written for a log: an event with the colours that it gives. It has escaped those of others itself.
-/// Further lines of the event are indented, so that none of them looks like another event.
+/// Escapes a log event that `tracing` has formatted, and preserves its colors; `tracing` has already escaped
+/// the color sequences in untrusted text. Continuation lines are indented, so that they cannot pass for
+/// another event.
 pub(super) fn event(event: &str) -> Cow<'_, str> {
     let (event_text, end) = event.strip_suffix('\n').map_or((event, ""), |text| (text, "\n"));
     if !event_text.chars().any(is_hidden) {
@@ -101,14 +104,15 @@ pub(super) fn event(event: &str) -> Cow<'_, str> {
     (shown + rest + end).into()
 }
 
-/// The length of the sequence with which a text begins, if that changes nothing but colours and weight.
+/// Returns the length of the escape sequence at the start of `text`, if it only sets colors and text style.
 fn colour_length(text: &str) -> Option<usize> {
     let numbers = text.strip_prefix("\u{1b}[")?;
     let end = numbers.find(|letter: char| !letter.is_ascii_digit() && letter != ';')?;
     numbers[end..].starts_with('m').then_some("\u{1b}[".len() + end + 1)
 }
 
-/// JSON without any character that a terminal obeys, but for the ends of its lines. It means the same.
+/// Escapes the terminal control characters in serialized JSON, except for newlines. The JSON value is
+/// unchanged.
 pub(super) fn json(json: String) -> String {
     let is_hidden = |letter| is_hidden(letter) && letter != '\n';
     if is_plain(&json, true) || !json.chars().any(is_hidden) {
@@ -117,7 +121,8 @@ pub(super) fn json(json: String) -> String {
     let mut shown = String::with_capacity(json.len());
     for letter in json.chars() {
         if is_hidden(letter) {
-            // The serializer has escaped the others; each of these is one unit of UTF-16, and inside a string.
+            // The serializer has escaped the other control characters. Each remaining one is a single UTF-16
+            // unit inside a string.
             let _ = write!(shown, "\\u{:04x}", u32::from(letter));
         } else {
             shown.push(letter);
@@ -126,12 +131,12 @@ pub(super) fn json(json: String) -> String {
     shown
 }
 
-/// How many columns a text takes that is shown on one line.
+/// Returns the number of terminal columns that an escaped line occupies.
 pub(super) fn width(shown: &str) -> usize {
     if is_plain(shown, false) { shown.len() } else { shown.width() }
 }
 
-/// A text that takes no more columns than that when it is shown on one line. No letter is cut in two.
+/// Truncates `text` with `…` so that its escaped form fits in `columns`. Never splits a grapheme.
 pub(super) fn cut(text: &str, columns: usize) -> Cow<'_, str> {
     if width(&line(text)) <= columns {
         return text.into();
@@ -147,10 +152,10 @@ pub(super) fn cut(text: &str, columns: usize) -> Cow<'_, str> {
     text.graphemes(true).take_while(fits).chain(["…"]).collect::<String>().into()
 }
 
-/// The bytes of a program, shown piece by piece.
+/// Escapes a program's output incrementally, chunk by chunk.
 #[derive(Debug, Default)]
 pub(super) struct Pieces {
-    /// The begin of a letter, or of the end of a line, that may go on in the next piece.
+    /// The start of a UTF-8 sequence or of a CRLF that may continue in the next chunk.
     begun: Vec<u8>,
 }
 
@@ -179,7 +184,7 @@ impl Pieces {
         shown
     }
 
-    /// What is left when no further piece comes.
+    /// Returns the escaped remainder at the end of the stream.
     pub(super) fn end(&mut self) -> String {
         std::mem::take(&mut self.begun).escape_ascii().to_string()
     }
@@ -231,7 +236,7 @@ mod tests {
         assert_eq!(cut("e\u{301}e\u{301}e\u{301}", 2), "e\u{301}…");
         assert_eq!(cut("👩‍👩‍👧👩‍👩‍👧", 3), "👩‍👩‍👧…");
         let cut = cut("\u{1b}\u{1b}\u{1b}", 14);
-        assert_eq!((&*cut, width(&line(&cut))), ("\u{1b}\u{1b}…", 13), "it is what is shown that has to fit");
+        assert_eq!((&*cut, width(&line(&cut))), ("\u{1b}\u{1b}…", 13), "the escaped form must fit");
     }
 
     #[test]
@@ -241,7 +246,7 @@ mod tests {
         for length in 1..whole.len() {
             let mut pieces = Pieces::default();
             let shown: String = whole.chunks(length).map(|piece| pieces.next(piece)).collect();
-            assert_eq!(shown + &pieces.end(), expected, "in pieces of {length}");
+            assert_eq!(shown + &pieces.end(), expected, "in chunks of {length}");
         }
     }
 }

@@ -1,7 +1,9 @@
-//! Starts machines for workers while jobs wait for capacity, and stops those that are idle or dead.
+//! Autoscaling: starts worker machines while jobs wait for capacity, and stops machines that are idle or
+//! dead.
 //!
-//! The `plan` decides; this module carries out its orders. Of the control nodes with the same configuration only one acts, chosen as
-//! the supervisor of a job is. The others follow its events, so that they know every machine when they take over.
+//! The `plan` module decides, and this module executes its orders. Of the control nodes with the same
+//! configuration only one acts, chosen in the same way as a job's supervisor. The others follow its events,
+//! so that they know every machine after a failover.
 
 mod plan;
 mod program;
@@ -22,13 +24,14 @@ use crate::config::Provision;
 use plan::{Order, Plan};
 use program::FailureKind;
 
-/// How often the cluster is surveyed.
+/// Interval between surveys of the cluster.
 const SURVEY_INTERVAL: Duration = Duration::from_secs(5);
 
-/// How long an idle worker may refuse tasks while its replicas move. Transfers that take longer go on, and a later drain succeeds.
+/// How long an idle worker may refuse tasks while its replicas move. Slower transfers continue, so that a
+/// later drain succeeds.
 const DRAIN_MAX: Duration = Duration::from_secs(2 * 60);
 
-/// The event that reports each start and each stop.
+/// Name of the cluster event that reports each start and stop of a machine.
 const EVENT: &str = "phalanx.provision";
 
 struct Provisioner {
@@ -41,7 +44,7 @@ struct Provisioner {
     draining: BTreeMap<NodeId, AbortHandle>,
 }
 
-/// Provisions workers for as long as it is polled.
+/// Provisions workers until the future is dropped.
 pub(super) async fn run(control: Control, provision: Provision, cluster: String) {
     let (mut events, mut forgotten) = (control.subscribe(), control.subscribe_forgotten());
     let mut surveys = interval(SURVEY_INTERVAL);
@@ -75,7 +78,7 @@ fn now() -> std::time::Instant {
 }
 
 impl Provisioner {
-    /// Whether this control node serves, and is the one that provisions.
+    /// Returns whether this control node is ready, is in the majority, and is the one chosen to provision.
     fn is_responsible(&self) -> bool {
         let control = &self.control;
         let work = NodeId::new(EVENT).expect("the name of the event is a valid name");
@@ -112,7 +115,10 @@ impl Provisioner {
             return self.draining.clear();
         }
         if !was_acting {
-            tracing::info!("this control node starts workers for jobs that wait, and ends idle ones");
+            tracing::info!(
+                "this control node is now the provisioner: it starts workers for waiting jobs and stops \
+                 idle ones"
+            );
             self.plan.handle_takeover(now());
         }
         let prefix = &self.provision.prefix;
@@ -124,7 +130,7 @@ impl Provisioner {
             match order {
                 Order::Start(worker) => self.start(&worker).await,
                 Order::Drain(worker) => self.drain(worker, &nodes),
-                // If the worker does not answer, the next survey orders it again.
+                // If the worker does not respond, the next survey repeats the order.
                 Order::Resume(worker) => drop(self.control.worker(&worker).take_tasks().await),
                 Order::StopDrained(worker) => self.stop_drained(&worker).await,
                 Order::StopLost(worker) => self.stop_lost(&worker).await,
@@ -138,7 +144,8 @@ impl Provisioner {
         self.report(worker, "start", &outcome);
         let Err(failure) = outcome else { return };
         if failure.kind == FailureKind::Exited {
-            // The program may have created the machine before it failed. Usually it has not, so that `stop` fails too.
+            // The program may have created the machine before it failed. Usually it has not, and then `stop`
+            // fails too.
             if let Err(error) = program::run(&self.provision.stop, worker, &self.cluster).await {
                 tracing::debug!(%worker, %error, "cannot clean up after a failed start");
             }
@@ -153,7 +160,7 @@ impl Provisioner {
         let draining: BTreeSet<NodeId> = self.draining.keys().cloned().collect();
         if let Some(set) = survey::pinning_set(&self.control, &worker, nodes, &draining) {
             if self.plan.handle_pinned(now(), &worker) {
-                tracing::info!(%worker, %set, "an idle worker stays: too few other workers can hold the replicas of this set");
+                tracing::info!(%worker, %set, "keeping an idle worker: too few other workers can hold the replicas of this set");
             }
             return;
         }
@@ -177,12 +184,12 @@ impl Provisioner {
     }
 
     fn keep(&mut self, worker: &NodeId, reason: &Trouble) {
-        tracing::info!(%worker, %reason, "an idle worker stays, and is drained again later");
+        tracing::info!(%worker, %reason, "cannot drain an idle worker; will retry later");
         self.plan.handle_drain_failed(now(), worker);
     }
 
     async fn stop_drained(&mut self, worker: &NodeId) {
-        // Programs for other machines may have run for minutes since the drain.
+        // The `start` and `stop` programs for other machines may have run for minutes since the drain.
         let confirmed = async { leaving(&self.control, worker).await?.confirm_drained().await };
         match Box::pin(confirmed).await {
             Ok(()) => self.stop(worker).await,
@@ -215,10 +222,11 @@ impl Provisioner {
 
     fn report(&self, worker: &NodeId, what: &str, outcome: &Result<(), program::Failure>) {
         match outcome {
-            Ok(()) => tracing::info!(%worker, "told a worker to {what}"),
+            Ok(()) => tracing::info!(%worker, "ran the provisioning program to {what} a worker"),
             Err(failure) => tracing::warn!(%worker, "cannot {what} a worker: {failure}"),
         }
-        // Events reach every worker, so they leave out the output, which may describe the cloud account.
+        // Events reach every worker, so they omit the program's output, which may reveal details of the cloud
+        // account.
         let error = outcome.as_ref().err().map(|failure| &failure.summary);
         let event = json!({ "worker": worker.as_str(), "what": what, "error": error });
         if let Err(error) = self.control.publish(EVENT, event.to_string()) {
@@ -227,13 +235,14 @@ impl Provisioner {
     }
 }
 
-/// The same drain, and so the same check, as that of `phalanx node drain`.
+/// Creates the drain operation for a worker. `phalanx node drain` uses the same one, so the same safety
+/// checks apply.
 async fn leaving(control: &Control, worker: &NodeId) -> Result<Leaving<Quiet>, Trouble> {
     let client = Door::new(control).client(Visitor::new("provision", Rights::new(Right::Admin))).await?;
     Ok(Leaving::new(client, worker, Quiet).await?.with_kind(DrainKind::ScaleDown))
 }
 
-/// Ignores the progress of a drain.
+/// A drain listener that ignores progress reports.
 struct Quiet;
 
 impl Listener for Quiet {
@@ -242,9 +251,9 @@ impl Listener for Quiet {
     }
 }
 
-/// A name that no worker has had.
+/// Generates a random name for a new worker.
 fn new_name(prefix: &str) -> NodeId {
     let number = SystemEntropy::new().bits64() & 0xffff_ffff;
     NodeId::new(&format!("{prefix}-{number:08x}"))
-        .expect("the configuration has a valid prefix that is short")
+        .expect("the configuration has validated the prefix and its length")
 }

@@ -10,15 +10,16 @@ use phalanx::NodeId;
 use tokio::net::unix::pipe::Receiver;
 use tokio::time::{Instant, interval};
 
-/// How long a program may run. It begins the start or the stop of a machine, and does not wait for it.
+/// Time limit of a provisioning program, which should only initiate a machine's start or stop, not wait for
+/// it.
 const RUN_MAX: Duration = Duration::from_secs(60);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How many bytes at the end of the output are kept.
+/// Number of bytes kept from the end of a program's output.
 const OUTPUT_MAX: usize = 1_024;
 
-/// Why a program failed.
+/// The failure of a provisioning program.
 #[derive(Debug)]
 pub(super) struct Failure {
     pub(super) kind: FailureKind,
@@ -30,7 +31,7 @@ pub(super) struct Failure {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum FailureKind {
-    /// The program did not run.
+    /// The program could not be started.
     NotRun,
     /// The program exited with an error.
     Exited,
@@ -47,7 +48,8 @@ impl fmt::Display for Failure {
     }
 }
 
-/// Runs a program for a worker. It gets none of this agent's own settings, which include the secret.
+/// Runs a provisioning program for a worker. The agent's own `PHALANX_*` environment variables are withheld,
+/// because they may include the secret.
 pub(super) async fn run(program: &Path, worker: &NodeId, cluster: &str) -> Result<(), Failure> {
     let mut command = Command::new(program);
     for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("PHALANX_")) {
@@ -80,15 +82,17 @@ pub(super) async fn run(program: &Path, worker: &NodeId, cluster: &str) -> Resul
         }
         match child.try_wait() {
             Ok(Some(status)) if status.success() => break Ok(()),
-            Ok(Some(status)) => break Err((FailureKind::Exited, format!("it ended with {status}"))),
+            Ok(Some(status)) => {
+                break Err((FailureKind::Exited, format!("the program failed with {status}")));
+            }
             Ok(None) if Instant::now() < deadline => {}
             Ok(None) => {
-                // It may have exited meanwhile.
+                // The program may have exited in the meantime.
                 let _ = child.kill();
                 let _ = child.wait();
                 break Err((
                     FailureKind::Unknown,
-                    format!("it did not end within {} seconds", RUN_MAX.as_secs()),
+                    format!("the program did not exit within {} seconds", RUN_MAX.as_secs()),
                 ));
             }
             Err(error) => break Err((FailureKind::Unknown, error.to_string())),
@@ -98,15 +102,15 @@ pub(super) async fn run(program: &Path, worker: &NodeId, cluster: &str) -> Resul
     outcome.map_err(|(kind, summary)| Failure { kind, summary, output })
 }
 
-/// The end of a program's output.
+/// Collects the last `OUTPUT_MAX` bytes of a program's output.
 struct Output {
-    /// `None` once every writer has closed it.
+    /// The read end of the output pipe, or `None` once every writer has closed it.
     pipe: Option<Receiver>,
     tail: Vec<u8>,
 }
 
 impl Output {
-    /// Reads once. Never returns after the end of the output. Cancellation safe.
+    /// Reads one chunk of output. Stays pending forever after the end of the output. Cancellation safe.
     async fn read(&mut self) {
         use tokio::io::AsyncReadExt;
         let Some(pipe) = &mut self.pipe else { return std::future::pending().await };
@@ -129,7 +133,8 @@ impl Output {
         };
         let _ = tokio::time::timeout(POLL_INTERVAL, rest).await;
         if let Some(Err(error)) = self.pipe.map(discard) {
-            tracing::warn!(%error, "cannot run `cat`: processes that a provisioning program has left can no longer write to its output");
+            tracing::warn!(%error, "cannot run `cat`: background processes of a provisioning program can no longer write \
+                 to their output");
         }
         let text = String::from_utf8_lossy(&self.tail).replace(char::is_control, " ");
         text.split_whitespace().collect::<Vec<_>>().join(" ")

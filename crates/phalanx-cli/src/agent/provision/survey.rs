@@ -1,4 +1,4 @@
-//! What the provisioner reads from the cluster.
+//! Reads the cluster state that the provisioner needs.
 
 use std::collections::BTreeSet;
 
@@ -9,10 +9,11 @@ use phalanx_operator::forms::leaving::{DrainKind, is_per_node, stores_replicas};
 
 use super::plan::{Seen, SeenWorker};
 
-/// How many workers are asked for their tasks at a time.
+/// Maximum number of workers whose tasks are queried concurrently.
 const QUERIES_MAX: usize = 32;
 
-/// Surveys the cluster, and returns all its workers too. `None` if a live control node does not answer: its workers would seem lost.
+/// Surveys the cluster, and returns a snapshot and the list of all workers. Returns `None` if a live control
+/// node does not respond, because its workers would appear lost.
 pub(super) async fn survey(control: &Control, prefix: &str) -> Option<(Seen, Vec<NodeSummary>)> {
     let nodes = control.nodes().await;
     if nodes.silent.iter().any(|silent| control.cluster().borrow().is_alive(silent)) {
@@ -65,8 +66,9 @@ async fn seen_worker(
     )
 }
 
-/// A set that needs this worker: too few others qualify for the replicas that it, or a worker already being drained, holds. Draining the
-/// worker would only make it refuse work until the drain times out.
+/// Returns a set that prevents the drain of `worker`: too few other workers qualify for the replicas that it,
+/// or a worker already being drained, holds. Draining would only make the worker refuse tasks until the drain
+/// times out.
 pub(super) fn pinning_set(
     control: &Control,
     worker: &NodeId,
@@ -86,7 +88,7 @@ pub(super) fn pinning_set(
     })
 }
 
-/// The count of a job that may need more workers. A per-node job never does.
+/// Returns the instance count of a job that may need more workers. A per-node job never does.
 fn demand(job: &Job) -> Option<u32> {
     job.desired().filter(|count| *count > 0 && !job.is_being_removed)
 }
@@ -95,13 +97,15 @@ fn pending(job: &Job) -> impl Iterator<Item = &InstanceRecord> {
     job.instances.iter().filter(|instance| instance.state == InstanceState::Pending && demand(job).is_some())
 }
 
-/// The worker on which a pending instance has failed, if it only waits for the end of its backoff.
+/// Returns the worker on which a pending instance last failed, if the instance is only waiting for its
+/// restart backoff.
 fn failed_on(instance: &InstanceRecord) -> Option<&NodeId> {
     let is_backing_off = instance.failures > 0 && instance.waits_for().is_none();
     instance.last_run().filter(|_| is_backing_off)?.node.as_ref()
 }
 
-/// How many instances of a job wait for a worker. One that has failed does not, as long as its last worker is `ready`.
+/// Counts the instances of a job that are waiting for a worker. A failed instance does not count while its
+/// last worker is in `ready`.
 fn waiting(job: &Job, ready: &BTreeSet<&NodeId>) -> usize {
     let waits = pending(job).filter(|instance| failed_on(instance).is_none_or(|node| !ready.contains(node)));
     waits.count() + (demand(job).unwrap_or(0) as usize).saturating_sub(job.instances.len())

@@ -1,4 +1,4 @@
-//! The command that calls a function of shipped code.
+//! `phalanx class call`: calls a function of a WebAssembly module.
 
 use clap::Args;
 use phalanx::NodeId;
@@ -11,23 +11,23 @@ use crate::exit::Failure;
 use crate::output::{Format, FormatArguments, RawArguments, json as forms, print_json, print_value};
 use crate::target::Target;
 
-/// The largest input: what fits a message.
+/// Size limit of a function's input, which must fit in one message.
 const INPUT_BYTES_MAX: u64 = 1 << 20;
 
 #[derive(Debug, Args)]
-#[command(after_help = "Prints what the function returns. The function runs at most once.
+#[command(after_help = "Prints the function's return value. The function runs at most once.
 Example: phalanx class call camera-7 greet run hello")]
 pub(super) struct Call {
-    /// The worker
+    /// Name of the worker
     node: NodeId,
-    /// The module
+    /// Name of the module
     module: String,
-    /// The exported name of the function
+    /// Name of the exported function
     function: String,
-    /// The input of the function, as text; - for the standard input
+    /// Input text for the function, or - to read from standard input
     #[arg(default_value = "", hide_default_value = true)]
     input: String,
-    /// This version, instead of the default one
+    /// Call this version instead of the default one
     #[arg(long)]
     version: Option<String>,
     #[command(flatten)]
@@ -41,7 +41,7 @@ pub(super) struct Call {
 impl Call {
     pub(super) async fn run(self) -> Result<(), Failure> {
         let input = bytes_of(self.input, INPUT_BYTES_MAX)?
-            .map_err(|words| Failure::failed(format!("{words} into a call: send it as a file")))?;
+            .map_err(|words| Failure::failed(format!("{words} for a call: send it as a file instead")))?;
         let mut entry = Entry::new(&self.module, &self.function);
         entry.version = self.version;
         let returned = client(&self.target, &self.node).await?.call(entry, input).await?;

@@ -1,4 +1,4 @@
-//! The command that makes a key with which modules are signed.
+//! `phalanx class keygen`: generates a key for signing modules.
 
 use std::fs::OpenOptions;
 use std::io::Write;
@@ -14,16 +14,15 @@ use zeroize::Zeroizing;
 use crate::exit::Failure;
 use crate::output::{Format, FormatArguments, print, print_json};
 
-/// Only its owner may read a key.
+/// File mode of a private key: accessible to its owner only.
 const MODE: u32 = 0o600;
 
 #[derive(Debug, Args)]
-#[command(
-    after_help = "Workers accept modules with this signature when their configuration names the public half.
-Example: phalanx class keygen build.key"
-)]
+#[command(after_help = "\
+A worker accepts modules signed with this key if drivers.wasm.signers lists the public key.
+Example: phalanx class keygen build.key")]
 pub(super) struct Keygen {
-    /// The file for the secret half; an existing file stays as it is
+    /// File to write the private key to; must not exist yet
     file: PathBuf,
     #[command(flatten)]
     format: FormatArguments,

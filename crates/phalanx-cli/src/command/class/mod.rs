@@ -1,4 +1,5 @@
-//! The commands that ship code to workers while they run: WebAssembly, signed here and checked there.
+//! `phalanx class`: deploys WebAssembly modules to running workers. The CLI signs each module, and the worker
+//! verifies the signature.
 
 mod call;
 mod key;
@@ -16,15 +17,15 @@ use crate::output::{Format, FormatArguments, Table, print_json, print_table};
 use crate::size::Size;
 use crate::target::Target;
 
-/// The largest file that is read: the most that any worker takes.
+/// Size limit of a module file, which is the most that any worker can accept.
 const MODULE_BYTES_MAX: u64 = 64 << 20;
 
 #[derive(Debug, Args)]
-#[command(
-    after_help = "The worker's configuration has to name the key: drivers.wasm.signers = [\"NAME=KEY\"].
+#[command(after_help = "\
+The worker's configuration must list the signing key: drivers.wasm.signers = [\"NAME=KEY\"].
 Example: phalanx class keygen build.key
-         phalanx class push camera-7 greet greet.wasm --version 1 --key build.key && phalanx class call camera-7 greet run hello"
-)]
+         phalanx class push camera-7 greet greet.wasm --version 1 --key build.key && phalanx class call \
+camera-7 greet run hello")]
 pub(crate) struct Arguments {
     #[command(subcommand)]
     command: Command,
@@ -32,25 +33,26 @@ pub(crate) struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// List the modules of a worker
+    /// List the modules on a worker
     Ls(List),
-    /// Sign a module and push it. The first version becomes the default; `class switch` changes the default
+    /// Sign a module and upload it to a worker. The first version becomes the default; use `class switch` to
+    /// change it
     Push(Push),
-    /// Make a version the default
+    /// Set the default version of a module
     Switch(Version),
-    /// Return to the previous default version
+    /// Revert a module to its previous default version
     Rollback(RollBack),
-    /// Remove a version
+    /// Remove a version of a module
     Rm(Version),
     /// Call a function of a module
     Call(call::Call),
-    /// Create a key that signs modules: write its secret half to a file, and print its public half
+    /// Generate a signing key: write the private key to a file and print the public key
     Keygen(key::Keygen),
 }
 
 #[derive(Debug, Args)]
 struct List {
-    /// The worker
+    /// Name of the worker
     node: NodeId,
     #[command(flatten)]
     target: Target,
@@ -60,16 +62,16 @@ struct List {
 
 #[derive(Debug, Args)]
 struct Push {
-    /// The worker
+    /// Name of the worker
     node: NodeId,
-    /// The name of the module
+    /// Name of the module
     module: String,
-    /// The module: a file of WebAssembly
+    /// Path of the WebAssembly file
     file: PathBuf,
-    /// The name of this version
+    /// Name of the new version
     #[arg(long)]
     version: String,
-    /// The file with the secret half of the key, as `class keygen` makes it
+    /// Private key file created by `class keygen`
     #[arg(long, value_name = "PATH")]
     key: PathBuf,
     #[command(flatten)]
@@ -78,14 +80,14 @@ struct Push {
     format: FormatArguments,
 }
 
-/// A version of a module at a worker
+/// A version of a module on a worker
 #[derive(Debug, Args)]
 struct Version {
-    /// The worker
+    /// Name of the worker
     node: NodeId,
-    /// The module
+    /// Name of the module
     module: String,
-    /// The version
+    /// Name of the version
     version: String,
     #[command(flatten)]
     target: Target,
@@ -95,11 +97,11 @@ struct Version {
 
 #[derive(Debug, Args)]
 struct RollBack {
-    /// The worker
+    /// Name of the worker
     node: NodeId,
-    /// The module
+    /// Name of the module
     module: String,
-    /// Only if this version is the default now, so that a repeated command changes nothing
+    /// Only roll back if this version is the current default, which makes the command safe to repeat
     #[arg(long, value_name = "VERSION")]
     from: Option<String>,
     #[command(flatten)]
@@ -141,7 +143,11 @@ impl Push {
         let wrong = |error: std::io::Error| Failure::usage(format!("{}: {error}", self.file.display()));
         let length = std::fs::metadata(&self.file).map_err(wrong)?.len();
         if length > MODULE_BYTES_MAX {
-            let words = format!("{}: {} are more than any worker takes", self.file.display(), Size(length));
+            let words = format!(
+                "{}: the module is {}, which is more than any worker accepts",
+                self.file.display(),
+                Size(length)
+            );
             return Err(Failure::usage(words));
         }
         let bytes = std::fs::read(&self.file).map_err(wrong)?;
@@ -198,12 +204,12 @@ impl RollBack {
     }
 }
 
-/// Says which version is the default now.
+/// Prints which version of a module is now the default.
 fn is_default(node: &NodeId, module: &str, version: &str, format: Format) -> Result<(), Failure> {
     match format {
         Format::Json => print_json(&json!({"module": module, "default": version})),
         Format::Table => {
-            say!("{node}: {module} is at {version}");
+            say!("{node}: the default version of {module} is now {version}");
             Ok(())
         }
     }

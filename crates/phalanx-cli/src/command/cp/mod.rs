@@ -1,4 +1,4 @@
-//! The command that copies files and folders to workers and from them.
+//! `phalanx cp`: copies files and directories to and from workers.
 
 mod left_out;
 mod place;
@@ -26,21 +26,21 @@ use place::{Place, There, path_here};
 use way::{Way, may_pass};
 
 #[derive(Debug, Args)]
-#[command(
-    after_help = "One of the two is a local path, the other NODE:ROOT/PATH, with a root of the worker's configuration. A DST that \
-ends with / is a folder to copy into. Both ends verify what arrives. When a copy breaks off, the same command resumes it.
+#[command(after_help = "\
+One path is local, and the other is NODE:ROOT/PATH, where ROOT is a directory named in the worker's \
+configuration. If DST ends with /, the source is copied into that directory. Both sides verify the \
+transferred data. To resume an interrupted copy, run the same command again.
 Examples: phalanx cp model.bin camera-7:models/v2/
           phalanx cp -r site camera-7,camera-8:www/site
-          phalanx cp camera-7:logs/today.log ."
-)]
+          phalanx cp camera-7:logs/today.log .")]
 pub(crate) struct Arguments {
-    /// The file or folder to copy
+    /// File or directory to copy
     #[arg(value_name = "SRC")]
     from: Place,
-    /// The destination
+    /// Destination path
     #[arg(value_name = "DST")]
     to: Place,
-    /// Copy a folder with everything in it
+    /// Copy directories recursively
     #[arg(short, long)]
     recursive: bool,
     #[command(flatten)]
@@ -49,7 +49,7 @@ pub(crate) struct Arguments {
     format: FormatArguments,
 }
 
-/// What became of the copy at one worker.
+/// The result of the copy to or from one worker.
 struct Copied {
     node: NodeId,
     outcome: Result<Receipt, FilesClientError>,
@@ -66,7 +66,7 @@ impl Arguments {
             }
             (Place::There(from), Place::Here(to)) => {
                 let [node] = &from.nodes[..] else {
-                    return Err(Failure::usage("files come from one worker at a time: name one"));
+                    return Err(Failure::usage("can only copy from one worker at a time"));
                 };
                 let to = path_here(&to, from.name());
                 let mut way = Way::open(&self.target).await?;
@@ -77,7 +77,8 @@ impl Arguments {
             }
             (Place::There(_), Place::There(_)) => {
                 return Err(Failure::usage(
-                    "both paths are at workers: copy to this machine first, then to the other worker",
+                    "cannot copy directly between workers: copy to this machine first, then to the \
+                     other worker",
                 ));
             }
         };
@@ -86,17 +87,17 @@ impl Arguments {
     }
 }
 
-/// A folder is meant only where that is said.
+/// Checks that the source exists, and that `-r` was given if it is a directory.
 fn check_source(from: &Path, recursive: bool) -> Result<(), Failure> {
     let known =
         std::fs::metadata(from).map_err(|error| Failure::usage(format!("{}: {error}", from.display())))?;
     if known.is_dir() && !recursive {
-        return Err(Failure::usage(format!("{} is a folder: copy it with -r", from.display())));
+        return Err(Failure::usage(format!("{} is a directory: use -r to copy it", from.display())));
     }
     Ok(())
 }
 
-/// Sends to one worker, or to many at one time, for whom the source is read once.
+/// Uploads to one or more workers concurrently, reading the source only once.
 async fn send(
     way: &mut Way<'_>,
     from: &Path,
@@ -110,7 +111,7 @@ async fn send(
         to.nodes.iter().map(|node| (node.clone(), bars.bar(node.as_str()))).collect();
     let began = Instant::now();
     let telling = shown.clone();
-    // The last word on each worker is when the last of it has arrived.
+    // A worker's last progress report marks the time at which its transfer finished.
     let ends: Arc<Mutex<BTreeMap<NodeId, Duration>>> = Arc::default();
     let ending = ends.clone();
     let mut results = BTreeMap::new();
@@ -128,7 +129,7 @@ async fn send(
         let noting = left_out.clone();
         let fan_out = fan_out.leave_out(move |error| noting.note(error));
         results.extend(fan_out.put(from, &to.root, &path).await.map_err(Failure::usage)?.results);
-        // What has arrived at a worker stays there, and those that have everything are not sent it again.
+        // Retry only the workers that failed. Each keeps the data that it has already received.
         let may_pass = |outcome: &Result<_, _>| outcome.as_ref().is_err_and(may_pass);
         left =
             results.iter().filter(|(_, outcome)| may_pass(outcome)).map(|(node, _)| node.clone()).collect();
@@ -170,14 +171,15 @@ async fn get(
     };
     bar.finish();
     match outcome {
-        Err(FilesClientError::IsFolder) => {
-            Err(Failure::usage(format!("{node}:{}/{} is a folder: copy it with -r", from.root, from.path)))
-        }
+        Err(FilesClientError::IsFolder) => Err(Failure::usage(format!(
+            "{node}:{}/{} is a directory: use -r to copy it",
+            from.root, from.path
+        ))),
         outcome => Ok(Copied { node: node.clone(), outcome, took: Instant::now() - began }),
     }
 }
 
-/// Says what became of each, and fails unless all is well.
+/// Prints the result for each worker, and returns an error if any copy failed.
 fn report(copied: &[Copied], format: Format) -> Result<(), Failure> {
     match format {
         Format::Json => print_json(&copied.iter().map(form).collect())?,
@@ -190,7 +192,7 @@ fn report(copied: &[Copied], format: Format) -> Result<(), Failure> {
             Some((format!("{}: {}", copied.node, told(error)), exit(error)))
         })
         .collect();
-    // Where they have failed in different ways, no single one says what to do.
+    // Use the generic exit code if the workers failed for different reasons.
     let exit = match &failed[..] {
         [] => return Ok(()),
         [(_, first), others @ ..] if others.iter().all(|(_, exit)| exit == first) => *first,
@@ -200,7 +202,7 @@ fn report(copied: &[Copied], format: Format) -> Result<(), Failure> {
     Err(Failure::new(exit, lines.join("\n")))
 }
 
-/// What a failure means to a script.
+/// Returns the exit code for a failed copy.
 fn exit(error: &FilesClientError) -> Exit {
     match error {
         FilesClientError::Worker(FilesError::NotFound { .. } | FilesError::NoSuchRoot { .. }) => {
@@ -212,12 +214,13 @@ fn exit(error: &FilesClientError) -> Exit {
     }
 }
 
-/// A failure in words for operators.
+/// Formats a copy error for the user.
 fn told(error: &FilesClientError) -> String {
     match error {
         FilesClientError::Call(reason) => reason_told(reason),
         FilesClientError::Worker(FilesError::TooLarge { path, bytes, bytes_max }) => format!(
-            "{path:?} has {}, and the worker takes {}: raise drivers.files.file-bytes-max in its configuration",
+            "{path:?} is {}, but the worker's limit is {}: raise drivers.files.file-bytes-max in its \
+             configuration",
             Size(*bytes),
             Size(*bytes_max)
         ),
@@ -233,16 +236,16 @@ fn words(copied: &Copied) -> Option<String> {
     let receipt = copied.outcome.as_ref().ok()?;
     let resumed = match receipt.resumed_bytes {
         0 => String::new(),
-        bytes => format!(", {} of them were there already", Size(bytes)),
+        bytes => format!(", resumed after {}", Size(bytes)),
     };
     let pace = Size(
         (receipt.bytes.saturating_sub(receipt.resumed_bytes) as f64 / copied.took.as_secs_f64().max(0.001))
             as u64,
     );
     Some(format!(
-        "{}: {} files, {}{resumed}, verified, {pace}/s",
+        "{}: {}, {}{resumed}, verified, {pace}/s",
         copied.node,
-        receipt.files,
+        crate::output::plural(receipt.files, "file"),
         Size(receipt.bytes)
     ))
 }

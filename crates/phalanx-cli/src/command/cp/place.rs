@@ -1,34 +1,35 @@
-//! Where files are: here, or below a root of one or several workers.
+//! Parses the source and destination of `phalanx cp`: a local path, or a path under a root on one or more
+//! workers.
 
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
 use phalanx::NodeId;
 
-/// A place on the command line.
+/// The source or destination of a copy, as given on the command line.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Place {
-    /// On this machine.
+    /// A path on this machine.
     Here(PathBuf),
-    /// Below a root of these workers.
+    /// A path under a root on one or more workers.
     There(There),
 }
 
-/// A place at workers.
+/// A path on workers, written as `NODE[,NODE…]:ROOT/PATH`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct There {
     pub(super) nodes: Vec<NodeId>,
     pub(super) root: String,
-    /// Below the root; empty for the root itself.
+    /// The path relative to the root. Empty for the root itself.
     pub(super) path: String,
-    /// Whether it ends with a `/`, and so is a folder to put something into.
+    /// Whether the path is the root or ends with `/`, and so names a directory to copy into.
     is_folder: bool,
 }
 
 impl FromStr for Place {
     type Err = String;
     fn from_str(text: &str) -> Result<Self, String> {
-        // As with scp: what has a `/` before its first `:` is here.
+        // As in scp, a path with a `/` before its first `:` is local.
         let (nodes, rest) = match text.split_once(':') {
             Some((nodes, rest)) if !nodes.contains('/') => (nodes, rest),
             _ if text.is_empty() => return Err("empty path: use a local path, or NODE:ROOT/PATH".to_owned()),
@@ -40,7 +41,8 @@ impl FromStr for Place {
         let (root, path) = rest.split_once('/').unwrap_or((rest, ""));
         if root.is_empty() {
             return Err(
-                "missing root: use NODE:ROOT/PATH, with a root of the worker's configuration".to_owned()
+                "missing root: use NODE:ROOT/PATH, where ROOT is named in the worker's configuration"
+                    .to_owned(),
             );
         }
         let is_folder = path.is_empty() || path.ends_with('/');
@@ -50,7 +52,7 @@ impl FromStr for Place {
 }
 
 impl There {
-    /// The path that something of this name gets here.
+    /// Returns the destination path, relative to the root, for a source named `name`.
     pub(super) fn path_for(&self, name: &str) -> String {
         match (self.is_folder, self.path.is_empty()) {
             (false, _) => self.path.clone(),
@@ -59,7 +61,7 @@ impl There {
         }
     }
 
-    /// Its last name.
+    /// Returns the last component of the path, or the root's name if the path is empty.
     pub(super) fn name(&self) -> &str {
         match self.path.rsplit('/').next() {
             Some(name) if !name.is_empty() => name,
@@ -68,7 +70,8 @@ impl There {
     }
 }
 
-/// The path that something of this name gets here.
+/// Returns the local destination for a source named `name`: inside `path` if that is a directory or ends with
+/// `/`, otherwise `path` itself.
 pub(super) fn path_here(path: &Path, name: &str) -> PathBuf {
     let ends_open = path.as_os_str().to_string_lossy().ends_with('/');
     if ends_open || path.is_dir() { path.join(name) } else { path.to_owned() }

@@ -1,4 +1,5 @@
-//! The way into the cluster, which may be lost while a copy is under way: then it goes on through the next control node that answers.
+//! The connection that a copy runs over. If its control node is lost, the copy resumes through the next
+//! control node that responds.
 
 use std::time::Duration;
 
@@ -9,26 +10,27 @@ use tokio::time::{Instant, sleep};
 use crate::exit::Failure;
 use crate::target::Target;
 
-/// How long another control node is looked for, and then the worker: a service manager starts an agent anew within some seconds.
+/// How long to retry reaching another control node, and then the worker. A service manager restarts an agent
+/// within a few seconds.
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// The pause between tries.
+/// The delay between retries.
 const PAUSE: Duration = Duration::from_millis(250);
 
-/// How many control nodes may be lost in one copy.
+/// Maximum number of times that one copy fails over to another control node.
 const LOSSES_MAX: usize = 16;
 
-/// Whether what has failed so may go otherwise by another way.
+/// Returns whether a copy that failed with this error may succeed through another control node.
 pub(super) fn may_pass(error: &FilesClientError) -> bool {
     matches!(error, FilesClientError::GaveUp { .. } | FilesClientError::Call(_))
 }
 
-/// The calls of a copy.
+/// A connection to the cluster that fails over to another control node during a copy.
 pub(super) struct Way<'a> {
     target: &'a Target,
     calls: Calls,
     losses: usize,
-    /// Until when what has failed is tried again.
+    /// The deadline for retries after the last failover.
     until: Option<Instant>,
 }
 
@@ -41,7 +43,8 @@ impl<'a> Way<'a> {
         &self.calls
     }
 
-    /// Whether to try again what may go otherwise then. Where the control node was lost, there is another one now.
+    /// Returns whether to retry after a retryable error. If the control node was lost, connects to another
+    /// one first.
     pub(super) async fn goes_on(&mut self) -> bool {
         if !self.calls.is_lost() {
             // A control node that has just started may not know the worker yet.
@@ -55,7 +58,7 @@ impl<'a> Way<'a> {
         if self.losses > LOSSES_MAX {
             return false;
         }
-        say!("phalanx: lost the control node: the copy goes on through the next one that answers");
+        say!("phalanx: lost the connection to the control node; resuming the copy through another one");
         let until = Instant::now() + PATIENCE;
         self.until = Some(until);
         while Instant::now() < until {
@@ -67,7 +70,10 @@ impl<'a> Way<'a> {
                 Err(_) => sleep(PAUSE).await,
             }
         }
-        say!("phalanx: no control node answered within {} s: name others with --address", PATIENCE.as_secs());
+        say!(
+            "phalanx: no control node responded within {} s: specify others with --address",
+            PATIENCE.as_secs()
+        );
         false
     }
 }

@@ -1,4 +1,4 @@
-//! The command that writes files as objects.
+//! `phalanx data put`: uploads files as objects.
 
 use std::path::{Path, PathBuf};
 
@@ -18,31 +18,31 @@ use crate::size::Size;
 use crate::target::Target;
 use phalanx_operator::forms::data as form;
 
-/// How many files are sent at one time. Small ones wait for the disks of the workers, which write many with one sync.
+/// Maximum number of concurrent uploads of large and of small files. Small uploads mostly wait for the
+/// workers' disks, which commit many of them with one sync.
 const LARGE_AT_ONCE: usize = 16;
 const SMALL_AT_ONCE: usize = 1_024;
 
-/// How many bytes of the standard input are read at one time.
+/// Size of each read from standard input.
 const INPUT_CHUNK_BYTES: usize = 256 << 10;
 
-/// From how many small files on a bar shows how far they are.
+/// Uploads of more small files than this show a progress bar.
 const BAR_MIN: usize = 128;
 
 #[derive(Debug, Args)]
-#[command(
-    after_help = "An object whose name ends with / gets the file's name behind it. When a write breaks off, the same command \
-resumes it.
+#[command(after_help = "\
+If the object name ends with /, the file's name is appended. To resume an interrupted upload, run the same \
+command again.
 Examples: phalanx data put photos/2026/cat.jpg cat.jpg
           phalanx data put -r photos/2026/ pictures
-          date | phalanx data put notes/today -"
-)]
+          date | phalanx data put notes/today -")]
 pub(super) struct Put {
-    /// The object, or a folder of the set
+    /// Object to write, or a directory in the set
     #[arg(value_name = "SET/NAME")]
     place: Place,
-    /// The file; - for the standard input
+    /// File to upload, or - to read from standard input
     file: PathBuf,
-    /// Write every file below a directory, following symbolic links
+    /// Upload a directory recursively, following symbolic links
     #[arg(short, long)]
     recursive: bool,
     #[command(flatten)]
@@ -56,7 +56,7 @@ impl Put {
         let (_, set) = connect(&self.target, &self.place).await?;
         if self.file.as_os_str() == "-" {
             if self.place.is_folder() {
-                return Err(Failure::usage("name the object that gets the standard input"));
+                return Err(Failure::usage("an object name is required when reading from standard input"));
             }
             let kept = set.put_stream(&self.place.path, None, standard_input()).await?;
             return self.report(&[(self.place.path.clone(), kept)]);
@@ -65,7 +65,10 @@ impl Put {
         let facts = facts.map_err(|error| Failure::usage(format!("{}: {error}", self.file.display())))?;
         let files = match (facts.is_dir(), self.recursive) {
             (true, false) => {
-                return Err(Failure::usage(format!("{} is a folder: write it with -r", self.file.display())));
+                return Err(Failure::usage(format!(
+                    "{} is a directory: use -r to upload it",
+                    self.file.display()
+                )));
             }
             (true, true) => self.below()?,
             (false, _) => vec![(self.place.object(&name(&self.file)?), self.file.clone())],
@@ -88,18 +91,19 @@ impl Put {
             0 => Ok(()),
             1 => Err(failed.remove(0).1.into()),
             count => Err(Failure::failed(format!(
-                "{count} files were not written: repeat the command. The first, {}: {}",
+                "{count} files were not uploaded: run the command again; the first error was for {}: {}",
                 failed[0].0, failed[0].1
             ))),
         }
     }
 
-    /// Every file below the directory, with the name of its object. Follows symbolic links, and reports what it skips.
+    /// Returns every file under the directory, with its object name. Follows symbolic links, and warns about
+    /// entries that it skips.
     fn below(&self) -> Result<Vec<(String, PathBuf)>, Failure> {
         let failed =
             |path: &Path, error: std::io::Error| Failure::failed(format!("{}: {error}", path.display()));
         let (prefix, mut files) = (self.place.prefix(), Vec::new());
-        // Each directory comes with the real paths of those that lead to it.
+        // Each directory is paired with the canonical paths of its ancestors, to detect symbolic link cycles.
         let mut directories = vec![(self.file.clone(), Vec::<PathBuf>::new())];
         while let Some((directory, mut ancestors)) = directories.pop() {
             let real = directory.canonicalize().map_err(|error| failed(&directory, error))?;
@@ -133,9 +137,13 @@ impl Put {
             Format::Table => {
                 let bytes = kept.iter().map(|(_, kept)| kept.entry.bytes()).sum();
                 let disks = kept.iter().map(|(_, kept)| kept.workers.len()).min().unwrap_or_default();
-                let disks =
-                    if disks == 1 { "the disk of one worker".to_owned() } else { format!("{disks} disks") };
-                say!("{}: {} objects, {}, on {disks}", self.place.set, kept.len(), Size(bytes));
+                let disks = if disks == 1 { "1 worker".to_owned() } else { format!("{disks} workers") };
+                say!(
+                    "{}: {}, {}, stored on {disks}",
+                    self.place.set,
+                    crate::output::plural(kept.len(), "object"),
+                    Size(bytes)
+                );
                 Ok(())
             }
         }
@@ -149,21 +157,26 @@ fn standard_input() -> impl Stream<Item = std::io::Result<Bytes>> + Send {
     })
 }
 
-/// The last step of a path, as a part of an object's name.
+/// Returns the last component of a path, for use in an object name.
 fn name(path: &Path) -> Result<String, Failure> {
     let name = path.file_name().and_then(|name| name.to_str());
-    let error = || Failure::usage(format!("{}: an object's name is text, and this is none", path.display()));
+    let error = || {
+        Failure::usage(format!(
+            "{}: cannot use this file name as an object name, which must be valid UTF-8",
+            path.display()
+        ))
+    };
     name.map(str::to_owned).ok_or_else(error)
 }
 
-/// What became of a file.
+/// An object's name and the result of its upload.
 type Sent = (String, Result<Kept, DataError>);
 
 fn is_small(path: &Path) -> bool {
     std::fs::metadata(path).is_ok_and(|facts| facts.len() <= SMALL_BYTES_MAX as u64)
 }
 
-/// Writes many files, with one bar for all of them.
+/// Uploads many small files concurrently, with one progress bar for all of them.
 async fn send_small(set: &DataSet, files: Vec<(String, PathBuf)>, bars: &Bars) -> Vec<Sent> {
     let count = files.len();
     let bar = (count > BAR_MIN).then(|| bars.bar(&format!("{count} small files")));

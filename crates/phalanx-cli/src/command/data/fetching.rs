@@ -1,4 +1,4 @@
-//! The command that reads objects.
+//! `phalanx data get`: downloads objects.
 
 use std::path::{Path, PathBuf};
 
@@ -16,26 +16,26 @@ use crate::size::Size;
 use crate::target::Target;
 use phalanx_operator::forms::data as form;
 
-/// How many objects are read at one time.
+/// Maximum number of concurrent downloads.
 const OBJECTS_AT_ONCE: usize = 16;
 
 #[derive(Debug, Args)]
-#[command(
-    after_help = "Without a file the object is printed. A file appears once all of it is there, with the right hash.
+#[command(after_help = "\
+Without FILE, the object is written to standard output. A file is created only after the download is \
+complete and its hash is verified.
 Examples: phalanx data get photos/2026/cat.jpg .
           phalanx data get -r photos/2026 pictures
-          phalanx data get notes/today"
-)]
+          phalanx data get notes/today")]
 pub(super) struct Get {
-    /// The object, or a folder of the set with -r
+    /// Object to download, or with -r a directory in the set
     #[arg(value_name = "SET/NAME")]
     place: Place,
-    /// The file or folder to write; without it, or with -, the standard output
+    /// Destination file or directory; omit it or use - for standard output
     file: Option<PathBuf>,
-    /// Read every object below a folder
+    /// Download every object under a directory
     #[arg(short, long, requires = "file")]
     recursive: bool,
-    /// An earlier version, as `phalanx data history` shows it
+    /// Download an earlier version, as listed by `phalanx data history`
     #[arg(long, value_name = "HASH", conflicts_with = "recursive")]
     version: Option<ObjectDigest>,
     #[command(flatten)]
@@ -89,11 +89,11 @@ impl Get {
         let completeness = listing.check_complete();
         if objects.is_empty() {
             completeness?;
-            return Err(Failure::new(Exit::NotFound, format!("there is no object below {}", self.place)));
+            return Err(Failure::new(Exit::NotFound, format!("no objects found under {}", self.place)));
         }
         let (count, prefix) = (objects.len(), prefix.as_str());
         let copies = stream::iter(objects).map(|object| async move {
-            // A name is a path below a folder: it has no step that leads out of it.
+            // Object names have no `..` components, so the path cannot escape the directory.
             let name = object.name.to_string();
             let path = folder.join(name.strip_prefix(prefix).unwrap_or(&name));
             (name, copy(set, &object, &path).await)
@@ -107,8 +107,8 @@ impl Get {
                     read.push((name, entry));
                 }
                 Err(failure) => {
-                    say!("{}/{name} was not copied: {failure}", set.name());
-                    // An object that was removed since the list must not hide a worse failure.
+                    say!("cannot download {}/{name}: {failure}", set.name());
+                    // An object that was removed after the listing must not hide a worse failure.
                     exit = if exit == Exit::NotFound { failure.exit() } else { exit };
                 }
             }
@@ -117,11 +117,12 @@ impl Get {
         if stale > 0 {
             let set = set.name();
             return Err(Failure::failed(format!(
-                "{stale} of {count} listed objects may be stale: repeat the command once `phalanx data show {set}` reports a healthy set"
+                "{stale} of {count} listed objects may be stale: run the command again once `phalanx \
+                 data show {set}` reports a healthy set"
             )));
         }
         if read.len() < count {
-            let message = format!("{} of {count} listed objects were not read", count - read.len());
+            let message = format!("{} of {count} listed objects were not downloaded", count - read.len());
             return Err(Failure::new(exit, message));
         }
         read.sort_by(|one, other| one.0.cmp(&other.0));
@@ -142,14 +143,20 @@ impl Get {
             ),
             Format::Table => {
                 let bytes = read.iter().map(|(_, entry)| entry.bytes()).sum();
-                say!("{}: {} objects, {}, verified", self.place.set, read.len(), Size(bytes));
+                say!(
+                    "{}: {}, {}, verified",
+                    self.place.set,
+                    crate::output::plural(read.len(), "object"),
+                    Size(bytes)
+                );
                 Ok(())
             }
         }
     }
 }
 
-/// Writes the listed version of an object, or a newer one, into a file. Also returns whether that version may be stale.
+/// Downloads the listed version of an object, or a newer one, to a file. Also returns whether that version
+/// may be stale.
 async fn copy(set: &DataSet, listed: &ObjectInfo, path: &Path) -> Result<(Entry, bool), Failure> {
     if let Some(parent) = path.parent() {
         std::fs::create_dir_all(parent)
@@ -157,21 +164,20 @@ async fn copy(set: &DataSet, listed: &ObjectInfo, path: &Path) -> Result<(Entry,
     }
     let reading = open(set, listed.name.as_str(), None).await?;
     if *reading.entry() < listed.entry {
-        return Err(Failure::failed(
-            "the replicas that answer have only an older version than the listed one",
-        ));
+        return Err(Failure::failed("the reachable replicas have only an older version than the listed one"));
     }
     let may_be_stale = reading.may_be_stale();
     Ok((reading.into_file(path).await?, may_be_stale))
 }
 
-/// Begins to read an object, and warns if it may be stale.
+/// Opens an object for reading, and warns if it may be stale.
 async fn open(set: &DataSet, name: &str, version: Option<ObjectDigest>) -> Result<Reading, Failure> {
     let reading = set.open_version(name, version).await?;
     if reading.may_be_stale() {
         let set = set.name();
         say!(
-            "warning: {set}/{name} may be stale: too few in-sync replicas answer; see `phalanx data show {set}`"
+            "warning: {set}/{name} may be stale: too few in-sync replicas are reachable; see `phalanx \
+             data show {set}`"
         );
     }
     Ok(reading)

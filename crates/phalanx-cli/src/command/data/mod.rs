@@ -1,4 +1,4 @@
-//! The commands for data with copies.
+//! `phalanx data`: the commands for replicated object storage.
 
 mod copying;
 mod fetching;
@@ -18,11 +18,11 @@ use crate::target::Target;
 use place::Place;
 
 #[derive(Debug, Args)]
-#[command(
-    after_help = "Objects outlive the workers that keep them: each is on several disks. Workers keep data where their \
-configuration has [drivers.data].
-Example: phalanx data create photos && phalanx data put photos/2026/cat.jpg cat.jpg && phalanx data ls photos"
-)]
+#[command(after_help = "\
+Each object is replicated on several workers, so it survives the loss of a worker. Workers store data if \
+their configuration has a [drivers.data] section.
+Example: phalanx data create photos && phalanx data put photos/2026/cat.jpg cat.jpg && phalanx data ls \
+photos")]
 pub(crate) struct Arguments {
     #[command(subcommand)]
     command: Command,
@@ -30,27 +30,27 @@ pub(crate) struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Make a set of objects, and say how it is kept
+    /// Create a set of objects, or change its replication policy
     Create(sets::Create),
-    /// List sets, or the objects of a set
+    /// List sets, or the objects in a set
     Ls(objects::List),
-    /// Show the copies of a set, and what each one lacks
+    /// Show the health of a set and of its replicas on each worker
     Show(sets::Show),
-    /// Write files as objects; a write that broke off resumes
+    /// Upload files as objects; interrupted uploads can be resumed
     Put(copying::Put),
-    /// Read objects into files, or print one
+    /// Download objects to files or to standard output
     Get(fetching::Get),
-    /// List the versions of an object, those of the last day too
+    /// List the versions of an object, including those replaced in the last day
     History(objects::History),
-    /// Remove objects, or a whole set
+    /// Remove objects or an entire set
     Rm(objects::Remove),
-    /// Move the copies of a set off a worker
+    /// Move a set's replicas off a worker
     Move(sets::Move),
     /// Verify every replica of every object against its hash
     Scrub(scrub::Scrub),
     /// List or adopt sets that workers hold but the control nodes have lost
     Adopt(recovery::Adopt),
-    /// Make unavailable shards available with the data that is left
+    /// Make unavailable shards available again with the data that is left
     AcceptLoss(recovery::AcceptLoss),
 }
 

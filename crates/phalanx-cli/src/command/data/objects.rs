@@ -1,4 +1,4 @@
-//! The commands about objects that move no bytes: listed, removed, looked up.
+//! `phalanx data ls`, `history` and `rm`: the object commands that transfer no contents.
 
 use clap::Args;
 use futures_util::{StreamExt, stream};
@@ -16,17 +16,17 @@ use crate::size::Size;
 use crate::target::Target;
 use phalanx_operator::forms::data as form;
 
-/// How many bytes of a list are written at one time.
+/// Number of bytes of a JSON listing that are buffered before each write.
 const OUTPUT_BATCH_BYTES: usize = 64 << 10;
 
-/// How many objects are removed at one time.
+/// Maximum number of concurrent object removals.
 const REMOVED_AT_ONCE: usize = 32;
 
 #[derive(Debug, Args)]
-#[command(after_help = "Without a set all sets are listed. With -o json each object is a line.
+#[command(after_help = "Without SET, lists all sets. With -o json, prints one object per line.
 Example: phalanx data ls photos/2026")]
 pub(super) struct List {
-    /// A set, or a folder in it
+    /// Set to list, or a directory in it
     #[arg(value_name = "SET[/PATH]")]
     place: Option<Place>,
     #[command(flatten)]
@@ -40,7 +40,7 @@ impl List {
         let Some(place) = &self.place else { return self.sets().await };
         let (_, set) = connect(&self.target, place).await?;
         let mut listing = set.list(&place.path).await?;
-        let mut table = Table::new(&["NAME", "SIZE", "WRITTEN"]).keeps(&["NAME"]);
+        let mut table = Table::new(&["NAME", "SIZE", "MODIFIED"]).keeps(&["NAME"]);
         let mut lines = String::new();
         while let Some(object) = listing.next().await {
             match self.format.output {
@@ -68,7 +68,8 @@ impl List {
         match self.format.output {
             Format::Json => print_json(&sets.iter().map(|(name, policy)| form::set(name, policy)).collect()),
             Format::Table => {
-                let mut table = Table::new(&["SET", "COPIES", "SPREAD", "KEEP", "WHERE"]).keeps(&["SET"]);
+                let mut table =
+                    Table::new(&["SET", "REPLICAS", "SPREAD", "RETENTION", "SELECTOR"]).keeps(&["SET"]);
                 for (name, policy) in &sets {
                     let keep = policy.keep_ms.map(std::time::Duration::from_millis);
                     table.row([
@@ -85,7 +86,8 @@ impl List {
     }
 }
 
-/// [`form::object`] as a line. Building a JSON value for each object would take longer than listing it.
+/// Formats [`form::object`] directly as a line. Building a JSON value for each object would take longer than
+/// listing it.
 fn json_line(ObjectInfo { name, entry, .. }: &ObjectInfo) -> String {
     let What::Object { bytes, digest } = entry.what else {
         return format!("{}\n", form::object(name, entry));
@@ -95,7 +97,7 @@ fn json_line(ObjectInfo { name, entry, .. }: &ObjectInfo) -> String {
     format!("{{\"blake3\":\"{digest}\",\"bytes\":{bytes},\"name\":{name},\"written\":\"{written}\"}}\n")
 }
 
-/// The size of an object, and when it was written.
+/// Returns the size and modification time of an object as table cells.
 fn columns(entry: &Entry) -> (String, String) {
     let size = match entry.what {
         What::Object { bytes, .. } => Size(bytes).to_string(),
@@ -106,10 +108,11 @@ fn columns(entry: &Entry) -> (String, String) {
 
 #[derive(Debug, Args)]
 #[command(
-    after_help = "What was overwritten or removed stays for a day where there is room: `phalanx data get --version` reads it."
+    after_help = "Overwritten and removed versions are kept for a day, if space allows. Download one with \
+         `phalanx data get --version`."
 )]
 pub(super) struct History {
-    /// The object
+    /// Object whose versions to list
     #[arg(value_name = "SET/NAME")]
     place: Place,
     #[command(flatten)]
@@ -125,7 +128,7 @@ impl History {
         match self.format.output {
             Format::Json => print_json(&versions.iter().map(|version| form::entry(&version.entry)).collect()),
             Format::Table => {
-                let mut table = Table::new(&["WRITTEN", "SIZE", "VERSION"]).stays_whole();
+                let mut table = Table::new(&["MODIFIED", "SIZE", "VERSION"]).stays_whole();
                 for version in &versions {
                     let (size, written) = columns(&version.entry);
                     let digest = version.entry.digest().map(|digest| digest.to_string());
@@ -142,13 +145,13 @@ impl History {
           phalanx data rm -r photos/2026
           phalanx data rm photos --set")]
 pub(super) struct Remove {
-    /// The object, or the folder or set with -r or --set
+    /// Object to remove; with -r a directory, with --set a set
     #[arg(value_name = "SET/NAME")]
     place: Place,
-    /// Remove every object below a folder
+    /// Remove every object under a directory
     #[arg(short, long)]
     recursive: bool,
-    /// Remove the whole set, with its policy
+    /// Remove the entire set, including its policy
     #[arg(long, conflicts_with = "recursive")]
     set: bool,
     #[command(flatten)]
@@ -167,7 +170,7 @@ impl Remove {
                 return forms::done(self.format.output, &json!({"set": place.set.as_str(), "removed": true}));
             }
             (true, _, false) => {
-                return Err(Failure::usage("--set removes a whole set: name no object in it"));
+                return Err(Failure::usage("--set removes an entire set: specify only the set's name"));
             }
             (false, true, _) => {
                 let mut names = Vec::new();
@@ -183,7 +186,7 @@ impl Remove {
             }
             (false, false, true) => {
                 return Err(Failure::usage(format!(
-                    "{place} is a whole set: remove it by --set, or what is in it by -r"
+                    "{place} is a set: use --set to remove it, or -r to remove its objects"
                 )));
             }
             (false, false, false) => {
@@ -193,7 +196,9 @@ impl Remove {
         };
         match self.format.output {
             Format::Json => print_json(&json!({"removed": removed})),
-            Format::Table if self.recursive => print(&format!("{removed} objects removed\n")),
+            Format::Table if self.recursive => {
+                print(&format!("{} removed\n", crate::output::plural(removed, "object")))
+            }
             Format::Table => Ok(()),
         }
     }

@@ -1,15 +1,15 @@
-//! Where an object is, as people write it: `SET/NAME`.
+//! Parses object locations of the form `SET/NAME`.
 
 use std::fmt;
 use std::str::FromStr;
 
 use phalanx_data::{DataNameError, ObjectName, SetName};
 
-/// A set, or something in it: an object, or all that begin so.
+/// A set, an object in a set, or a name prefix in a set.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Place {
     pub(super) set: SetName,
-    /// What stands behind the first slash; empty for the whole set.
+    /// The text after the first slash. Empty for the entire set.
     pub(super) path: String,
 }
 
@@ -36,7 +36,8 @@ impl fmt::Display for Place {
 }
 
 impl Place {
-    /// The object of this name: for a place that ends with a slash, or is a whole set, the one below it with the name of a file.
+    /// Returns the object name for uploading `file` to this location. If the location is a directory or a
+    /// set, `file` is appended to it.
     pub(super) fn object(&self, file: &str) -> String {
         match self.is_folder() {
             true => format!("{}{file}", self.path),
@@ -44,12 +45,12 @@ impl Place {
         }
     }
 
-    /// Whether it names something to put things into.
+    /// Returns whether this location is an entire set or ends with a slash.
     pub(super) fn is_folder(&self) -> bool {
         self.path.is_empty() || self.path.ends_with('/')
     }
 
-    /// How the names of all below it begin.
+    /// Returns the name prefix of all objects under this location.
     pub(super) fn prefix(&self) -> String {
         if self.is_folder() { self.path.clone() } else { format!("{}/", self.path) }
     }

@@ -14,16 +14,16 @@ use crate::size::Size;
 use crate::target::Target;
 
 #[derive(Debug, Args)]
-#[command(
-    after_help = "An adopted set has as many replicas as its workers held, and no --keep. Check --copies, and set --keep, \
+#[command(after_help = "\
+An adopted set has as many replicas as its workers held, and no --keep. Check --replicas, and set --keep, \
 --spread, --where, --rank and --replace-after again with `phalanx data create SET --change`.
 Examples: phalanx data adopt
-          phalanx data adopt photos"
-)]
+          phalanx data adopt photos")]
 pub(super) struct Adopt {
-    /// The set to adopt; without it, list the sets that can be adopted
+    /// Set to adopt; if omitted, list the sets that can be adopted
     set: Option<SetName>,
-    /// Adopt it although workers or shards are missing, and delete what is left of a removed set of the same name
+    /// Adopt the set even if workers or shards are missing, and delete the remains of a removed set with the
+    /// same name
     #[arg(long, requires = "set")]
     force: bool,
     #[command(flatten)]
@@ -46,9 +46,16 @@ impl Adopt {
         if matches!(self.format.output, Format::Json) {
             return print_json(&orphans.iter().map(form::orphan).collect());
         }
-        let mut table =
-            Table::new(&["SET", "COPIES", "LAST KEEP", "OBJECTS", "SIZE", "MISSING SHARDS", "UNREACHABLE"])
-                .keeps(&["SET"]);
+        let mut table = Table::new(&[
+            "SET",
+            "REPLICAS",
+            "LAST RETENTION",
+            "OBJECTS",
+            "SIZE",
+            "MISSING SHARDS",
+            "UNREACHABLE",
+        ])
+        .keeps(&["SET"]);
         for orphan in &orphans {
             table.row([
                 orphan.set.to_string(),
@@ -64,28 +71,29 @@ impl Adopt {
     }
 }
 
-/// The retention that the workers remember, as an argument for `--keep`.
+/// Returns the retention period that the workers have on record, formatted as a value for `--keep`.
 fn remembered_keep(orphan: &OrphanedSet) -> Option<String> {
     let keep = Duration::from_millis(orphan.policy.keep_ms?);
     Some(humantime::format_duration(keep).to_string().replace(' ', ""))
 }
 
-/// Reports what an adoption could not restore.
+/// Warns about the settings and data that an adoption could not restore.
 fn warn_about(orphan: &OrphanedSet) {
     let (set, copies) = (&orphan.set, orphan.policy.copies);
     say!(
-        "warning: {set} now has --copies {copies}, the most that its workers held. If it was configured with more, \
-         run `phalanx data create {set} --change --copies NUMBER`"
+        "warning: {set} now has --replicas {copies}, the most that its workers held. If it was \
+         configured with more, run `phalanx data create {set} --change --replicas NUMBER`"
     );
     if let Some(keep) = remembered_keep(orphan) {
         say!(
-            "warning: {set} now keeps objects forever. Its workers remember --keep {keep}; if that is still right, \
-             run `phalanx data create {set} --change --keep {keep}`"
+            "warning: {set} now keeps objects forever. Its workers have --keep {keep} on record; if \
+             that is still right, run `phalanx data create {set} --change --keep {keep}`"
         );
     }
     if !orphan.missing_shards.is_empty() {
         say!(
-            "warning: {} shards of {set} count as empty: lists omit their objects until their workers return",
+            "warning: missing shards of {set} ({}) are treated as empty: listings omit their objects \
+             until their workers return",
             orphan.missing_shards.len()
         );
     }
@@ -95,13 +103,12 @@ fn warn_about(orphan: &OrphanedSet) {
 }
 
 #[derive(Debug, Args)]
-#[command(
-    after_help = "Writes that only unreachable or emptied replicas had are missing afterwards, and lists no longer \
-report that. They reappear if such a worker returns with its disk.
-Example: phalanx data accept-loss photos"
-)]
+#[command(after_help = "\
+Writes that existed only on unreachable or wiped replicas are missing afterwards, and listings no longer \
+warn about them. They reappear if such a worker returns with its disk.
+Example: phalanx data accept-loss photos")]
 pub(super) struct AcceptLoss {
-    /// The set
+    /// Name of the set
     set: SetName,
     #[command(flatten)]
     target: Target,
@@ -115,9 +122,11 @@ impl AcceptLoss {
         let shards: Vec<u8> = shards.into_iter().map(u8::from).collect();
         match self.format.output {
             Format::Json => print_json(&json!({"set": self.set.as_str(), "shards": shards})),
-            Format::Table => {
-                print(&format!("{}: {} shards continue with the data that is left\n", self.set, shards.len()))
-            }
+            Format::Table => print(&format!(
+                "{}: {} made available with the data that is left\n",
+                self.set,
+                crate::output::plural(shards.len(), "shard")
+            )),
         }
     }
 }

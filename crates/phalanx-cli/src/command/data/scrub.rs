@@ -1,4 +1,4 @@
-//! The command that verifies stored objects.
+//! `phalanx data scrub`: verifies stored objects against their hashes.
 
 use clap::Args;
 use phalanx::NodeId;
@@ -11,16 +11,15 @@ use crate::size::Size;
 use crate::target::Target;
 
 #[derive(Debug, Args)]
-#[command(
-    after_help = "Workers also scrub in the background, once a day. Damaged replicas are repaired from sound ones.
+#[command(after_help = "\
+Workers also scrub in the background, once a day. Damaged replicas are repaired from intact ones.
 Exits with 1 if a replica is damaged or could not be verified, or a set is unavailable.
 Examples: phalanx data scrub photos
-          phalanx data scrub --acknowledge disk-2"
-)]
+          phalanx data scrub --acknowledge disk-2")]
 pub(super) struct Scrub {
-    /// The set; without it, all sets
+    /// Set to verify [default: all sets]
     set: Option<SetName>,
-    /// Acknowledge this worker's lost index, and delete the files left from it
+    /// Acknowledge that this worker lost its index, and delete the files that the index left behind
     #[arg(long, value_name = "NODE", conflicts_with = "set")]
     acknowledge: Option<NodeId>,
     #[command(flatten)]
@@ -46,7 +45,7 @@ impl Scrub {
         for set in sets {
             let workers = calls.data(set.clone()).scrub().await.map_err(Failure::failed)?;
             if workers.is_none() && self.set.is_some() {
-                let message = format!("there is no set {set}: `phalanx data ls` lists them");
+                let message = format!("set {set} not found: run `phalanx data ls` to list the sets");
                 return Err(Failure::new(Exit::NotFound, message));
             }
             // Replicas that have lost their entries have nothing to verify, and so report no damage.

@@ -1,4 +1,4 @@
-//! The commands about whole sets: made, shown, moved.
+//! `phalanx data create`, `show` and `move`: the commands for entire sets.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -17,39 +17,39 @@ use crate::size::Size;
 use crate::target::Target;
 use phalanx_operator::forms::data as form;
 
-/// How often it is looked how far a move is.
+/// Interval between checks of a move's progress.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Args)]
-#[command(after_help = "A write counts once two workers have it on the disk.
+#[command(after_help = "A write is acknowledged once two workers have it on disk.
 Examples: phalanx data create photos --spread zone
-          phalanx data create metrics --copies 2 --keep 30d --where 'disk=ssd'
-          phalanx data create photos --copies 4 --change")]
+          phalanx data create metrics --replicas 2 --keep 30d --where 'disk=ssd'
+          phalanx data create photos --replicas 4 --change")]
 pub(super) struct Create {
-    /// The name of the set
+    /// Name of the set
     set: SetName,
-    /// Replicas of each object, on as many workers: 1 to 7 [default: 3]
+    /// Number of replicas of each object, each on a different worker: 1 to 7 [default: 3]
     #[arg(long, value_name = "NUMBER")]
     copies: Option<u8>,
-    /// Label whose values share the copies out, such as zone
+    /// Spread replicas across the values of this label, such as zone
     #[arg(long, value_name = "LABEL")]
     spread: Option<LabelPath>,
-    /// What the emptiest worker has least of: disk, memory, load, cpu or mix [default: disk]
+    /// Prefer workers with the lowest usage of this metric: disk, memory, load, cpu or mix [default: disk]
     #[arg(long, value_name = "METRIC", value_parser = metric)]
     rank: Option<Metric>,
-    /// Only workers whose labels meet this selector
+    /// Only place replicas on workers that match this label selector
     #[arg(long = "where", value_name = "SELECTOR")]
     selector: Option<Selector>,
-    /// Time after which objects go by themselves, such as 30d
+    /// Delete objects automatically after this time, such as 30d
     #[arg(long, value_name = "DURATION")]
     keep: Option<TimeSpan>,
-    /// Time that a worker may be away before another one takes its place [default: 5m]
+    /// Time that a worker may be unreachable before its replicas are rebuilt on another [default: 5m]
     #[arg(long, value_name = "DURATION")]
     replace_after: Option<TimeSpan>,
-    /// Change the set if it exists; settings that are not given stay as they are
+    /// Update the set if it exists, keeping the settings that are not specified
     #[arg(long)]
     change: bool,
-    /// With --change, settings to remove
+    /// Settings to clear; requires --change
     #[arg(long, value_name = "SETTING", value_delimiter = ',', requires = "change")]
     unset: Vec<Setting>,
     #[command(flatten)]
@@ -58,7 +58,7 @@ pub(super) struct Create {
     format: FormatArguments,
 }
 
-/// A setting that a set can be without.
+/// An optional setting of a set, which `--unset` can clear.
 #[derive(Debug, Clone, Copy, ValueEnum)]
 enum Setting {
     Keep,
@@ -95,7 +95,7 @@ impl Create {
         forms::done(self.format.output, &shown)
     }
 
-    /// The policy with the settings that the command line gives.
+    /// Returns `policy` updated with the settings from the command line.
     fn applied_to(&self, mut policy: Policy) -> Result<Policy, Failure> {
         for setting in &self.unset {
             match setting {
@@ -117,7 +117,7 @@ impl Create {
 
 #[derive(Debug, Args)]
 pub(super) struct Show {
-    /// The set
+    /// Name of the set
     set: SetName,
     #[command(flatten)]
     target: Target,
@@ -137,8 +137,9 @@ impl Show {
         let [state, objects, complete, shards, copies] =
             ["state", "objects", "parts_whole", "parts", "copies"].map(|key| text(&shown[key]));
         let mut lines = vec![format!(
-            "{}: {state}; {objects} objects, {}; {complete} of {shards} parts have all {copies} copies",
+            "{}: {state}; {}, {}; {complete} of {shards} shards fully replicated (replicas: {copies})",
             self.set,
+            crate::output::plural(objects, "object"),
             size(&shown)
         )];
         let unavailable: Vec<String> = health.unavailable().map(|shard| shard.part.to_string()).collect();
@@ -149,8 +150,8 @@ impl Show {
             ));
         }
         let columns =
-            ["WORKER", "PARTS", "FILLING", "BEHIND", "LEAVING", "DAMAGED", "OBJECTS", "SIZE", "ANSWERS"];
-        let mut table = Table::new(&columns).keeps(&["WORKER", "ANSWERS", "FILLING", "DAMAGED", "BEHIND"]);
+            ["WORKER", "SHARDS", "SYNCING", "BEHIND", "LEAVING", "DAMAGED", "OBJECTS", "SIZE", "REACHABLE"];
+        let mut table = Table::new(&columns).keeps(&["WORKER", "REACHABLE", "SYNCING", "DAMAGED", "BEHIND"]);
         for worker in shown["workers"].as_array().into_iter().flatten() {
             let [node, parts, filling, behind, leaving, damaged, objects] =
                 ["node", "parts", "filling", "behind", "leaving", "damaged", "objects"]
@@ -163,18 +164,20 @@ impl Show {
 }
 
 #[derive(Debug, Args)]
-#[command(after_help = "New copies come first. The set stays off the worker until --allow takes that back.
+#[command(after_help = "\
+New replicas are created before the old ones are removed. The worker stays excluded from the set until you \
+use --allow.
 Example: phalanx data move photos --from camera-7")]
 pub(super) struct Move {
-    /// The set
+    /// Name of the set
     set: SetName,
-    /// The worker that is to keep it no longer
+    /// Worker to move the replicas off
     #[arg(long, value_name = "NODE", required_unless_present = "allow")]
     from: Option<NodeId>,
-    /// A worker that may keep it again
+    /// Allow this worker to hold replicas of the set again
     #[arg(long, value_name = "NODE", conflicts_with = "from")]
     allow: Option<NodeId>,
-    /// Time to wait for the end of the move
+    /// Time to wait for the move to finish
     #[arg(long, value_name = "DURATION", default_value = "10m")]
     deadline: TimeSpan,
     #[command(flatten)]
@@ -191,7 +194,7 @@ impl Move {
             let done = json!({"set": self.set.as_str(), "node": worker.as_str(), "avoided": false});
             return forms::done(self.format.output, &done);
         }
-        let Some(worker) = self.from else { return Err(Failure::usage("name the worker by --from")) };
+        let Some(worker) = self.from else { return Err(Failure::usage("--from is required")) };
         calls.avoid_data_worker(&self.set, worker.clone(), true).await?;
         let deadline = Instant::now() + *self.deadline;
         loop {
@@ -204,8 +207,8 @@ impl Move {
             }
             if Instant::now() >= deadline {
                 return Err(Failure::failed(format!(
-                    "{worker} still keeps {} parts of {} after {} ({left:?}): is there another worker with room?",
-                    left.len(),
+                    "{worker} still holds {} of {} after {} ({left:?}): check that another worker has free capacity",
+                    crate::output::plural(left.len(), "shard"),
                     self.set,
                     self.deadline
                 )));

@@ -1,6 +1,7 @@
-//! The command that writes what is known of a cluster into one file, for a report of a fault.
+//! `phalanx debug`: collects cluster diagnostics into one archive for a bug report.
 //!
-//! What may be secret is not in it: nothing is taken from the environment, from configurations, or from what tasks get and say.
+//! The archive omits everything that could be secret: environments, configurations, and the input and output
+//! of tasks.
 
 mod tar;
 
@@ -22,13 +23,13 @@ use crate::output::{json_text, print};
 use crate::target::Target;
 use tar::Archive;
 
-/// How large the file may be: what a tracker of faults takes.
+/// Size limit of the archive, chosen to fit an issue tracker's attachment limit.
 const BYTES_MAX: usize = 32 << 20;
 
-/// How many events are in it.
+/// Maximum number of events in the archive.
 const EVENTS_MAX: u64 = 10_000;
 
-/// What is told of an event. All else may hold words of programs, or of the people who use them.
+/// The event fields that the archive includes. Other fields may contain text from programs or users.
 const EVENT_KEYS: &[&str] = &[
     "number",
     "time",
@@ -57,11 +58,11 @@ const EVENT_KEYS: &[&str] = &[
 
 #[derive(Debug, Args)]
 #[command(
-    after_help = "It has findings, nodes, jobs, events and metrics as text. No secret, configuration, environment, command \
-line, task input or task output is in it."
+    after_help = "The archive contains findings, nodes, jobs, events and metrics as text. It contains no \
+         secrets, configuration, environment variables, command lines, task input or task output."
 )]
 pub(crate) struct Arguments {
-    /// Where to write it; a file that is there stays as it is
+    /// File to write the archive to; must not exist yet
     #[arg(value_name = "FILE", default_value = "phalanx-debug.tar")]
     file: PathBuf,
     #[command(flatten)]
@@ -71,7 +72,7 @@ pub(crate) struct Arguments {
 impl Arguments {
     pub(crate) async fn run(self) -> Result<(), Failure> {
         let failed = |error: std::io::Error| Failure::failed(format!("{}: {error}", self.file.display()));
-        // Before all that takes time.
+        // Create the file first, so that a bad path fails before the slow collection.
         let mut file =
             OpenOptions::new().write(true).create_new(true).mode(0o600).open(&self.file).map_err(failed)?;
         let facts = gather(self.target.connect().await?).await?;
@@ -110,7 +111,10 @@ async fn bundle(client: &mut Client, facts: &Facts) -> Result<Vec<u8>, Failure> 
         }
     }
     if left_out > 0 {
-        say!("phalanx: the metrics of {left_out} nodes found no room");
+        say!(
+            "phalanx: omitted the metrics of {} to stay within the archive's size limit",
+            crate::output::plural(left_out, "node")
+        );
     }
     Ok(archive.end())
 }
@@ -123,7 +127,7 @@ fn missing(missing: &MissingNode) -> Value {
     forms::node(Known { missing: Some(missing), ..Known::default() })
 }
 
-/// An event without words of others.
+/// Removes the fields of an event that may contain text from programs or users.
 fn harmless(event: Value) -> Value {
     let Value::Object(event) = event else { return json!({}) };
     event.into_iter().filter(|(key, _)| EVENT_KEYS.contains(&key.as_str())).collect()

@@ -1,12 +1,12 @@
-//! Writes files of text as one archive, in the form that every `tar` reads (ustar, POSIX.1-1988).
+//! Writes text files into a tar archive in the portable ustar format (POSIX.1-1988).
 
-/// What an archive is made of.
+/// The block size of a tar archive, in bytes.
 const BLOCK: usize = 512;
 
-/// An archive while it grows.
+/// A tar archive that is built in memory.
 pub(super) struct Archive {
     bytes: Vec<u8>,
-    /// In seconds since the Unix epoch.
+    /// The modification time of every file, in seconds since the Unix epoch.
     time: u64,
 }
 
@@ -19,18 +19,18 @@ impl Archive {
         self.bytes.len()
     }
 
-    /// Adds a file. Its name has up to 100 bytes.
+    /// Appends a file to the archive. `name` must be at most 100 bytes long.
     pub(super) fn add(&mut self, name: &str, text: &str) {
         let mut head = [0; BLOCK];
         let mut put = |at: usize, field: &str| head[at..at + field.len()].copy_from_slice(field.as_bytes());
         put(0, name);
-        // Mode, user and group; then size and time. All are octal.
+        // Mode, UID and GID, then size and modification time, all in octal.
         put(100, "0000600\0");
         put(108, "0000000\0");
         put(116, "0000000\0");
         put(124, &format!("{:011o}\0", text.len()));
         put(136, &format!("{:011o}\0", self.time));
-        // The sum is taken with blanks in its own place.
+        // The checksum is computed with spaces in its own field.
         put(148, "        ");
         put(156, "0");
         put(257, "ustar\0");
@@ -42,7 +42,7 @@ impl Archive {
         self.bytes.resize(self.bytes.len().next_multiple_of(BLOCK), 0);
     }
 
-    /// The whole archive, which ends with two empty blocks.
+    /// Appends the two empty blocks that terminate an archive, and returns its bytes.
     pub(super) fn end(mut self) -> Vec<u8> {
         self.bytes.resize(self.bytes.len() + 2 * BLOCK, 0);
         self.bytes

@@ -1,4 +1,4 @@
-//! Containers, followed from their begin to their end.
+//! Starts containers and streams their output until they exit.
 
 use std::time::Duration;
 
@@ -9,14 +9,14 @@ use tokio::time::sleep;
 use super::super::remote::{Interruptible, PAGE_WAIT, START_PAUSE, Why, Writer, reader};
 use crate::exit::Failure;
 
-/// Starts a container, and waits until it runs or its worker has said why not.
+/// Starts a container, and waits until it is running or the worker reports an error.
 pub(super) async fn begin(worker: &WorkerHandle, what: Run) -> Result<Container, Failure> {
     let container = run(worker, what).await?;
     let reader = reader(worker);
     let started = async {
         loop {
             match follow(&reader, container.task().id(), 0, PAGE_WAIT).await {
-                // It is there when all that the policy has to say is said.
+                // The output exists only after the worker's policy has accepted the container.
                 Err(CallError::Failed(DockerError::NoSuchOutput)) => sleep(START_PAUSE).await,
                 Ok(page) if page.state == OutputState::Begins => {}
                 page => return page.map(drop),
@@ -31,7 +31,8 @@ pub(super) async fn begin(worker: &WorkerHandle, what: Run) -> Result<Container,
     Ok(container)
 }
 
-/// Writes output from an offset on: what there is, and where that is wanted, what will be. Says how far it came.
+/// Writes a container's output, starting at offset `from`. If `should_follow` is set, also waits for new
+/// output. Returns the state of the output when reading stopped.
 pub(super) async fn pump(
     worker: &WorkerHandle,
     task: &TaskId,
@@ -56,7 +57,7 @@ pub(super) async fn pump(
     }
 }
 
-/// Writes what a container says until it has ended, and says how it did.
+/// Writes a container's output until it exits, and returns its exit status.
 pub(super) async fn attend(
     worker: &WorkerHandle,
     container: &Container,
@@ -66,7 +67,7 @@ pub(super) async fn attend(
     Ok(container.finished().await?)
 }
 
-/// The exit code of this program for that of a container.
+/// Converts a container's exit code into the CLI's exit code.
 pub(super) fn code(exit_code: i64) -> u8 {
     u8::try_from(exit_code & 0xff).unwrap_or(u8::MAX)
 }

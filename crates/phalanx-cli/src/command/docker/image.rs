@@ -1,4 +1,4 @@
-//! The commands about the images of a worker.
+//! `phalanx docker images`, `pull` and `load`: manage the images on a worker.
 
 use std::path::PathBuf;
 
@@ -16,13 +16,13 @@ use crate::output::{Format, FormatArguments, Table, print, print_json, print_tab
 use crate::size::Size;
 use crate::target::Target;
 
-/// How much of an archive is read at one time.
+/// Size of each read from an image archive.
 const READ_BYTES: usize = 256 << 10;
 
 #[derive(Debug, Args)]
 #[command(after_help = "Example: phalanx docker images camera-7")]
 pub(super) struct Images {
-    /// The worker
+    /// Name of the worker
     node: NodeId,
     #[command(flatten)]
     target: Target,
@@ -31,14 +31,13 @@ pub(super) struct Images {
 }
 
 #[derive(Debug, Args)]
-#[command(
-    after_help = "Prints the id of the image. The worker's configuration has to allow it: drivers.docker.pull = true.
-Example: phalanx docker pull camera-7 registry.example/team/app:3"
-)]
+#[command(after_help = "\
+Prints the image ID. The worker's configuration must allow pulling: drivers.docker.pull = true.
+Example: phalanx docker pull camera-7 registry.example/team/app:3")]
 pub(super) struct Pull {
-    /// The worker
+    /// Name of the worker
     node: NodeId,
-    /// The image, by its reference
+    /// Image reference, such as busybox:1
     image: String,
     #[command(flatten)]
     target: Target,
@@ -47,15 +46,14 @@ pub(super) struct Pull {
 }
 
 #[derive(Debug, Args)]
-#[command(
-    after_help = "Prints the references of its images. The worker's configuration has to allow it, with \
-drivers.docker.archive-bytes-max, and each name in the archive.
-Example: docker save app:3 | phalanx docker load camera-7 -"
-)]
+#[command(after_help = "\
+Prints the references of the loaded images. The worker's configuration must set \
+drivers.docker.archive-bytes-max and allow every image name in the archive.
+Example: docker save app:3 | phalanx docker load camera-7 -")]
 pub(super) struct Load {
-    /// The worker
+    /// Name of the worker
     node: NodeId,
-    /// The archive, as `docker save` writes it; - for the standard input
+    /// Archive created by `docker save`, or - to read from standard input
     file: PathBuf,
     #[command(flatten)]
     target: Target,
@@ -119,7 +117,7 @@ impl Load {
     }
 }
 
-/// What can be read, piece by piece.
+/// Converts an archive reader into a stream of chunks.
 fn chunks<R: AsyncRead + Send + Unpin>(archive: R) -> impl Stream<Item = std::io::Result<Bytes>> + Send {
     stream::try_unfold(archive, async |mut archive| {
         let mut buffer = BytesMut::with_capacity(READ_BYTES);

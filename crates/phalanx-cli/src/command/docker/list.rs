@@ -1,4 +1,4 @@
-//! The command that lists the containers of workers.
+//! `phalanx docker ps`: lists the containers on workers.
 
 use std::time::Duration;
 
@@ -13,19 +13,19 @@ use crate::exit::{Exit, Failure};
 use crate::output::{Format, FormatArguments, Table, json as forms, print_json, print_table};
 use crate::target::Target;
 
-/// How many workers are asked at one time: each asks its daemon.
+/// Maximum number of workers that are queried concurrently. Each of them queries its Docker daemon.
 const ASKED_AT_ONCE_MAX: usize = 32;
 
-/// How long each may take: one that is away is named and not waited for.
+/// Timeout for each worker's response. An unreachable worker is reported instead of waited for.
 const WORKER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// As many digits of an id as tell containers apart.
+/// Number of leading digits shown of a container or image ID, which is enough to be unique.
 const ID_DIGITS: usize = 12;
 
 #[derive(Debug, Args)]
 #[command(after_help = "Example: phalanx docker ps camera-7")]
 pub(super) struct List {
-    /// The workers to ask; by default all that run containers
+    /// Workers to query [default: all workers that can run containers]
     node: Vec<NodeId>,
     #[command(flatten)]
     target: Target,
@@ -33,33 +33,34 @@ pub(super) struct List {
     format: FormatArguments,
 }
 
-/// The containers of some workers.
+/// The result of listing the containers on several workers.
 pub(super) struct Found {
-    /// In the order of the workers, the oldest first.
+    /// The containers, grouped by worker, oldest first.
     pub(super) containers: Vec<(NodeId, Listed)>,
-    /// The workers that did not answer, and why.
+    /// The nodes that did not respond, each with its error.
     pub(super) silent: Vec<(NodeId, String)>,
-    /// What their silence means to a script.
+    /// The exit code to use if any node did not respond.
     exit: Exit,
 }
 
-/// Whether a worker takes containers.
+/// Returns whether a worker's job classes include the Docker driver.
 fn has_class(classes: &[String]) -> bool {
     classes.iter().any(|class| *class == format!("{}/{}", Docker::NAME, Docker::VERSION))
 }
 
-/// The same worker, for a question that is not to take long.
+/// Returns a handle to the same worker for idempotent queries with a short timeout.
 pub(super) fn asked(worker: WorkerHandle) -> WorkerHandle {
     worker.with(CallOptions { deadline: WORKER_TIMEOUT, idempotent: true, ..CallOptions::default() })
 }
 
 impl Found {
-    /// Asks these workers, or all that take containers.
+    /// Lists the containers on the workers in `only`, or on all workers with the Docker driver if `only` is
+    /// empty.
     pub(super) async fn ask(client: &mut Client, calls: &Calls, only: Vec<NodeId>) -> Result<Self, Failure> {
         let mut found = Self { containers: Vec::new(), silent: Vec::new(), exit: Exit::NotFound };
         let workers = if only.is_empty() {
             let nodes = client.nodes().await?;
-            let words = "it does not list its workers";
+            let words = "cannot list its workers";
             found.exit = Exit::Failed;
             found.silent.extend(nodes.silent.into_iter().map(|node| (node, words.to_owned())));
             nodes.nodes.into_iter().filter(|node| has_class(&node.classes)).map(|node| node.node).collect()
@@ -88,12 +89,12 @@ impl Found {
         Ok(found)
     }
 
-    /// Fails where a worker did not answer.
+    /// Returns an error if any node did not respond, because the list is then incomplete.
     pub(super) fn complete(&self) -> Result<(), Failure> {
         let silent: Vec<String> = self
             .silent
             .iter()
-            .map(|(node, why)| format!("{node} did not answer, so its containers are missing: {why}"))
+            .map(|(node, why)| format!("{node} did not respond, so its containers are not listed: {why}"))
             .collect();
         if silent.is_empty() { Ok(()) } else { Err(Failure::new(self.exit, silent.join("\n"))) }
     }
@@ -111,12 +112,12 @@ impl List {
     }
 }
 
-/// The name of its task, as this program shows tasks.
+/// Returns the name of a container's task in the CLI's `NODE/TASK` format.
 pub(super) fn task(node: &NodeId, listed: &Listed) -> String {
     format!("{node}/{}", listed.container.task)
 }
 
-/// How it is, in one word.
+/// Returns a container's state as shown in tables and JSON.
 fn state(listed: &Listed) -> &'static str {
     match (listed.has_task, listed.container.is_running, listed.container.is_kept) {
         (true, true, _) => "running",
@@ -127,7 +128,7 @@ fn state(listed: &Listed) -> &'static str {
     }
 }
 
-/// The first digits of an id.
+/// Shortens a container or image ID to its first `ID_DIGITS` digits.
 pub(super) fn short(id: &str) -> String {
     id.trim_start_matches("sha256:").chars().take(ID_DIGITS).collect()
 }
@@ -149,7 +150,7 @@ fn form(found: &Found) -> Value {
     json!({"containers": containers.collect::<Vec<_>>(), "silent": silent})
 }
 
-/// A moment of the daemon's clock.
+/// Formats a creation time that the Docker daemon reports in Unix seconds.
 pub(super) fn created(created_s: u64) -> String {
     forms::time(created_s.saturating_mul(1_000))
 }
@@ -203,7 +204,7 @@ mod tests {
         let silent = vec![(id("worker-2"), "the deadline passed".to_owned())];
         let found = Found { containers, silent, exit: Exit::Failed };
         insta::assert_snapshot!(format!("{}\n{:#}", table(&found).render(false), form(&found)));
-        assert!(found.complete().unwrap_err().to_string().contains("worker-2 did not answer"));
+        assert!(found.complete().unwrap_err().to_string().contains("worker-2 did not respond"));
         insta::assert_snapshot!(table(&found).at_widths());
     }
 

@@ -1,4 +1,4 @@
-//! The command that shows what a container has written.
+//! `phalanx docker logs`: shows a container's output.
 
 use clap::Args;
 use phalanx_drivers::docker::OutputState;
@@ -11,18 +11,17 @@ use crate::target::Target;
 use phalanx_operator::forms::{TaskName, find};
 
 #[derive(Debug, Args)]
-#[command(
-    after_help = "The worker keeps the newest megabyte of each container in memory, also for a while after its end. The standard \
-error names each gap.
-Example: phalanx docker logs -f camera-7/control-1@18c2a#7"
-)]
+#[command(after_help = "\
+The worker keeps the last megabyte of each container's output in memory, also for a while after the \
+container exits. Gaps are reported on standard error.
+Example: phalanx docker logs -f camera-7/control-1@18c2a#7")]
 pub(super) struct Logs {
-    /// The container's task: its name, the beginning of it, or the number behind its #
+    /// Task of the container: its full name, a prefix of it, or the number after its #
     task: TaskName,
-    /// Follow the output until the container ends
+    /// Follow the output until the container exits
     #[arg(short, long)]
     follow: bool,
-    /// Start at this offset, in bytes of both streams together
+    /// Start at this byte offset in the combined stdout and stderr
     #[arg(long, value_name = "OFFSET", default_value_t = 0)]
     since: u64,
     #[command(flatten)]
@@ -43,10 +42,13 @@ impl Logs {
         match state {
             OutputState::Ended(exit_code) => {
                 writer.end(Some(exit_code), None)?;
-                say!("phalanx: the container has ended with exit code {exit_code}");
+                say!("phalanx: the container exited with code {exit_code}");
             }
             OutputState::Over => {
-                say!("phalanx: its task has ended: `phalanx task describe` says how");
+                say!(
+                    "phalanx: the container's task has ended: see `phalanx task describe` for its exit \
+                     status"
+                );
             }
             OutputState::GoesOn | OutputState::Begins => {}
         }

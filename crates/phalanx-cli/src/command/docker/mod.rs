@@ -1,4 +1,4 @@
-//! The commands about containers: running them at workers, what they write and use, and their images.
+//! `phalanx docker`: runs containers on workers, shows their logs and resource usage, and manages images.
 
 mod attend;
 mod image;
@@ -14,10 +14,9 @@ use super::task::tell::Stop;
 use crate::exit::Failure;
 
 #[derive(Debug, Args)]
-#[command(
-    after_help = "The worker's configuration has to name the images: drivers.docker.images = [\"busybox\"].
-Example: phalanx docker pull camera-7 busybox && phalanx docker run camera-7 busybox -- uname -a"
-)]
+#[command(after_help = "\
+The worker's configuration must allow the images: drivers.docker.images = [\"busybox\"].
+Example: phalanx docker pull camera-7 busybox && phalanx docker run camera-7 busybox -- uname -a")]
 pub(crate) struct Arguments {
     #[command(subcommand)]
     command: Command,
@@ -25,25 +24,25 @@ pub(crate) struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Run a container at a worker, with its output and exit code here
+    /// Run a container on a worker, stream its output and exit with its exit code
     Run(Box<run::Run>),
-    /// List the containers of workers
+    /// List the containers on workers
     Ps(list::List),
-    /// Show what a container has written
+    /// Show the output of a container
     Logs(logs::Logs),
-    /// Stop a container, and kill it when its time is over
+    /// Stop a container, and kill it after a grace period
     Stop(Stop),
     /// Run a command in a running container
     Exec(tell::Exec),
     /// Show the resource usage of containers
     Stats(stats::Stats),
-    /// Remove a container that belongs to no task
+    /// Remove a container that does not belong to a task
     Rm(tell::Remove),
-    /// List the images of a worker that its configuration allows
+    /// List the images on a worker that its configuration allows
     Images(image::Images),
-    /// Make a worker pull an image from its registry
+    /// Pull an image from its registry onto a worker
     Pull(image::Pull),
-    /// Send images to a worker, as `docker save` writes them
+    /// Upload images to a worker from a `docker save` archive
     Load(image::Load),
 }
 

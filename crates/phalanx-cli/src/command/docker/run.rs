@@ -1,4 +1,4 @@
-//! The command that runs a container, attached or as a task of its own.
+//! `phalanx docker run`: runs a container, attached or detached.
 
 use clap::Args;
 use phalanx::{NodeId, WorkerHandle};
@@ -17,21 +17,22 @@ use phalanx_operator::forms::shown;
 use phalanx_operator::forms::{MountWord, PortWord, PullWord};
 
 #[derive(Debug, Args)]
-#[command(
-    after_help = "The exit code is that of the container, or 255 when it did not start or the link to it was lost. Ctrl-C goes to \
-its first process, which must handle it or have --init; a second Ctrl-C kills the container. The container has no input.
+#[command(after_help = "\
+Exits with the container's exit code, or with 255 if the container did not start or the connection was \
+lost. Ctrl-C is forwarded to the container's main process, which must handle it unless you use --init; a \
+second Ctrl-C kills the container. The container has no standard input.
 Examples: phalanx docker run camera-7 busybox -- uname -a
-          phalanx docker run camera-7 registry.example/team/app:3 --detach --port 8080:80 --memory 512MiB"
-)]
+          phalanx docker run camera-7 registry.example/team/app:3 --detach --port 8080:80 --memory 512MiB")]
 pub(super) struct Run {
-    /// The worker
+    /// Name of the worker
     node: NodeId,
-    /// The image, by its reference
+    /// Image reference, such as busybox:1
     image: String,
-    /// The arguments; for an image without an entry point, the program and its arguments. By default those of the image
-    #[arg(last = true, value_name = "WORD")]
+    /// Arguments for the entrypoint, or the command to run if the image has none [default: the image's
+    /// command]
+    #[arg(last = true, value_name = "ARG")]
     command: Vec<String>,
-    /// Print the name of its task when it runs, and return
+    /// Run in the background: print the task's name once the container has started, and exit
     #[arg(short, long)]
     detach: bool,
     #[command(flatten)]
@@ -42,59 +43,60 @@ pub(super) struct Run {
     format: FormatArguments,
 }
 
-/// What a container is given, as far as the worker's configuration allows it
+/// Options of a container, which the worker's configuration may restrict
 #[derive(Debug, Args)]
 struct Surroundings {
     /// When to pull the image: never, missing or always
     #[arg(long, value_name = "WHEN", default_value = "missing")]
     pull: PullWord,
-    /// The program, instead of the image's entry point. Give it again for each of its first arguments
-    #[arg(long, value_name = "WORD", allow_hyphen_values = true)]
+    /// Override the image's entrypoint. Repeat to add arguments
+    #[arg(long, value_name = "ARG", allow_hyphen_values = true)]
     entrypoint: Vec<String>,
-    /// A variable in addition to those of the image. May be given several times
+    /// Set an environment variable. Can be repeated
     #[arg(long, value_name = "NAME=VALUE", value_parser = variable)]
     env: Vec<(String, String)>,
-    /// The working folder in the container
+    /// Working directory in the container
     #[arg(long, value_name = "PATH")]
     dir: Option<String>,
-    /// The user: a name of the image or a number, with a group after a colon
+    /// User to run as: a user name from the image or a UID, optionally followed by :GROUP
     #[arg(long, value_name = "USER")]
     user: Option<String>,
-    /// The network: none, or one that the worker allows
+    /// Network to connect to: none, or one that the worker allows
     #[arg(long, value_name = "NAME", default_value = "none")]
     network: String,
-    /// A port to publish: HOST:CONTAINER, with /udp after it for UDP. May be given several times
+    /// Publish a port, as HOST:CONTAINER or HOST:CONTAINER/udp. Can be repeated
     #[arg(long, value_name = "PORT")]
     port: Vec<PortWord>,
-    /// A mount: SOURCE:TARGET, with :ro after it for read-only. The source is a path of the worker, a volume, or memory=SIZE.
-    /// May be given several times
+    /// Add a mount, as SOURCE:TARGET or SOURCE:TARGET:ro. SOURCE is a path on the worker, a volume, or
+    /// memory=SIZE. Can be repeated
     #[arg(long, value_name = "MOUNT")]
     mount: Vec<MountWord>,
-    /// Make the file system of the container read-only
+    /// Mount the container's root file system read-only
     #[arg(long)]
     read_only: bool,
-    /// Start a small init as the first process, which forwards signals
+    /// Run a minimal init as the main process, to forward signals
     #[arg(long)]
     init: bool,
-    /// Give the container all rights on the worker's machine
+    /// Give the container full privileges on the worker's machine
     #[arg(long)]
     privileged: bool,
-    /// Keep the container when it has ended
+    /// Keep the container after it exits
     #[arg(long)]
     keep: bool,
-    /// The memory limit, such as 512MiB
+    /// Memory limit, such as 512MiB
     #[arg(long, value_name = "BYTES", help_heading = "Limits")]
     memory: Option<Size>,
-    /// The limit of processes
+    /// Maximum number of processes
     #[arg(long, value_name = "NUMBER", help_heading = "Limits")]
     processes: Option<u32>,
-    /// The processor limit in percent; 100 is one core
+    /// CPU limit in percent; 100 is one core
     #[arg(long, value_name = "NUMBER", help_heading = "Limits")]
     cpu_percent: Option<u32>,
 }
 
 impl Surroundings {
-    /// The run of an image. Its output is not told as events.
+    /// Builds the request to run `image` with these options. The container's output is not emitted as task
+    /// events.
     fn run(self, image: String, command: Vec<String>) -> What {
         What {
             pull: self.pull.0,
@@ -128,15 +130,15 @@ impl Run {
         }
         let finished = self.execute().await.map_err(of_this_program)?;
         if let Some(container) = &finished.kept {
-            say!("phalanx: the container {container} is kept");
+            say!("phalanx: kept container {container}");
         }
         if finished.oom_killed {
-            say!("phalanx: the system killed a process of the container for lack of memory");
+            say!("phalanx: a process in the container was killed because it ran out of memory");
         }
         end_with(code(finished.exit_code))
     }
 
-    /// Starts it, and says how it is called.
+    /// Starts the container detached, and prints the name of its task.
     async fn leave(self) -> Result<(), Failure> {
         let worker = self.target.calls().await?.worker(&self.node);
         let container = begin(&worker, self.surroundings.run(self.image, self.command)).await?;
@@ -153,7 +155,7 @@ impl Run {
         let what = self.surroundings.run(self.image, self.command).attached();
         let container = tokio::select! {
             biased;
-            _ = interrupts.next() => return Err(ended_by_user("it may have been started: see `phalanx docker ps`")),
+            _ = interrupts.next() => return Err(ended_by_user("interrupted; the container may have started: see `phalanx docker ps`")),
             container = begin(&worker, what) => container?,
         };
         let mut writer = Writer::new(self.format.output, true);
@@ -163,7 +165,7 @@ impl Run {
     }
 }
 
-/// Writes what it says and passes signals on, until it has ended.
+/// Streams the container's output and forwards signals to it until it exits.
 async fn until_end(
     worker: &WorkerHandle,
     container: &Container,
@@ -176,7 +178,7 @@ async fn until_end(
         finished = attend(worker, container, writer) => match finished {
             Ok(finished) => Ok(finished),
             Err(failure) => {
-                let and_now = format!("the container may still run: see `phalanx task describe {name}`");
+                let and_now = format!("the container may still be running: see `phalanx task describe {name}`");
                 Err(given_up(container, failure, &and_now).await)
             }
         },

@@ -1,4 +1,4 @@
-//! The command that shows what containers use.
+//! `phalanx docker stats`: shows the resource usage of containers.
 
 use clap::Args;
 use futures_util::{StreamExt, stream};
@@ -14,7 +14,7 @@ use crate::size::Size;
 use crate::target::Target;
 use phalanx_operator::forms::{TaskName, find, shown};
 
-/// How many containers are asked about at one time: each answer is a look of a daemon.
+/// Maximum number of containers that are queried concurrently. Each query is a request to a Docker daemon.
 const ASKED_AT_ONCE_MAX: usize = 16;
 
 const NANOSECONDS_PER_SECOND: f64 = 1e9;
@@ -22,7 +22,7 @@ const NANOSECONDS_PER_SECOND: f64 = 1e9;
 #[derive(Debug, Args)]
 #[command(after_help = "Example: phalanx docker stats camera-7/control-1@18c2a#7")]
 pub(super) struct Stats {
-    /// The tasks of the containers; by default those of all workers
+    /// Tasks of the containers to show [default: all containers on all workers]
     task: Vec<TaskName>,
     #[command(flatten)]
     target: Target,
@@ -30,7 +30,7 @@ pub(super) struct Stats {
     format: FormatArguments,
 }
 
-/// A container and what it uses.
+/// A container's task name and its resource usage.
 type Row = (String, Used);
 
 impl Stats {
@@ -46,7 +46,7 @@ impl Stats {
         while let Some((name, answer)) = answers.next().await {
             match answer {
                 Ok(used) => rows.push((name, used)),
-                // One of all that has ended meanwhile is none any more.
+                // When showing all containers, skip one that has exited since the listing.
                 Err(CallError::Failed(DockerError::NotRunning)) if self.task.is_empty() => {}
                 Err(error) => return Err(Failure::from(error)),
             }
@@ -59,7 +59,8 @@ impl Stats {
     }
 }
 
-/// Those that are named, or all that run, and then who did not answer.
+/// Resolves the named tasks. If `names` is empty, returns the tasks of all containers, together with the
+/// listing, which records the workers that did not respond.
 async fn tasks(
     client: &mut Client,
     calls: &Calls,
@@ -102,8 +103,8 @@ fn form((task, used): &Row) -> Value {
 }
 
 fn table(rows: &[Row]) -> Table {
-    let mut table =
-        Table::new(&["TASK", "CPU", "MEMORY", "OF", "PROCESSES", "RECEIVED", "SENT"]).keeps(&["TASK"]);
+    let mut table = Table::new(&["TASK", "CPU", "MEMORY", "MEMORY LIMIT", "PROCESSES", "RECEIVED", "SENT"])
+        .keeps(&["TASK"]);
     for (task, used) in rows {
         table.row([
             task.clone(),

@@ -1,4 +1,4 @@
-//! The commands that do something to a container: run a command in it, or remove one that was left.
+//! `phalanx docker exec` and `rm`: run a command in a container, or remove a container that has no task.
 
 use std::io::ErrorKind;
 use std::time::Duration;
@@ -16,28 +16,27 @@ use crate::target::Target;
 use phalanx_operator::forms::{TaskName, TimeSpan, find};
 
 #[derive(Debug, Args)]
-#[command(
-    after_help = "The worker's configuration has to allow it: drivers.docker.exec = true. The output appears when the command has \
-ended, up to 512KiB of it. The exit code is that of the command, or 255 when it did not run or did not end in time; then it goes \
-on.
-Example: phalanx docker exec camera-7/control-1@18c2a#7 -- df -h"
-)]
+#[command(after_help = "\
+The worker's configuration must allow this: drivers.docker.exec = true. Up to 512KiB of output is printed \
+after the command exits. Exits with the command's exit code, or with 255 if the command did not run or \
+timed out; after a timeout the command keeps running.
+Example: phalanx docker exec camera-7/control-1@18c2a#7 -- df -h")]
 pub(super) struct Exec {
-    /// The container's task: its name, the beginning of it, or the number behind its #
+    /// Task of the container: its full name, a prefix of it, or the number after its #
     task: TaskName,
-    /// The command and its arguments; no shell expands them
+    /// Command and arguments to run, without shell expansion
     #[arg(last = true, required = true, value_name = "COMMAND")]
     command: Vec<String>,
-    /// A variable in addition to those of the container. May be given several times
+    /// Set an environment variable. Can be repeated
     #[arg(long, value_name = "NAME=VALUE", value_parser = variable)]
     env: Vec<(String, String)>,
-    /// The working folder in the container
+    /// Working directory in the container
     #[arg(long, value_name = "PATH")]
     dir: Option<String>,
-    /// The user: a name of the image or a number, with a group after a colon
+    /// User to run as: a user name from the image or a UID, optionally followed by :GROUP
     #[arg(long, value_name = "USER")]
     user: Option<String>,
-    /// The time to wait for the end of the command
+    /// Time to wait for the command to exit
     #[arg(long, value_name = "DURATION", default_value = "1m")]
     timeout: TimeSpan,
     #[command(flatten)]
@@ -56,7 +55,7 @@ impl Exec {
                 let mut raw = RawOutput::new(true);
                 for written in [raw.write_out(&output.stdout), raw.write_err(&output.stderr)] {
                     match written {
-                        // The command's own code says how it has ended.
+                        // A closed pipe must not replace the command's own exit code.
                         Err(error) if error.kind() == ErrorKind::BrokenPipe => {}
                         written => written?,
                     }
@@ -64,7 +63,7 @@ impl Exec {
             }
         }
         if output.is_cut {
-            say!("phalanx: the output is cut: the command wrote more than fits");
+            say!("phalanx: the command's output exceeded the size limit and was truncated");
         }
         end_with(code(output.exit_code))
     }
@@ -94,15 +93,14 @@ fn form(output: &ExecOutput) -> Value {
 }
 
 #[derive(Debug, Args)]
-#[command(
-    after_help = "Containers without a task are those that were to be kept, and those of an earlier start of the worker; `phalanx docker ps` shows \
-them. Those that have a task are stopped with it.
-Example: phalanx docker rm camera-7 3f2a9c"
-)]
+#[command(after_help = "\
+Removes a container that was started with --keep, or that is left from an earlier run of the worker; \
+`phalanx docker ps` lists both. To remove a container that has a task, stop the task.
+Example: phalanx docker rm camera-7 3f2a9c")]
 pub(super) struct Remove {
-    /// The worker
+    /// Name of the worker
     node: NodeId,
-    /// The daemon's id of the container, or the beginning of it
+    /// Docker ID of the container, or a prefix of it
     container: String,
     #[command(flatten)]
     target: Target,
@@ -123,7 +121,7 @@ impl Remove {
             }
             _ => {
                 return Err(Failure::usage(format!(
-                    "{} matches several containers: give more of the id",
+                    "{} matches several containers: use a longer ID prefix",
                     self.container
                 )));
             }

@@ -1,7 +1,8 @@
-//! What happens from now on, at all control nodes, for as long as the reader likes: nodes may go and come back meanwhile.
+//! Follows new events on all control nodes until the reader stops. Nodes may disconnect and return in the
+//! meantime.
 //!
-//! For each node it is known up to which event everything was told. A node that is back goes on there, and says so itself where something is
-//! missing.
+//! The follower tracks the number of the last event received from each node. A node that returns resumes from
+//! there, and reports any gap itself.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -21,43 +22,43 @@ use super::history::{complain, others};
 use crate::exit::{Exit, Failure};
 use crate::target::Target;
 
-/// How often the list of nodes is read again.
+/// Interval between refreshes of the list of control nodes.
 const MEMBERS_PAUSE: Duration = Duration::from_secs(5);
 
-/// For how long events are gathered before they are shown in their order.
+/// How long events are buffered so that they can be printed in order.
 const GATHERED_FOR: Duration = Duration::from_millis(100);
 
-/// For how long a question waits for something to happen.
+/// How long a long-poll request waits for new events.
 const WAIT: Duration = Duration::from_secs(20);
 
-/// The pause before a node is asked again that has not answered.
+/// Backoff before retrying a node that did not respond.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
-/// The same for one that does not know the question.
+/// Backoff before retrying a node that is too old to support the request.
 const UPGRADE_PAUSE: Duration = Duration::from_secs(60);
 
-/// How long the asked node may be away, as in a restart.
+/// How long to keep reconnecting to the connected node, for example while it restarts.
 const AWAY_MAX: Duration = Duration::from_secs(60);
 
-/// How far each node was heard.
+/// Follows the events of all control nodes. `after` holds the number of the last event received from each.
 pub(super) struct Following {
     pub(super) after: BTreeMap<NodeId, u64>,
-    /// Whether only the asked node is followed.
+    /// Whether only the connected node is followed.
     pub(super) is_alone: bool,
-    /// From when on: for nodes that were not heard yet.
+    /// The start time for nodes from which no event has been received yet.
     pub(super) from_unix_ms: u64,
-    /// How long before `began` that is.
+    /// How long before `started` the start time `from_unix_ms` lies.
     pub(super) within: Duration,
     pub(super) began: Instant,
-    /// Who was named as one that cannot be asked.
+    /// The nodes that have already been reported as unreachable.
     pub(super) away: BTreeSet<NodeId>,
-    /// The node that the command talks to, once it has told what there is.
+    /// The node that the command is connected to, once it has sent its past events.
     pub(super) asked: Option<NodeId>,
 }
 
 type Answer = (NodeId, Result<EventPage, Refusal>);
 
-/// A connection to the asked node, and what comes over it.
+/// One connection to a node, with the requests in flight and the events buffered on it.
 struct Session {
     watch: Client,
     calls: Option<Calls>,
@@ -69,7 +70,7 @@ struct Session {
 }
 
 impl Following {
-    /// Shows what happens, until enough was shown.
+    /// Prints new events until the limit is reached, and reconnects if the connection is lost.
     pub(super) async fn run(
         mut self,
         target: &Target,
@@ -88,12 +89,13 @@ impl Following {
                 ended => return ended,
             };
             match (self.asked.take(), until) {
-                // One that takes connections and tells nothing, since it has too many, is away too.
+                // A node that accepts connections but sends nothing, because it has too many, also counts as
+                // unreachable.
                 (None, Some(until)) if Instant::now() >= until => return Err(lost),
                 (None, Some(_)) => {}
                 (asked, _) => {
                     let why = match asked {
-                        Some(asked) => format!("{asked} does not answer any more"),
+                        Some(asked) => format!("lost the connection to {asked}"),
                         None => lost.to_string(),
                     };
                     say!("phalanx: {why}; retrying for a minute");
@@ -105,14 +107,17 @@ impl Following {
         }
     }
 
-    /// Until enough was shown, or the asked node is lost.
+    /// Prints new events from one connection, until the limit is reached or the connection is lost.
     async fn follow(&mut self, client: &Client, show: &mut Show) -> Result<(), Failure> {
         let mut watch = client.another().await?;
         let boot = watch.status().await?.node;
         let (after, mut window) = match self.after.get(&boot.node) {
             Some(after) => (*after, Window::new(0)),
             None if self.is_alone => {
-                let words = format!("{} answers instead, and its events have other numbers", boot.node);
+                let words = format!(
+                    "reconnected to a different node, {}, whose event numbers do not match",
+                    boot.node
+                );
                 return Err(Failure::new(Exit::Unreachable, words));
             }
             None => (0, Window::new(self.from_unix_ms)),
@@ -149,7 +154,7 @@ impl Following {
                         self.asked = Some(boot.node.clone());
                         session.gather(&boot, window.end().into_iter().collect());
                     }
-                    Ok(None) => break Failure::new(Exit::Unreachable, format!("{} has ended", boot.node)),
+                    Ok(None) => break Failure::new(Exit::Unreachable, format!("{} has shut down", boot.node)),
                     Err(error) => break error.into(),
                 },
                 Some((node, answer)) = session.asking.next() => self.take(&mut session, node, answer),
@@ -161,11 +166,12 @@ impl Following {
         if session.show(show)? { Err(lost) } else { Ok(()) }
     }
 
-    /// Reads the list of nodes, and asks those that were not asked yet.
+    /// Refreshes the list of control nodes, and starts polling those that are not being polled yet.
     async fn look(&mut self, session: &mut Session) -> Result<(), Failure> {
         let status = session.watch.status().await?;
         let others = others(&status, |node, why| complain(&mut self.away, node, why));
-        // What was wrong may have been the way to all of them.
+        // The failure may have been in the connection through which all other nodes are reached, so open a
+        // new one.
         if others.iter().any(|boot| session.calls.is_none() || self.away.contains(&boot.node)) {
             match session.watch.calls().await {
                 Ok(calls) => session.calls = Some(calls),
@@ -205,7 +211,7 @@ impl Following {
         let pause = match answer {
             Ok(page) => {
                 if self.away.remove(&node) {
-                    say!("phalanx: {node} answers again");
+                    say!("phalanx: {node} is reachable again");
                 }
                 self.after.insert(node.clone(), page.through);
                 session.gather(&page.node, page.events);
@@ -216,7 +222,7 @@ impl Following {
                 if refusal.kind == FailureKind::NotUnderstood { UPGRADE_PAUSE } else { RETRY_PAUSE }
             }
         };
-        // One that is no member any more is asked when it is one again.
+        // A node that is no longer a member is polled again when it rejoins.
         if session.members.contains(&node) {
             self.ask(session, node, pause);
         }
@@ -235,7 +241,7 @@ impl Session {
         }
     }
 
-    /// Shows what was gathered. Says whether more is wanted.
+    /// Prints the buffered events in order. Returns `false` once the limit is reached.
     fn show(&mut self, show: &mut Show) -> Result<bool, Failure> {
         self.show_at = None;
         let (mut merge, mut tellers) = (Merge::default(), Vec::new());
@@ -288,7 +294,7 @@ mod tests {
             asked: None,
         };
         let mut show = Show { format: Format::Table, left: None, names_tellers: true, repeats: None };
-        // Far more than two a second for a minute.
+        // Far more connections than two per second for a minute.
         let ends_many = async {
             for _ in 0..1_000 {
                 drop(listener.accept().await.unwrap());
@@ -297,7 +303,7 @@ mod tests {
         let followed = tokio::select! {
             biased;
             followed = following.run(&target, client, &mut show) => followed,
-            () = ends_many => panic!("it is asked without a pause"),
+            () = ends_many => panic!("the follower reconnects without a backoff"),
         };
         assert!(followed.unwrap_err().is_unreachable());
     }

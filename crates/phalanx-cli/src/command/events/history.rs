@@ -1,4 +1,5 @@
-//! What the nodes of a cluster remember, asked page by page and merged: no more of it is held than a page of each.
+//! Fetches the past events of a cluster's nodes page by page and merges them. At most one page per node is
+//! held in memory.
 
 use std::collections::BTreeSet;
 
@@ -9,50 +10,51 @@ use phalanx_operator::{Calls, Client, EventStream, EventsAsked, Liveness, Part, 
 
 use crate::exit::{Exit, Failure};
 
-/// How many events of the asked node are taken at one time.
+/// Maximum number of events read from the connected node's stream in one batch.
 const TAKEN_AT_ONCE: usize = 1_024;
 
-/// How many more than wanted each node is asked for: some may be repeats of what another one tells.
+/// Number of events requested from each node beyond the limit, because some may duplicate another node's
+/// events.
 const REPEATS_EXPECTED: u64 = 256;
 
-/// What is wanted.
+/// Selects the past events to fetch.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Wanted {
-    /// Only the asked node's, after the event of this number.
+    /// Only the connected node's events after the event with this number.
     pub(super) number: Option<u64>,
-    /// Only what happened from this time on, by this machine's clock; 0 for everything.
+    /// Only events from this time on, by this machine's clock. 0 selects all events.
     pub(super) from_unix_ms: u64,
-    /// What that clock shows.
+    /// The current time by this machine's clock.
     pub(super) unix_ms: u64,
-    /// Only the last so many.
+    /// Only this many of the most recent events.
     pub(super) newest: Option<u64>,
 }
 
-/// The nodes, and what they have told.
+/// A merged stream of the past events of all control nodes.
 pub(super) struct History {
     wanted: Wanted,
     calls: Option<Calls>,
     tellers: Vec<Teller>,
     merge: Merge,
-    /// Who was named as one that cannot be asked.
+    /// The nodes that have already been reported as unreachable.
     away: BTreeSet<NodeId>,
 }
 
 struct Teller {
     boot: Boot,
     way: Way,
-    /// Up to which event everything was told.
+    /// The number of the last event received from this node.
     after: Option<u64>,
 }
 
 enum Way {
-    /// The asked node tells its own events over a connection.
+    /// The connected node streams its own events.
     Stream(Box<EventStream>, Window),
-    /// Another control node is asked through it.
+    /// Another control node's events are fetched page by page through the connected node.
     Pages,
 }
 
-/// The control nodes that can be asked beside the one that has answered. Those that should be and cannot are named.
+/// Returns the live control nodes other than the connected one. Calls `on_unreachable` for each that is down.
 pub(super) fn others(status: &Status, mut is_away: impl FnMut(&NodeId, &str)) -> Vec<Boot> {
     let Part::Control(control) = &status.part else { return Vec::new() };
     let mut others = Vec::new();
@@ -66,10 +68,10 @@ pub(super) fn others(status: &Status, mut is_away: impl FnMut(&NodeId, &str)) ->
     others
 }
 
-/// Says whose part is missing, once for each.
+/// Warns that a node's events are missing, once per node.
 pub(super) fn complain(away: &mut BTreeSet<NodeId>, node: &NodeId, why: &str) {
     if away.insert(node.clone()) {
-        say!("phalanx: {node} did not answer, so its events are missing: {why}");
+        say!("phalanx: {node} did not respond, so its events are missing: {why}");
     }
 }
 
@@ -103,7 +105,7 @@ impl History {
         Ok(Self { wanted, calls, tellers, merge, away })
     }
 
-    /// The next event, and who tells it; `None` when all was told.
+    /// Returns the next event and the node that reported it, or `None` after the last event.
     pub(super) async fn next(&mut self) -> Result<Option<(Boot, ToldEvent)>, Failure> {
         loop {
             if let Some((at, event)) = self.merge.take_next() {
@@ -124,7 +126,7 @@ impl History {
                             self.merge.end(at);
                         }
                     }
-                    // The others are asked through this one.
+                    // Source 0 is the connected node, through which all the others are reached.
                     Err(failure) if at == 0 => return Err(failure),
                     Err(failure) => {
                         complain(&mut self.away, &self.tellers[at].boot.node, &failure.to_string());
@@ -135,19 +137,19 @@ impl History {
         }
     }
 
-    /// Who was named as one that cannot be asked.
+    /// Takes the set of nodes that have already been reported as unreachable.
     pub(super) fn take_away(&mut self) -> BTreeSet<NodeId> {
         std::mem::take(&mut self.away)
     }
 
-    /// Up to which event each node has told everything.
+    /// Returns the number of the last event received from each node.
     pub(super) fn places(self) -> impl Iterator<Item = (NodeId, u64)> {
         self.tellers.into_iter().filter_map(|teller| Some((teller.boot.node, teller.after?)))
     }
 }
 
 impl Teller {
-    /// The next events, and whether these are all.
+    /// Fetches this node's next batch of events. Also returns whether the batch is the last one.
     async fn tell(
         &mut self,
         wanted: Wanted,
@@ -166,7 +168,7 @@ impl Teller {
                         events.extend(window.end());
                         return Ok((events, true));
                     }
-                    None => return Err(Failure::new(Exit::Unreachable, "the node has ended")),
+                    None => return Err(Failure::new(Exit::Unreachable, "the node has shut down")),
                 }
             }
             return Ok((events, false));

@@ -1,4 +1,4 @@
-//! The command that shows what happens: in the whole cluster, or at one node.
+//! `phalanx events`: shows the events of the whole cluster or of one node.
 
 mod following;
 mod history;
@@ -21,21 +21,20 @@ use following::Following;
 use history::{History, Wanted};
 
 #[derive(Debug, Args)]
-#[command(
-    after_help = "Several control nodes may report one event: the first report is shown, and with --all each of them. Events \
-are in the order of their times, and those of one node in its own order, also when its clock jumps.
+#[command(after_help = "\
+Several control nodes may report the same event. Only the first report is shown, unless you use --all. \
+Events are sorted by time, but each node's events keep their order even if its clock jumps.
 
-Example: phalanx events --since 10m --follow"
-)]
+Example: phalanx events --since 10m --follow")]
 pub(crate) struct Arguments {
-    /// Only events of a span such as 10m, or since a time such as 2026-05-01T12:00:00Z. With the NUMBER of an event: what the
-    /// asked node alone has seen after it
+    /// Only show events newer than a duration such as 10m, or a time such as 2026-05-01T12:00:00Z. With an
+    /// event NUMBER, show only the connected node's events after that one
     #[arg(long, value_name = "TIME|NUMBER", value_parser = since)]
     since: Option<Since>,
-    /// Follow new events until interrupted; without --since, show only these
+    /// Follow new events until interrupted; without --since, skip past events
     #[arg(short, long)]
     follow: bool,
-    /// Only the last N events; with --follow or a NUMBER, end after N events
+    /// Only show the last N events; with --follow or --since NUMBER, exit after N events
     #[arg(short = 'n', long, value_name = "N")]
     limit: Option<u64>,
     /// Show an event once for each node that reports it
@@ -59,7 +58,7 @@ impl Arguments {
             Some(Since::Time(from_unix_ms)) => (None, from_unix_ms.max(1)),
             None => (None, if self.follow { unix_ms } else { 0 }),
         };
-        // A reader that goes on from an event wants the next ones.
+        // A reader that resumes from an event number needs the next N events, not the last N.
         let newest = self.limit.filter(|_| number.is_none() && !self.follow);
         let mut client = self.target.connect().await?;
         let wanted = Wanted { number, from_unix_ms, unix_ms, newest };
@@ -107,7 +106,7 @@ impl Arguments {
     }
 }
 
-/// The newest events of all control nodes, each once, in the order of their times.
+/// Returns the last `count` events of all control nodes as JSON, deduplicated and sorted by time.
 pub(super) async fn newest(client: &mut Client, count: u64) -> Result<Vec<Value>, Failure> {
     let wanted =
         Wanted { number: None, from_unix_ms: 0, unix_ms: SystemWallClock.unix_ms(), newest: Some(count) };
@@ -124,14 +123,14 @@ pub(super) async fn newest(client: &mut Client, count: u64) -> Result<Vec<Value>
     Ok(newest.into())
 }
 
-/// How events are shown.
+/// Prints events, with optional deduplication and a limit on their number.
 struct Show {
     format: Format,
-    /// How many more are wanted.
+    /// The number of events still to print, if there is a limit.
     left: Option<u64>,
-    /// Whether each line says which node tells it.
+    /// Whether each line names the node that reported the event.
     names_tellers: bool,
-    /// What was told already, where each thing is shown once.
+    /// The events already printed, for deduplication. `None` if duplicates are printed too.
     repeats: Option<Repeats>,
 }
 
@@ -140,7 +139,7 @@ impl Show {
         self.repeats.as_mut().is_some_and(|repeats| repeats.is_repeat(by, &event.kind))
     }
 
-    /// Shows an event, unless it is a repeat. Says whether more are wanted.
+    /// Prints an event unless it is a duplicate. Returns `false` once the limit is reached.
     fn event(&mut self, by: &Boot, event: &ToldEvent) -> Result<bool, Failure> {
         if !self.is_repeat(by, event) {
             self.print(by, event)?;
@@ -176,47 +175,51 @@ fn words(kind: &EventKind) -> String {
         | EventKind::Left(node)
         | EventKind::Removed(node) => node.to_string(),
         EventKind::Expelled => "this node was removed from the cluster".to_owned(),
-        EventKind::PartitionOccurred => "this node sees no majority of the control nodes".to_owned(),
-        EventKind::PartitionHealed => "this node sees a majority again".to_owned(),
+        EventKind::PartitionOccurred => "this node cannot reach a majority of the control nodes".to_owned(),
+        EventKind::PartitionHealed => "this node can reach a majority again".to_owned(),
         EventKind::PartitionSuspected { away } => {
             let away: Vec<&str> = away.iter().map(|node| node.as_str()).collect();
-            format!("{} went down together: the network to them is probably cut", away.join(", "))
+            format!("{} went down at the same time: probably a network partition", away.join(", "))
         }
-        EventKind::PartitionEnded => "all of them are back, or were removed".to_owned(),
+        EventKind::PartitionEnded => "all unreachable control nodes are back or were removed".to_owned(),
         EventKind::RosterUpdated { version } => format!("version {version}"),
         EventKind::Worker { node, status, hosted: Some(fence) } => {
             format!("{node} is {status}, hosted here (fence {fence})")
         }
         EventKind::Worker { node, status, hosted: None } => format!("{node} is {status}"),
         EventKind::Labelled { node } => format!("{node} has new labels"),
-        EventKind::Redelivered { count } => format!("{count} events of tasks came twice and were dropped"),
+        EventKind::Redelivered { count } => {
+            format!("dropped {}", crate::output::plural(count, "duplicate task event"))
+        }
         EventKind::MassFailure { lost, known } => format!("{lost} of {known} workers were lost at once"),
-        EventKind::MassFailureEnded => "most of the lost workers are back, or forgotten".to_owned(),
+        EventKind::MassFailureEnded => "most of the lost workers are back or were forgotten".to_owned(),
         EventKind::User { from, name, payload } => {
             let text = std::str::from_utf8(payload).map(str::to_owned);
             let text = text.unwrap_or_else(|_| format!("({} bytes)", payload.len()));
             format!("{from}: {name} {text}")
         }
-        EventKind::Missed { count } => format!("{count} events are not remembered any more"),
+        EventKind::Missed { count } => {
+            format!("missed {} that the node no longer keeps", crate::output::plural(count, "event"))
+        }
         EventKind::Job { job, attempt, node, what, reason } => {
-            let subject = attempt.as_ref().unwrap_or(job);
+            let subject = crate::output::attempt_name(attempt.as_ref().unwrap_or(job));
             let place = node.as_ref().map(|node| format!(" on {node}")).unwrap_or_default();
             let why = if reason.is_empty() { String::new() } else { format!(": {reason}") };
             format!("{subject}{place}: {what}{why}")
         }
-        EventKind::TaskStarted(task) => format!("{} has {}", task.node, task_words(task)),
+        EventKind::TaskStarted(task) => format!("{} is running {}", task.node, task_words(task)),
         EventKind::TaskStopped { task, state, reason } => {
             let Ending { state, words, .. } = Ending::told(&task.class, *state, reason);
-            format!("{} had {}: {state}: {words}", task.node, task_words(task))
+            format!("{} ran {}: {state}: {words}", task.node, task_words(task))
         }
-        EventKind::Gap { after } => format!("what came after {after} is not known here"),
+        EventKind::Gap { after } => format!("the events after {after} are not available on this node"),
     }
 }
 
 fn task_words(task: &TaskTold) -> String {
     let TaskTold { task, class, instance, .. } = task;
     match instance {
-        Some(instance) => format!("{instance} ({class}, task {task})"),
+        Some(instance) => format!("{} ({class}, task {task})", crate::output::attempt_name(instance)),
         None => format!("task {task} ({class})"),
     }
 }
@@ -247,7 +250,11 @@ mod tests {
         };
         assert_eq!(nodes(&down, true), (Some("control-2".to_owned()), true));
         assert_eq!(nodes(&occurred, true), (Some("control-1".to_owned()), true));
-        assert_eq!(nodes(&occurred, false), (None, true), "the form of one node's events stays as it is");
+        assert_eq!(
+            nodes(&occurred, false),
+            (None, true),
+            "the JSON format of a single node's events is unchanged"
+        );
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! The command that makes a job, or changes it, by what a file says.
+//! `phalanx job apply`: creates or updates a job from a job file.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -16,26 +16,33 @@ use crate::exit::Failure;
 use crate::output::{Format, FormatArguments, print_json_line};
 use crate::target::Target;
 
-/// What is waited for, and how long
+/// The `--wait` option of the commands that change a job
 #[derive(Debug, Args)]
 pub(super) struct Wait {
-    /// Wait until all tasks run, pass their health check, and any update is complete; give up after this time
+    /// Wait up to this time until all tasks are running and healthy and any update is complete
     #[arg(long, value_name = "DURATION", num_args = 0..=1, default_missing_value = "5m", require_equals = true)]
     pub(super) wait: Option<TimeSpan>,
 }
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
-The file is TOML: name, count = 3 or \"per-node\", where, near, prefer, spread, rank, by, tasks-max, used-max, stop-grace, timeout, stopped; the tables
-[restart] when, pause-initial, pause-max, restarts-max, window; [on-lost] stop-after or replace-after; [update] max-parallel,
-healthy-after, progress-deadline; [health] command, port or http, and every, timeout, failures-max, start-period; and either [process] program, arguments, environment, folder, keep, memory, processes,
-cpu-percent, cpu-seconds, open-files; or [docker] image, pull, entrypoint, command, environment, folder, user, network, ports, mounts,
-read-only, init, privileged, memory, processes, cpu-percent.
+The job file is TOML, with these keys:
+  top level: name, count (a number or \"per-node\"), where, near, prefer, spread, rank, by, tasks-max, \
+used-max, stop-grace, timeout, stopped
+  [restart]: when, pause-initial, pause-max, restarts-max, window
+  [on-lost]: stop-after or replace-after
+  [update]: max-parallel, healthy-after, progress-deadline
+  [health]: command, port or http; every, timeout, failures-max, start-period
+and one of:
+  [process]: program, arguments, environment, folder, keep, memory, processes, cpu-percent, cpu-seconds, \
+open-files
+  [docker]: image, pull, entrypoint, command, environment, folder, user, network, ports, mounts, read-only, \
+init, privileged, memory, processes, cpu-percent
 Example: phalanx job apply web.toml --wait=2m")]
 pub(crate) struct Apply {
-    /// The file of the job; - for the standard input
+    /// Job file, or - to read from standard input
     file: PathBuf,
-    /// Show how the job would differ from what is there, and change nothing
+    /// Show the differences from the current job without applying them
     #[arg(long, conflicts_with = "wait")]
     dry_run: bool,
     #[command(flatten)]
@@ -58,7 +65,7 @@ impl Apply {
     }
 }
 
-/// Prints the version of a job that was changed, and waits for the job if requested.
+/// Prints the new version of a changed job, and waits for the job if `--wait` was given.
 pub(super) async fn report(
     client: &mut Client,
     spec: &JobSpec,

@@ -1,4 +1,4 @@
-//! The commands that change one thing of a job, and the one that removes it.
+//! `phalanx job scale`, `stop`, `start`, `restart` and `rm`.
 
 use std::time::Duration;
 
@@ -14,11 +14,11 @@ use crate::output::{Format, FormatArguments, print_json_line};
 use crate::target::Target;
 
 #[derive(Debug, Args)]
-#[command(after_help = "The tasks that run go on. Example: phalanx job scale shop/web 5 --wait")]
+#[command(after_help = "Running tasks are not restarted. Example: phalanx job scale shop/web 5 --wait")]
 pub(crate) struct Scale {
-    /// The job
+    /// Name of the job
     job: JobName,
-    /// The new number of tasks
+    /// New number of instances
     count: u32,
     #[command(flatten)]
     change: Change,
@@ -26,7 +26,7 @@ pub(crate) struct Scale {
 
 #[derive(Debug, Args)]
 pub(crate) struct Stop {
-    /// The job
+    /// Name of the job
     job: JobName,
     #[command(flatten)]
     change: Change,
@@ -34,7 +34,7 @@ pub(crate) struct Stop {
 
 #[derive(Debug, Args)]
 pub(crate) struct Start {
-    /// The job
+    /// Name of the job
     job: JobName,
     #[command(flatten)]
     change: Change,
@@ -42,10 +42,10 @@ pub(crate) struct Start {
 
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Instances that have succeeded run again too. Example: phalanx job restart shop/web --wait"
+    after_help = "Instances that have already succeeded also run again. Example: phalanx job restart shop/web --wait"
 )]
 pub(crate) struct Restart {
-    /// The job
+    /// Name of the job
     job: JobName,
     #[command(flatten)]
     change: Change,
@@ -53,9 +53,9 @@ pub(crate) struct Restart {
 
 #[derive(Debug, Args)]
 pub(crate) struct Remove {
-    /// The job
+    /// Name of the job
     job: JobName,
-    /// Wait until its tasks have ended, and give up after this time
+    /// Wait up to this time until the job's tasks have ended
     #[arg(long, value_name = "DURATION", num_args = 0..=1, default_missing_value = "5m", require_equals = true)]
     wait: Option<TimeSpan>,
     #[command(flatten)]
@@ -64,7 +64,7 @@ pub(crate) struct Remove {
     format: FormatArguments,
 }
 
-/// A change of a job, where it is asked for.
+/// The options shared by the commands that change a job.
 #[derive(Debug, Args)]
 struct Change {
     #[command(flatten)]
@@ -76,7 +76,8 @@ struct Change {
 }
 
 impl Change {
-    /// Changes what is there. What another operator changes at the same moment may be overwritten.
+    /// Reads the job's spec, applies `change` to it, and writes it back. A concurrent change by another
+    /// operator may be overwritten.
     async fn make(
         self,
         job: JobName,
@@ -96,7 +97,7 @@ impl Scale {
         let scale = |spec: &mut JobSpec| {
             if spec.count == Count::PerNode {
                 return Err(Failure::failed(format!(
-                    "{} has one task on each node that matches: apply it with a count to scale it",
+                    "cannot scale {}: it is a per-node job; apply it with a numeric count instead",
                     spec.name
                 )));
             }
@@ -145,11 +146,11 @@ impl Remove {
         match self.format.output {
             Format::Json => print_json_line(&json!({"name": self.job.as_str(), "gone": self.wait.is_some()})),
             Format::Table if self.wait.is_some() => {
-                say!("{} is gone", self.job);
+                say!("{} is removed", self.job);
                 Ok(())
             }
             Format::Table => {
-                say!("{}: its tasks are stopping", self.job);
+                say!("{}: stopping its tasks", self.job);
                 Ok(())
             }
         }

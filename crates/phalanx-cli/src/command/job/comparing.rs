@@ -1,4 +1,4 @@
-//! What a file would change of a job, before it does.
+//! `phalanx job apply --dry-run`: shows what a job file would change.
 
 use phalanx::{JobName, JobSpec};
 use phalanx_operator::forms::file_of;
@@ -9,7 +9,7 @@ use similar::TextDiff;
 use crate::exit::Failure;
 use crate::output::{Format, print, print_json};
 
-/// Shows how a job differs from what is there, and changes nothing.
+/// Prints the differences between `spec` and the job in the cluster, without changing anything.
 pub(super) async fn compare(client: &mut Client, spec: JobSpec, format: Format) -> Result<(), Failure> {
     let now = present(client, &spec.name).await?;
     let difference = Difference::of(now.as_ref(), spec);
@@ -31,18 +31,18 @@ async fn present(client: &mut Client, name: &JobName) -> Result<Option<JobSpec>,
     }
 }
 
-/// What would become of a job.
+/// The effect that applying a job file would have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Change {
-    /// It is made.
+    /// The job does not exist and would be created.
     Create,
-    /// Nothing.
+    /// The job would not change.
     Nothing,
-    /// Its tasks go on.
+    /// The job would change without restarting its tasks.
     Update,
-    /// It was stopped, and is not any more.
+    /// The job is stopped and would start.
     Start,
-    /// Its tasks are replaced.
+    /// The job's tasks would be replaced by a rolling update.
     Replace,
 }
 
@@ -61,7 +61,7 @@ impl Change {
 struct Difference {
     name: JobName,
     change: Change,
-    /// As `diff -u` has it; empty where there is none.
+    /// The differences in unified diff format. Empty if there are none.
     lines: String,
     parallel: u32,
 }
@@ -90,12 +90,12 @@ impl Difference {
     fn words(&self) -> String {
         let Self { name, parallel, .. } = self;
         match self.change {
-            Change::Create => format!("{name} would be new."),
-            Change::Nothing => format!("{name} is like that already."),
-            Change::Update => format!("{name} would change, and its tasks would go on."),
-            Change::Start => format!("{name} would change, and its tasks would start."),
+            Change::Create => format!("{name} would be created."),
+            Change::Nothing => format!("{name} is unchanged."),
+            Change::Update => format!("{name} would be updated, and its tasks would keep running."),
+            Change::Start => format!("{name} would be updated, and its tasks would start."),
             Change::Replace => {
-                format!("{name} would change, and its tasks would be replaced, {parallel} at a time.")
+                format!("{name} would be updated, and its tasks would be replaced, {parallel} at a time.")
             }
         }
     }
@@ -132,7 +132,7 @@ mod tests {
         let same = change(spec(3, "sh"));
         assert_eq!((same.change, same.lines.as_str()), (Change::Nothing, ""));
         let new = Difference::of(None, spec(3, "sh"));
-        assert_eq!((new.change, new.words().as_str()), (Change::Create, "web would be new."));
+        assert_eq!((new.change, new.words().as_str()), (Change::Create, "web would be created."));
         assert!(new.lines.contains("\n+program = \"sh\"\n"), "{}", new.lines);
     }
 }

@@ -1,4 +1,4 @@
-//! The command that shows everything that is known of a job.
+//! `phalanx job describe`: shows the details of a job.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use phalanx_operator::forms::{self, Ages, ages, health_words, program, reason, s
 #[derive(Debug, Args)]
 #[command(after_help = "Example: phalanx job describe shop/web")]
 pub(crate) struct Describe {
-    /// The job
+    /// Name of the job
     job: JobName,
     #[command(flatten)]
     target: Target,
@@ -47,9 +47,9 @@ fn head(details: &JobDetails, waits: Option<&str>) -> Vec<String> {
     say("job", spec.name.to_string());
     say("status", details.status.clone());
     if let Some(waits) = waits {
-        say("waits", waits.to_owned());
+        say("waiting", waits.to_owned());
     }
-    say("version", format!("{} (its tasks: {})", spec.version, spec.task_version));
+    say("version", format!("{} (task version {})", spec.version, spec.task_version));
     say("class", format!("{}/{}", spec.class.name, spec.class.version));
     let runs = program(spec);
     if !runs.is_empty() {
@@ -85,11 +85,11 @@ fn restart(spec: &JobSpec) -> String {
         .restarts_max
         .map_or(String::new(), |most| format!(", at most {most} times in {}", shown_time(restart.window)));
     let pauses = format!("{} to {}", shown_time(restart.pause_initial), shown_time(restart.pause_max));
-    format!("{}, after {pauses}{most}", forms::when(restart.when))
+    format!("{}, backoff {pauses}{most}", forms::when(restart.when))
 }
 
 fn table(instances: &[InstanceRecord], ages: &Ages) -> Table {
-    let mut table = Table::new(&["INSTANCE", "STATE", "ATTEMPT", "NODE", "RAN FOR", "TASK"])
+    let mut table = Table::new(&["INSTANCE", "STATE", "ATTEMPT", "NODE", "RUN TIME", "TASK"])
         .keeps(&["INSTANCE", "STATE", "TASK"]);
     for record in instances {
         let node = record.place.as_ref().map(|place| place.node.to_string()).unwrap_or_default();
@@ -97,7 +97,7 @@ fn table(instances: &[InstanceRecord], ages: &Ages) -> Table {
         let task =
             record.place.as_ref().zip(Jobs::task(record)).map(|(place, task)| shown(&place.node, &task));
         table.row([
-            record.instance.to_string(),
+            crate::output::instance_name(&record.job, &record.instance),
             record.state.to_string(),
             record.attempt.to_string(),
             node,
@@ -108,13 +108,20 @@ fn table(instances: &[InstanceRecord], ages: &Ages) -> Table {
     table
 }
 
-/// How the last attempt of an instance ended, and what it said last.
+/// Returns the lines that describe how an instance's last attempt ended, followed by its last lines of
+/// output.
 fn last_end(record: &InstanceRecord) -> Vec<String> {
-    // That it waits for room is said above.
+    // Skip attempts that were refused for lack of capacity: the summary already shows that the job is
+    // waiting.
     let Some(ended) = record.ended.iter().rfind(|ended| !ended.found_no_room()) else { return Vec::new() };
     let node = ended.node.as_ref().map_or(String::new(), |node| format!(" on {node}"));
     let reason = if ended.reason.is_empty() { String::new() } else { format!(": {}", ended.reason) };
-    let head = format!("{} attempt {}{node} {}{reason}", record.instance, ended.attempt, ended.state);
+    let head = format!(
+        "{} attempt {}{node} {}{reason}",
+        crate::output::instance_name(&record.job, &record.instance),
+        ended.attempt,
+        ended.state
+    );
     let lines = ended.last_lines.iter().map(|line| format!("    {line}"));
     [head].into_iter().chain(lines).collect()
 }

@@ -1,4 +1,4 @@
-//! The command that lists jobs.
+//! `phalanx job ls`: lists jobs.
 
 use clap::Args;
 use phalanx_operator::JobLine;
@@ -29,9 +29,9 @@ impl List {
 }
 
 fn table(jobs: &[JobLine], waits: &Waits) -> Table {
-    let mut table = Table::new(&["JOB", "STATUS", "RUNNING", "DESIRED", "CLASS", "VERSION", "WAITS"])
+    let mut table = Table::new(&["JOB", "STATUS", "RUNNING", "DESIRED", "CLASS", "VERSION", "REASON"])
         .keeps(&["JOB", "STATUS"])
-        .reads(&["WAITS"]);
+        .reads(&["REASON"]);
     for job in jobs {
         let desired = job.desired.map_or("per-node".to_owned(), |count| count.to_string());
         let (running, version) = (job.running.to_string(), job.version.to_string());

@@ -1,4 +1,4 @@
-//! The commands about jobs: tasks that the cluster keeps at the number that was asked for.
+//! `phalanx job`: manages jobs, which keep a desired number of tasks running.
 
 mod apply;
 mod change;
@@ -18,28 +18,28 @@ use crate::exit::Failure;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Create a job from a file, or update the job of that name
+    /// Create or update a job from a job file
     Apply(apply::Apply),
-    /// List the jobs of a cluster
+    /// List jobs
     Ls(list::List),
-    /// Show a job in detail: its instances, where they run, and how they ended
+    /// Show the details of a job: its instances, their workers and their last exit status
     Describe(describe::Describe),
-    /// Show what the tasks of a job have written, and follow it
+    /// Show or follow the output of a job's tasks
     #[cfg(any(feature = "process", feature = "docker"))]
     Logs(logs::Logs),
-    /// Print a job as the file that makes it
+    /// Print a job's definition as a job file
     Show(show::Show),
-    /// Change the number of tasks of a job
+    /// Change the number of instances of a job
     Scale(change::Scale),
-    /// Stop the tasks of a job, and keep the job
+    /// Stop a job's tasks without removing the job
     Stop(change::Stop),
     /// Start a stopped job, or retry its failed instances and resume a paused update
     Start(change::Start),
-    /// Run every instance of a job again, as a rolling update
+    /// Restart every instance of a job with a rolling update
     Restart(change::Restart),
-    /// Wait until every task of a job has ended; exit with 1 unless all have succeeded
+    /// Wait for all of a job's tasks to end; exit with 1 unless all succeeded
     Wait(wait::Wait),
-    /// Stop the tasks of a job, and remove the job
+    /// Stop a job's tasks and remove the job
     Rm(change::Remove),
 }
 

@@ -1,4 +1,4 @@
-//! The file of a job: TOML, in which every mistake is told with its key.
+//! Reads a job file in TOML, and reports every error with its key.
 
 use std::borrow::Cow;
 use std::fs::File;
@@ -13,10 +13,10 @@ use crate::exit::Failure;
 use crate::size::Size;
 use crate::written;
 
-/// The largest file: a job of more is refused in any case.
+/// Size limit of a job file. The cluster would reject a larger job anyway.
 const FILE_BYTES_MAX: u64 = 64 << 10;
 
-/// Reads the job of a file, or of the standard input.
+/// Reads a job spec from a file, or from standard input if `path` is `-`.
 pub(super) fn read(path: &Path) -> Result<JobSpec, Failure> {
     let place = if path.as_os_str() == "-" { "standard input".into() } else { path.display().to_string() };
     let wrong = |words: String| Failure::usage(format!("{place}: {words}"));
@@ -31,16 +31,15 @@ pub(super) fn read(path: &Path) -> Result<JobSpec, Failure> {
 
 fn text(path: &Path) -> io::Result<String> {
     let mut bytes = Vec::new();
-    // One byte more than fits, so that what does not fit is refused and not cut.
+    // Read one byte past the limit, so that an oversized file is rejected instead of truncated.
     let read = match path.as_os_str() == "-" {
         true => io::stdin().lock().take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)?,
         false => File::open(path)?.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)?,
     };
     match read as u64 > FILE_BYTES_MAX {
-        true => Err(io::Error::other(format!(
-            "the file has more than {}: give the file of a job",
-            Size(FILE_BYTES_MAX)
-        ))),
+        true => {
+            Err(io::Error::other(format!("too large for a job file: the limit is {}", Size(FILE_BYTES_MAX))))
+        }
         false => saved_text(&bytes).map(Cow::into_owned).map_err(io::Error::other),
     }
 }

@@ -1,4 +1,4 @@
-//! The command that gives the file of a job back.
+//! `phalanx job show`: prints a job's definition as a job file.
 
 use clap::Args;
 use phalanx::JobName;
@@ -10,10 +10,11 @@ use crate::target::Target;
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
-The file says how the job is now, whatever has changed it, with the variables of its environment; `phalanx job apply` reads it.
+Prints the job's current definition, including later changes and its environment variables, in the format \
+that `phalanx job apply` reads.
 Example: phalanx job show shop/web > web.toml")]
 pub(crate) struct Show {
-    /// The job
+    /// Name of the job
     job: JobName,
     #[command(flatten)]
     target: Target,
@@ -25,7 +26,8 @@ impl Show {
         let file = file_of(&spec);
         if !file.is_whole {
             say!(
-                "phalanx: a program has made this job, and no file can say all of it: do not apply what this prints"
+                "phalanx: this job was created through the API and cannot be fully expressed as a job \
+                 file: do not apply this output"
             );
         }
         print(&file.text)

@@ -1,4 +1,4 @@
-//! The command that waits for the outcome of a job.
+//! `phalanx job wait`: waits for a job to finish.
 
 use std::time::Duration;
 
@@ -13,13 +13,14 @@ use crate::target::Target;
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Exits with 0 when every instance has succeeded, and with 1 if the job has failed, was stopped or removed, or the timeout has passed.
+Exits with 0 when every instance has succeeded, and with 1 if the job fails, is stopped or removed, or the \
+timeout expires.
 The job continues if this command is interrupted.
 Example: phalanx job wait nightly/report --timeout 2h")]
 pub(crate) struct Wait {
-    /// The job
+    /// Name of the job
     job: JobName,
-    /// Give up after this time
+    /// Maximum time to wait [default: no limit]
     #[arg(long, value_name = "DURATION")]
     timeout: Option<TimeSpan>,
     #[command(flatten)]

@@ -1,4 +1,4 @@
-//! Polls a job until it is running, has ended, or is gone, and reports its progress.
+//! Polls a job until it is running, has ended, or has been removed, and reports its progress.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,21 +16,22 @@ use tokio::time::{sleep, timeout};
 use crate::exit::{Exit, Failure};
 use crate::output::{Format, errors, print_json_line};
 
-/// How often a job is looked at.
+/// Interval between polls of a job.
 const PAUSE: Duration = Duration::from_millis(500);
 
-/// How long a worker has to say how a task is: one that is lost does not hold up the others.
+/// Timeout for a task health query, so that a lost worker does not delay the others.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// How many instances of each state there are.
+/// Summarizes a job's instances by state, such as "2 running, 1 pending".
 fn counted(details: &JobDetails) -> String {
     let mut counts: BTreeMap<InstanceState, usize> = BTreeMap::new();
     details.instances.iter().for_each(|record| *counts.entry(record.state).or_default() += 1);
     let counts: Vec<String> = counts.iter().map(|(state, count)| format!("{count} {state}")).collect();
-    if counts.is_empty() { "no instance".to_owned() } else { counts.join(", ") }
+    if counts.is_empty() { "no instances".to_owned() } else { counts.join(", ") }
 }
 
-/// Whether every instance runs the current task version or has succeeded in it, and no update is incomplete.
+/// Returns whether every instance is running, or has succeeded with, the current task version, and no update
+/// is in progress.
 fn is_settled(details: &JobDetails) -> bool {
     let spec = &details.spec;
     let is_done = |record: &&InstanceRecord| {
@@ -43,14 +44,14 @@ fn is_settled(details: &JobDetails) -> bool {
     match spec.count {
         _ if spec.stopped => live == 0,
         _ if matches!(details.status.as_str(), "updating" | "paused" | "unknown") => false,
-        // The list of instances is incomplete, but the node has counted all of them.
+        // The instance list is truncated, but the status that the node reports covers all instances.
         _ if details.more > 0 => matches!(details.status.as_str(), "placed" | "complete"),
         Count::Exactly(count) => done == count as usize && live <= count as usize,
         Count::PerNode => done > 0 && done == wanted().count(),
     }
 }
 
-/// The running attempts of the instances that have not succeeded before.
+/// Returns the running attempts of the instances that have not already succeeded.
 fn running(details: &JobDetails) -> Vec<Tag> {
     let is_new = |record: &&InstanceRecord| {
         record.state == InstanceState::Running && !record.has_succeeded(&details.spec)
@@ -58,7 +59,8 @@ fn running(details: &JobDetails) -> Vec<Tag> {
     details.instances.iter().filter(is_new).map(InstanceRecord::tag).collect()
 }
 
-/// How many of the tasks that run have not passed their health check, where the job has one.
+/// Counts the running tasks that have not passed their health check. Returns 0 if the job has no health
+/// check.
 async fn unwell(client: &Client, details: &JobDetails) -> Result<usize, Failure> {
     if !details.spec.requirements.is_checked() {
         return Ok(0);
@@ -74,7 +76,7 @@ async fn unwell(client: &Client, details: &JobDetails) -> Result<usize, Failure>
     Ok(answers.filter(|is_well| ready(!is_well)).count().await)
 }
 
-/// How the job was changed since `applied`, if it no longer runs that task.
+/// Describes how another command has changed the job since `applied`, if the job no longer runs that task.
 fn superseded(applied: &JobSpec, details: &JobDetails) -> Option<&'static str> {
     let spec = &details.spec;
     match (applied.stopped, spec.stopped) {
@@ -82,19 +84,19 @@ fn superseded(applied: &JobSpec, details: &JobDetails) -> Option<&'static str> {
         (false, true) => Some("stopped"),
         (true, false) => Some("started"),
         (false, false) if (&applied.class, &applied.body) != (&spec.class, &spec.body) => {
-            Some("given another task")
+            Some("changed to run a different task")
         }
         _ => None,
     }
 }
 
-/// An instance that has failed for good.
+/// Returns an instance that has failed and will not restart, if there is one.
 fn given_up(details: &JobDetails) -> Option<&InstanceRecord> {
     let spec = &details.spec;
     details.instances.iter().find(|record| !spec.stopped && record.is_wanted(spec) && record.has_failed(spec))
 }
 
-/// Polls a job until it runs as `applied` specifies. Fails if another change supersedes that.
+/// Polls a job until it runs as `applied` specifies. Fails if another change supersedes that spec.
 pub(super) async fn until_settled(
     client: &mut Client,
     applied: &JobSpec,
@@ -108,13 +110,15 @@ pub(super) async fn until_settled(
             let details = client.job(name.clone()).await?;
             if let Some(change) = superseded(applied, &details) {
                 return Err(Failure::failed(format!(
-                    "job {name} was {change} by another command while this one waited"
+                    "job {name} was {change} by another command while this one was waiting"
                 )));
             }
             let unwell = if is_settled(&details) { unwell(client, &details).await? } else { 0 };
             let why = match unwell {
                 0 => reason(client, &details).await?,
-                unwell => Some(format!("the health check of {unwell} has not passed")),
+                unwell => {
+                    Some(format!("waiting for the health check of {}", crate::output::plural(unwell, "task")))
+                }
             };
             if let Some(why) = why.as_ref().filter(|_| details.status == "paused") {
                 return Err(Failure::failed(format!(
@@ -122,7 +126,8 @@ pub(super) async fn until_settled(
                 )));
             }
             report(format, &details, why.as_deref(), unwell == 0 && is_settled(&details), &mut said)?;
-            // A program that fails at once runs for a moment, too: what runs must do so at the next look.
+            // A program that fails immediately also runs for a moment, so require the same attempts to be
+            // running at two consecutive polls.
             let runs = running(&details);
             if is_settled(&details) && unwell == 0 && (runs.is_empty() || runs == seen) {
                 return Ok(());
@@ -130,7 +135,10 @@ pub(super) async fn until_settled(
             seen = runs;
             if let Some(record) = given_up(&details) {
                 let why = record.end().map(|end| end.reason.clone()).unwrap_or_default();
-                let words = format!("{}: it has failed and does not restart: {why}", record.tag());
+                let words = format!(
+                    "{} failed and will not restart: {why}",
+                    crate::output::attempt_name(record.tag())
+                );
                 return Err(Failure::failed(words));
             }
             sleep(PAUSE).await;
@@ -155,11 +163,14 @@ pub(super) async fn until_ended(
         loop {
             let spec = &details.spec;
             if spec.restart.when == RestartWhen::Always {
-                let message =
-                    format!("job {name} always restarts, so it never ends: use `phalanx job apply --wait`");
+                let message = format!(
+                    "job {name} always restarts, so it never ends: use `phalanx job apply --wait` \
+                     instead"
+                );
                 return Err(Failure::new(Exit::Usage, message));
             }
-            // A node older than 0.1.13 reports no failed state, and counts results of earlier task versions.
+            // Compute the state locally: a node older than 0.1.13 never reports `failed`, and counts the
+            // results of earlier task versions.
             let is_listed = details.more == 0 && details.status != "removing";
             let computed = is_listed.then(|| JobState::of(spec, &details.instances, None));
             let state = computed.map_or(details.status.as_str(), |state| state.as_str());
@@ -192,11 +203,12 @@ pub(super) async fn until_ended(
 fn timed_out(name: &JobName, progress: &str, limit: Duration) -> Failure {
     let limit = humantime::format_duration(limit);
     Failure::failed(format!(
-        "{progress}; not done after {limit}, and the cluster goes on: see `phalanx job describe {name}`"
+        "{progress}; timed out after {limit}, but the cluster keeps working on the job: see `phalanx \
+         job describe {name}`"
     ))
 }
 
-/// Looks until a job that was removed is gone.
+/// Polls a removed job until it has disappeared from the cluster.
 pub(super) async fn until_gone(
     client: &mut Client,
     name: &JobName,
@@ -218,18 +230,19 @@ pub(super) async fn until_gone(
     }
 }
 
-/// What keeps a job that was removed from being gone.
+/// Explains why a removed job has not disappeared yet.
 fn what_is_left(details: &JobDetails) -> String {
     let ended = details.instances.iter().flat_map(|record| &record.ended).filter(|ended| ended.may_run);
     match ended.filter_map(|ended| ended.node.as_ref()).next() {
         Some(node) => format!(
-            "a task of it may run on {node}, which is lost: bring it back, or `phalanx node forget {node}` if it will not come back"
+            "one of its tasks may still be running on the lost worker {node}: bring the worker back, or \
+             run `phalanx node forget {node}` if it will not return"
         ),
-        None => format!("tasks of it still end: {}", counted(details)),
+        None => format!("its tasks are still stopping: {}", counted(details)),
     }
 }
 
-/// Reports the job's progress, unless it equals `said`, the previous report.
+/// Reports the job's progress, unless it is the same as `last_report`.
 fn report(
     format: Format,
     details: &JobDetails,

@@ -1,4 +1,4 @@
-//! MQTT clients, as people and programs see them.
+//! Formats MQTT clients as tables, text and JSON.
 
 use phalanx::NodeId;
 use phalanx_operator::{MqttClient, MqttConnection};
@@ -7,17 +7,17 @@ use serde_json::{Value, json};
 use crate::output::{Table, json as forms, visible};
 use crate::size::Size;
 
-/// A client, and the control node that has it.
+/// An MQTT client, and the control node that holds its session.
 pub(super) type Found<'a> = (&'a MqttClient, &'a NodeId);
 
-/// A client in a list.
+/// Returns the JSON view of a client for `mqtt ls`.
 pub(super) fn form(found: &Found<'_>) -> Value {
     let mut form = json!({"client": found.0.id});
     forms::add(&mut form, session(found));
     form
 }
 
-/// What a control node has of a client.
+/// Returns the JSON view of a client's session on one control node.
 pub(super) fn session((client, node): &Found<'_>) -> Value {
     let connection = |connection: &MqttConnection| {
         json!({
@@ -73,18 +73,21 @@ pub(super) fn description((client, node): &Found<'_>) -> String {
         Some(MqttConnection { address, version, since_unix_ms, .. }) => {
             format!("{address}, MQTT {version}, since {}", forms::time(*since_unix_ms))
         }
-        None => "away".to_owned(),
+        None => "disconnected".to_owned(),
     };
     let lines = [
         ("client", client.id.clone()),
         ("node", node.to_string()),
         ("user", client.user.clone().unwrap_or_else(|| "-".to_owned())),
         ("connection", connection),
-        ("kept", format!("{} s without a connection", client.session_expiry_seconds)),
+        ("expiry", format!("{} s after disconnecting", client.session_expiry_seconds)),
         ("subscriptions", client.subscriptions.to_string()),
-        ("queued", format!("{} messages, {}", client.queued, Size(client.queued_bytes))),
-        ("under way", format!("{} messages", client.in_flight)),
-        ("lost", format!("{} messages", client.lost)),
+        (
+            "queued",
+            format!("{}, {}", crate::output::plural(client.queued, "message"), Size(client.queued_bytes)),
+        ),
+        ("in flight", crate::output::plural(client.in_flight, "message")),
+        ("lost", crate::output::plural(client.lost, "message")),
     ];
     visible::lines(lines.map(|(name, value)| format!("{name:<13}  {value}")))
 }

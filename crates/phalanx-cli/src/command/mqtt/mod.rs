@@ -1,4 +1,4 @@
-//! The commands for MQTT clients.
+//! `phalanx mqtt`: lists and manages MQTT clients.
 
 mod clients;
 
@@ -12,10 +12,9 @@ use crate::output::{Format, FormatArguments, json as forms, print, print_json, p
 use crate::target::Target;
 
 #[derive(Debug, Args)]
-#[command(
-    after_help = "Clients are let in where the configuration of a control node has mqtt, mqtt-tls or mqtt-websocket.
-Example: phalanx mqtt ls"
-)]
+#[command(after_help = "\
+A control node accepts MQTT clients if its configuration sets mqtt, mqtt-tls or mqtt-websocket.
+Example: phalanx mqtt ls")]
 pub(crate) struct Arguments {
     #[command(subcommand)]
     command: Command,
@@ -23,7 +22,7 @@ pub(crate) struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// List the clients of all control nodes
+    /// List the MQTT clients of all control nodes
     #[command(after_help = "Example: phalanx mqtt ls -o json")]
     Ls {
         #[command(flatten)]
@@ -31,27 +30,28 @@ enum Command {
         #[command(flatten)]
         format: FormatArguments,
     },
-    /// Show a client in detail
+    /// Show the details of a client
     #[command(after_help = "Example: phalanx mqtt show lamp-7")]
     Show(One),
-    /// Close the connection of a client; a client that is away loses its session
+    /// Disconnect a client, or delete its session if it is not connected
     #[command(after_help = "Example: phalanx mqtt kick lamp-7")]
     Kick(One),
-    /// Print the password of a client id, or of a user
-    #[command(
-        after_help = "The password is made from the cluster's secret: it is the same at each call and at every control node.
-Example: mosquitto_sub -i lamp-7 -u lamp-7 -P \"$(phalanx mqtt password lamp-7)\" -t 'clients/lamp-7/#'"
-    )]
+    /// Print the password for a client ID or a user
+    #[command(after_help = "\
+The password is derived from the cluster's secret, so it is always the same and is valid on every control \
+node.
+Example: mosquitto_sub -i lamp-7 -u lamp-7 -P \"$(phalanx mqtt password lamp-7)\" -t 'clients/lamp-7/#'")]
     Password(Holder),
 }
 
-/// Whose password
+/// The client or user whose password to print
 #[derive(Debug, Args)]
 struct Holder {
-    /// The id of the client
+    /// MQTT client ID
     #[arg(required_unless_present = "user", conflicts_with = "user")]
     client: Option<String>,
-    /// A user: clients with its password have ids that begin with its name and a colon, such as board:hall, or none
+    /// Print this user's password instead. Its clients must use an empty ID, or one that begins with NAME and
+    /// a colon, such as board:hall
     #[arg(long, value_name = "NAME", value_parser = user)]
     user: Option<String>,
     #[command(flatten)]
@@ -68,10 +68,10 @@ fn user(text: &str) -> Result<String, &'static str> {
     }
 }
 
-/// One client
+/// The client to operate on
 #[derive(Debug, Args)]
 struct One {
-    /// The id of the client
+    /// MQTT client ID
     client: String,
     #[command(flatten)]
     target: Target,
@@ -112,7 +112,7 @@ async fn list(target: &Target, format: Format) -> Result<(), Failure> {
 impl One {
     fn absent(&self) -> Failure {
         let words = format!(
-            "no control node has an MQTT client {:?}: `phalanx mqtt ls` lists those that there are",
+            "no control node has an MQTT client {:?}: run `phalanx mqtt ls` to list the clients",
             self.client
         );
         Failure::new(Exit::NotFound, words)

@@ -1,4 +1,4 @@
-//! The commands that let a worker come to an end, and say how far it is.
+//! `phalanx node stop` and `node drain`: empty a worker and report the progress.
 
 use clap::Args;
 use phalanx::NodeId;
@@ -11,15 +11,14 @@ use crate::output::{Format, FormatArguments, errors, print_json_line};
 use crate::target::Target;
 
 #[derive(Debug, Args)]
-#[command(
-    after_help = "The worker tells every task to stop at once, and kills those that still run at the deadline. `phalanx node ready` \
-makes it accept tasks again.
-Example: phalanx node stop camera-7 --deadline 2m"
-)]
+#[command(after_help = "\
+The worker asks all of its tasks to stop immediately, and kills those that are still running at the \
+deadline. Run `phalanx node ready` to make it accept tasks again.
+Example: phalanx node stop camera-7 --deadline 2m")]
 pub(crate) struct Stop {
-    /// The worker
+    /// Name of the worker
     node: NodeId,
-    /// The time that its tasks have to stop [default: the stop-grace of a task's job, or 30s]
+    /// Time that tasks have to stop before they are killed [default: the stop-grace of a task's job, or 30s]
     #[arg(long, value_name = "DURATION")]
     deadline: Option<TimeSpan>,
     #[command(flatten)]
@@ -29,26 +28,26 @@ pub(crate) struct Stop {
 }
 
 #[derive(Debug, Args)]
-#[command(
-    after_help = "The worker refuses new tasks. Tasks of jobs and replicas move to other workers, other tasks run to their end, and tasks of \
-per-node jobs are stopped last. Exit code 0 means that the machine can be removed. At the deadline the command names what is left and exits \
-with 1; --force stops the tasks then, but still exits with 1 if replicas are left. The drain ends with `phalanx node ready` or, without \
+#[command(after_help = "\
+The worker refuses new tasks. Job instances and replicas move to other workers, other tasks run to \
+completion, and tasks of per-node jobs are stopped last. Exit code 0 means that the machine can be removed. \
+At the deadline, the command lists what is left and exits with 1. With --force it stops the remaining tasks \
+instead, but still exits with 1 if replicas are left. The drain ends with `phalanx node ready` or, without \
 --persist, when the worker restarts.
-Example: phalanx node drain camera-7 --deadline 10m --force"
-)]
+Example: phalanx node drain camera-7 --deadline 10m --force")]
 pub(crate) struct Drain {
-    /// The worker
+    /// Name of the worker
     node: NodeId,
-    /// The time that its tasks may run on
+    /// Time to wait for tasks to finish or move
     #[arg(long, value_name = "DURATION", default_value = "10m")]
     deadline: TimeSpan,
-    /// Stop the tasks that still run at the deadline, and kill them after the grace
+    /// Stop the tasks that are still running at the deadline, and kill them after --grace
     #[arg(long)]
     force: bool,
-    /// The time that tasks have to stop
+    /// Time that tasks have to stop before they are killed
     #[arg(long, value_name = "DURATION", default_value = "30s", requires = "force")]
     grace: TimeSpan,
-    /// Keep the worker drained across its restarts, until `phalanx node ready`
+    /// Keep the worker drained across restarts, until `phalanx node ready`
     #[arg(long)]
     persist: bool,
     #[command(flatten)]
@@ -77,10 +76,10 @@ impl Drain {
     }
 }
 
-/// Who has typed the command.
+/// Prints the progress of a stop or a drain.
 struct User {
     format: Format,
-    /// What was said last, so that nothing is said twice.
+    /// The last report that was printed, to suppress duplicates.
     said: String,
 }
 

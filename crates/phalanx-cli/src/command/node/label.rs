@@ -1,4 +1,4 @@
-//! The command that labels a node anew.
+//! `phalanx node label`: changes a node's labels.
 
 use clap::Args;
 use phalanx::{Labels, NodeId};
@@ -10,22 +10,21 @@ use crate::output::{Format, FormatArguments, json as forms, print, print_json};
 use crate::target::Target;
 
 #[derive(Debug, Args)]
-#[command(
-    after_help = "A key is set where a label has it, else in a label of its own name: zone=a makes zone;zone=a, which the selectors zone and \
-zone=a meet. 'core;group=a' sets the key of the label core. The labels hold over starts of the node, before what its own \
-configuration says, until --reset; with --until-restart until it starts again.
-Example: phalanx node label camera-7 gpu zone=a spot-"
-)]
+#[command(after_help = "\
+KEY=VALUE sets the key on the label that already has it, or else creates a label named KEY: zone=a then \
+matches the selectors zone and zone=a. 'core;group=a' sets the key group on the label core. The labels \
+persist across restarts and override the node's configuration until --reset, unless you use --until-restart.
+Example: phalanx node label camera-7 gpu zone=a spot-")]
 pub(crate) struct Label {
-    /// The node
+    /// Name of the node
     node: NodeId,
-    /// NAME, KEY=VALUE or 'NAME;KEY=VALUE'; to remove one, NAME- or 'NAME;KEY-'
+    /// Label to set, as NAME, KEY=VALUE or 'NAME;KEY=VALUE', or to remove, as NAME- or 'NAME;KEY-'
     #[arg(required_unless_present = "reset", value_name = "CHANGE")]
     changes: Vec<LabelChange>,
-    /// Only until the node restarts
+    /// Apply the changes only until the node restarts
     #[arg(long)]
     until_restart: bool,
-    /// Remove all labels that this command has set for good: from its next start on the node has those of its configuration
+    /// Remove all persistent label changes; the node uses its configured labels from its next start
     #[arg(long, conflicts_with_all = ["changes", "until_restart"])]
     reset: bool,
     #[command(flatten)]
@@ -46,16 +45,17 @@ impl Label {
         let labels = self.changes.iter().try_fold(before, |labels, change| change.apply(labels));
         let labels = labels.map_err(Failure::usage)?;
         if !self.until_restart {
-            // A drain is no permanent label.
+            // The label that marks a drain must not be persisted.
             let mut permanent = labels.clone();
             permanent.remove(Labels::DRAINING);
             client.set_labels(self.node.clone(), Some(permanent)).await?;
         }
-        // The control node that hosts it does so too a moment later: now, so that the next command sees it.
+        // The worker's owner also applies the labels shortly afterwards. Set them now, so that the next
+        // command sees them.
         worker.set_labels(labels.clone()).await?;
         match self.format.output {
             Format::Json => print_json(&json!({"node": self.node.as_str(), "labels": labels.to_string()})),
-            Format::Table => print(&format!("{labels}\n")),
+            Format::Table => print(&format!("{}\n", crate::output::short_labels(&labels))),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The commands about single nodes.
+//! `phalanx node`: inspects and manages individual nodes.
 
 mod ending;
 mod label;
@@ -16,10 +16,11 @@ use crate::target::Target;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// List all nodes of the cluster, missing ones too
+    /// List all nodes of the cluster, including missing workers
     #[command(
-        after_help = "A worker that has disappeared stays in the list as not-connected for a day, or until `phalanx node \
-forget`; brackets show what ran there. In JSON its `worker` is null, and `last_seen` has its last state; count by `state`."
+        after_help = "A missing worker is listed as not-connected for a day, or until you run `phalanx node \
+             forget`; its last known task count is shown in parentheses. In JSON, its `worker` is null \
+             and `last_seen` holds its last state, so count nodes by `state`."
     )]
     Ls {
         #[command(flatten)]
@@ -27,30 +28,30 @@ forget`; brackets show what ran there. In JSON its `worker` is null, and `last_s
         #[command(flatten)]
         format: FormatArguments,
     },
-    /// Show a node in detail
+    /// Show the details of a node
     Describe {
-        /// The node
+        /// Name of the node
         node: NodeId,
         #[command(flatten)]
         target: Target,
         #[command(flatten)]
         format: FormatArguments,
     },
-    /// Change the labels of a node, for good or until it restarts
+    /// Change a node's labels, permanently or until it restarts
     Label(label::Label),
     /// Make a worker accept tasks again
     #[command(after_help = "Example: phalanx node ready camera-7")]
     Ready(Turn),
-    /// Make a worker refuse new tasks; running tasks go on
+    /// Make a worker refuse new tasks; running tasks continue
     #[command(after_help = "Example: phalanx node standby camera-7")]
     Standby(Turn),
-    /// Stop a worker and its tasks, and report progress
+    /// Stop a worker's tasks and make it refuse new ones
     Stop(ending::Stop),
-    /// Drain a worker: tasks of jobs and data move to other workers, all other tasks run to their end
+    /// Drain a worker: move its job instances and replicas elsewhere, and let other tasks finish
     Drain(ending::Drain),
-    /// Forget a worker that will not come back
+    /// Forget a missing worker that will not return
     Forget {
-        /// The worker
+        /// Name of the worker
         node: NodeId,
         #[command(flatten)]
         target: Target,
@@ -59,10 +60,10 @@ forget`; brackets show what ran there. In JSON its `worker` is null, and `last_s
     },
 }
 
-/// A worker that is to be otherwise.
+/// The worker whose status `node ready` or `node standby` changes.
 #[derive(Debug, Args)]
 pub(crate) struct Turn {
-    /// The worker
+    /// Name of the worker
     node: NodeId,
     #[command(flatten)]
     target: Target,
@@ -135,13 +136,16 @@ async fn list(target: &Target, format: Format) -> Result<(), Failure> {
     let silent: Vec<&str> = nodes.silent.iter().map(NodeId::as_str).collect();
     Err(Failure::new(
         Exit::Failed,
-        format!("these control nodes did not answer, so their workers are missing: {}", silent.join(", ")),
+        format!(
+            "these control nodes did not respond, so their workers are not listed: {}",
+            silent.join(", ")
+        ),
     ))
 }
 
-/// Says that a control node of an earlier version does not tell which workers it misses.
+/// Warns that a control node is too old to report its missing workers.
 pub(super) fn earlier(node: &NodeId) {
-    say!("phalanx: {node} is of an earlier version, and does not say which of its workers are missing");
+    say!("phalanx: {node} runs an older version that does not report missing workers");
 }
 
 fn table(rows: &Rows<'_>) -> Table {
@@ -161,8 +165,8 @@ fn table(rows: &Rows<'_>) -> Table {
             known.state().unwrap_or_default(),
             of_worker(|worker| worker.owner.to_string()).unwrap_or_default(),
             of_worker(|worker| worker.tasks.to_string()).or(of_missing(tasks_then)).unwrap_or_default(),
-            of_worker(|worker| worker.labels.to_string())
-                .or(of_missing(|missing| missing.labels.to_string()))
+            of_worker(|worker| crate::output::short_labels(&worker.labels))
+                .or(of_missing(|missing| crate::output::short_labels(&missing.labels)))
                 .unwrap_or_default(),
         ];
         if has_missing {
@@ -176,7 +180,7 @@ fn table(rows: &Rows<'_>) -> Table {
     table
 }
 
-/// The kind of a worker's drain, if it is drained.
+/// Returns the kind of a worker's drain, or `None` if it is not drained.
 fn drain(worker: &Node) -> Option<&'static str> {
     let kind = DrainKind::of(&worker.labels).filter(|_| !worker.status.takes_tasks())?;
     Some(match kind {
@@ -186,12 +190,12 @@ fn drain(worker: &Node) -> Option<&'static str> {
     })
 }
 
-/// How many tasks ran there when it was seen last.
+/// Formats the number of tasks that a missing worker had when it was last seen, in parentheses.
 pub(super) fn tasks_then(missing: &MissingNode) -> String {
     missing.tasks.map_or_else(|| "(?)".to_owned(), |tasks| format!("({tasks})"))
 }
 
-/// How full a worker is, as far as it says.
+/// Formats the usage metrics that a worker reports.
 fn usage(usage: &Usage) -> String {
     let Usage { memory_percent, cpu_percent, load_percent, disk_percent } = usage;
     let parts =
@@ -208,7 +212,7 @@ fn description(details: &NodeDetails, missing: Option<&MissingNode>, room: Optio
         say("boot", worker.generation.to_string());
         say("status", json::word(worker.status));
         say("owner", format!("{} (fence {})", worker.owner, worker.fence));
-        say("labels", worker.labels.to_string());
+        say("labels", crate::output::short_labels(&worker.labels));
         say("classes", worker.classes.join(" "));
         say("usage", usage(&worker.usage));
     }
@@ -217,14 +221,14 @@ fn description(details: &NodeDetails, missing: Option<&MissingNode>, room: Optio
             let (status, since) = (json::word(NodeStatus::NotConnected), json::time(missing.since_unix_ms));
             say("status", format!("{status} since {since}"));
             say("boot", missing.generation.to_string());
-            say("was at", format!("{} (fence {})", missing.owner, missing.fence));
-            say("labels", missing.labels.to_string());
+            say("was on", format!("{} (fence {})", missing.owner, missing.fence));
+            say("labels", crate::output::short_labels(&missing.labels));
             say("classes", missing.classes.join(" "));
             let tasks =
                 missing.tasks.map_or_else(|| "an unknown number".to_owned(), |tasks| tasks.to_string());
-            say("tasks", format!("{tasks} when it was seen last"));
+            say("tasks", format!("{tasks} when last seen"));
         }
-        // It has said that it would stop.
+        // The worker announced that it was stopping, so it is not lost.
         (Some(NodeStatus::Stopped), None) => say("status", json::word(NodeStatus::Stopped)),
         (Some(lost), None) => say("status", format!("{} (lost)", json::word(lost))),
         (None, None) => {}
@@ -250,9 +254,9 @@ fn description(details: &NodeDetails, missing: Option<&MissingNode>, room: Optio
         text.push_str(&format!("\n{}", tasks.render_in(room, false)));
     }
     if let Some(missing) = missing.filter(|missing| !missing.running.is_empty()) {
-        let mut tasks = Table::new(&["TASK THEN", "CLASS", "JOB"]).keeps(&["TASK THEN", "JOB"]);
+        let mut tasks = Table::new(&["LAST KNOWN TASK", "CLASS", "JOB"]).keeps(&["LAST KNOWN TASK", "JOB"]);
         for task in &missing.running {
-            let instance = task.instance.as_ref().map(ToString::to_string).unwrap_or_default();
+            let instance = task.instance.as_ref().map(crate::output::attempt_name).unwrap_or_default();
             tasks.row([task.task.clone().unwrap_or_default(), task.class.clone(), instance]);
         }
         text.push_str(&format!("\n{}", tasks.render_in(room, false)));
@@ -280,7 +284,7 @@ mod tests {
         let missing = ["control-2", "worker-0", "worker-1"].map(samples::missing);
         let rows = rows(&nodes, &member, &missing);
         let missing: Vec<_> = rows.iter().filter(|(_, known)| known.missing.is_some()).collect();
-        assert_eq!(missing.len(), 1, "the others are back, or no workers");
+        assert_eq!(missing.len(), 1, "the others have returned, or are not workers");
         insta::assert_snapshot!(format!("{}{:#}", table(&rows).render(false), json::node(*missing[0].1)));
         insta::assert_snapshot!(table(&rows).at_widths());
     }
@@ -297,7 +301,7 @@ mod tests {
             let rows = rows(nodes, &member, &[]);
             rows.values().filter_map(json::Known::earlier_control).cloned().collect::<Vec<_>>()
         };
-        assert_eq!(earlier(&nodes), [samples::id("control-1")], "a worker need not know it");
+        assert_eq!(earlier(&nodes), [samples::id("control-1")], "only control nodes need the operator class");
         nodes.nodes[0].classes.push("phalanx.operator/1".into());
         assert_eq!(earlier(&nodes), []);
     }

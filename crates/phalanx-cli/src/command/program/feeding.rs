@@ -1,4 +1,4 @@
-//! The standard input of this program, given to another one.
+//! Forwards the CLI's standard input to a remote program.
 
 use std::time::Duration;
 
@@ -8,22 +8,22 @@ use phalanx_drivers::process::{ProcessError, Program, ProgramError, WRITE_BYTES_
 use tokio::io::{AsyncReadExt, stdin};
 use tokio::time::sleep;
 
-/// The pause before a program that does not read is asked again.
+/// Backoff before retrying a write to a program whose input buffer is full.
 const FULL_PAUSE: Duration = Duration::from_millis(50);
 
-/// The pause before a worker that could not be reached is asked again, and how often: for half a minute, as long as its output is
-/// waited for.
+/// Backoff and number of retries for a worker that cannot be reached. Together they last 30 seconds, the same
+/// as the retry timeout for output.
 const REFUSED_PAUSE: Duration = Duration::from_secs(1);
 const REFUSALS_MAX: u32 = 30;
 
-/// Gives all of the standard input to a program, and where that is wanted, ends its own after it. Returns when that is done.
+/// Forwards all of standard input to a program. If `closes` is set, then closes the program's input.
 ///
 /// # Errors
-/// What the worker says. That the program reads no more, or has ended, is none.
+/// Returns the worker's error. A program that has closed its input or has exited is not an error.
 pub(crate) async fn feed(program: &Program, closes: bool) -> Result<(), ProgramError> {
     let (mut input, mut buffer) = (stdin(), vec![0; WRITE_BYTES_MAX]);
     loop {
-        // What cannot be read has ended.
+        // Treat a read error as the end of the input.
         let length = input.read(&mut buffer).await.unwrap_or(0);
         if length == 0 {
             return if closes { unless_over(persist(|| program.close_stdin()).await) } else { Ok(()) };
@@ -36,10 +36,10 @@ pub(crate) async fn feed(program: &Program, closes: bool) -> Result<(), ProgramE
     }
 }
 
-/// Writes to a program, for as long as it takes it to read.
+/// Writes to a program's standard input, and waits while its input buffer is full.
 ///
 /// # Errors
-/// What the worker says.
+/// Returns the worker's error.
 pub(crate) async fn write(program: &Program, bytes: Bytes) -> Result<(), ProgramError> {
     loop {
         match persist(|| program.write(bytes.clone())).await {
@@ -49,7 +49,8 @@ pub(crate) async fn write(program: &Program, bytes: Bytes) -> Result<(), Program
     }
 }
 
-/// The part that waits for the end of a program learns it by itself.
+/// Ignores the error that the task has ended, because the code that waits for the program's exit detects that
+/// itself.
 fn unless_over(outcome: Result<(), ProgramError>) -> Result<(), ProgramError> {
     outcome.or_else(|error| match error.reason() {
         Some(Reason::TaskEnded | Reason::NoSuchTask) => Ok(()),
@@ -57,7 +58,7 @@ fn unless_over(outcome: Result<(), ProgramError>) -> Result<(), ProgramError> {
     })
 }
 
-/// Asks again what was surely not done, while links and owners change.
+/// Retries a call that certainly was not executed, for example during a reconnect or a failover.
 async fn persist<F: Future<Output = Result<(), ProgramError>>>(
     ask: impl Fn() -> F,
 ) -> Result<(), ProgramError> {
@@ -66,7 +67,7 @@ async fn persist<F: Future<Output = Result<(), ProgramError>>>(
             Err(CallError::NotExecuted(reason))
                 if !matches!(reason, Reason::TaskEnded | Reason::NoSuchTask) =>
             {
-                tracing::debug!(%reason, "the program's input waits");
+                tracing::debug!(%reason, "cannot send the program's input yet; retrying");
                 sleep(REFUSED_PAUSE).await;
             }
             outcome => return outcome,

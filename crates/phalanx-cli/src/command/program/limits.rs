@@ -1,26 +1,26 @@
-//! What a program may use, as it is said on the command line.
+//! The command-line options for a program's resource limits.
 
 use clap::Args;
 use phalanx_drivers::process::Limits;
 
 use crate::size::Size;
 
-/// What a program may use, where that is less than the worker's configuration says.
+/// Resource limits of a program, which can only be lower than those in the worker's configuration.
 #[derive(Debug, Args)]
 pub(crate) struct LimitArguments {
-    /// The memory limit, such as 512MiB
+    /// Memory limit, such as 512MiB
     #[arg(long, value_name = "BYTES", help_heading = "Limits")]
     memory: Option<Size>,
-    /// The limit of processes
+    /// Maximum number of processes
     #[arg(long, value_name = "NUMBER", help_heading = "Limits")]
     processes: Option<u64>,
-    /// The processor limit in percent; 100 is one core
+    /// CPU limit in percent; 100 is one core
     #[arg(long, value_name = "NUMBER", help_heading = "Limits")]
     cpu_percent: Option<u32>,
-    /// The limit of processor time for each process, in seconds
+    /// CPU time limit per process, in seconds
     #[arg(long, value_name = "NUMBER", help_heading = "Limits")]
     cpu_seconds: Option<u64>,
-    /// The limit of open files for each process
+    /// Maximum number of open files per process
     #[arg(long, value_name = "NUMBER", help_heading = "Limits")]
     open_files: Option<u64>,
 }

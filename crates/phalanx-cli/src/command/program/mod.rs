@@ -1,4 +1,5 @@
-//! Programs of other machines, as this program's own: what they are asked to do, and how they end.
+//! Runs programs on workers for the CLI: builds the request, streams the output and propagates the exit
+//! status.
 
 mod feeding;
 mod limits;
@@ -20,16 +21,17 @@ use super::remote::{Interruptible, PAGE_WAIT, START_PAUSE, Why, Writer, end_with
 use crate::exit::Failure;
 use limits::LimitArguments;
 
-/// How long the end of a task is waited for whose program has gone without a word.
+/// Timeout for a task to end after its program's output has stopped without an exit status.
 const LAST_WORD: Duration = Duration::from_secs(5);
 
-/// What a program is given, but for its own name and arguments
+/// The environment, working directory and limits of a program
 #[derive(Debug, Args)]
 pub(crate) struct Surroundings {
-    /// A variable of the environment, which is empty by default. May be given several times
+    /// Set an environment variable; the environment is empty by default. Can be repeated
     #[arg(long, value_name = "NAME=VALUE", value_parser = variable)]
     env: Vec<(String, String)>,
-    /// The working folder: an absolute path below a root of the worker's configuration; by default the first root
+    /// Working directory: an absolute path under one of the worker's configured roots [default: the first
+    /// root]
     #[arg(long, value_name = "PATH")]
     dir: Option<String>,
     #[command(flatten)]
@@ -37,7 +39,8 @@ pub(crate) struct Surroundings {
 }
 
 impl Surroundings {
-    /// The run of a program: its name, and then its arguments. Its output stays in its log.
+    /// Builds the request to run `command`, a program followed by its arguments. The output goes to the
+    /// program's log, and is not emitted as task events.
     pub(crate) fn run(self, command: Vec<String>) -> Run {
         let mut words = command.into_iter();
         let mut run = Run::new(words.next().unwrap_or_default()).arguments(words).without_output_events();
@@ -47,17 +50,18 @@ impl Surroundings {
     }
 }
 
-/// Starts a program, and waits until it runs or the worker has said why not. Says where its output will not be kept.
+/// Starts a program, and waits until it is running or the worker reports an error. Warns if the worker cannot
+/// store the program's output.
 pub(crate) async fn begin(worker: &WorkerHandle, what: Run) -> Result<Program, Failure> {
     let program = run(worker, what).await?;
     let reader = reader(worker);
     let started = async {
         loop {
             match why_missing(&reader, program.task().id(), 0).await {
-                // Its folder is made when all that the policy has to say is said.
+                // The log exists only after the worker's policy has accepted the program.
                 Err(CallError::Failed(ProcessError::NoSuchLog)) => sleep(START_PAUSE).await,
                 Ok(Some(why)) => {
-                    say!("phalanx: the worker's disk does not take the output of the program: {why}");
+                    say!("phalanx: the worker cannot write the program's output to disk: {why}");
                     return Ok(());
                 }
                 started => return started.map(drop),
@@ -72,17 +76,18 @@ pub(crate) async fn begin(worker: &WorkerHandle, what: Run) -> Result<Program, F
     Ok(program)
 }
 
-/// How far a log was read.
+/// The state of a program when the reader reached the end of its log.
 pub(crate) enum Reached {
-    /// The program has ended so.
+    /// The program has exited with this status.
     Ended(ProgramExit),
-    /// The program still runs.
+    /// The program is still running.
     Goes,
-    /// What wrote the log has gone without a word.
+    /// The process that wrote the log is gone, and recorded no exit status.
     Lost,
 }
 
-/// Writes a log from an offset on, and moves that: what there is, and where that is wanted, what will be.
+/// Writes a program's log, starting at offset `from`, and advances `from`. If `should_follow` is set, also
+/// waits for new output.
 pub(crate) async fn pump(
     reader: &WorkerHandle,
     task: &TaskId,
@@ -94,7 +99,7 @@ pub(crate) async fn pump(
     loop {
         let page = follow(reader, task, *from, wait).await?;
         if let Some(gap) = page.gap {
-            // A worker that cannot say it has told the rest all the same.
+            // If the worker cannot explain the gap, the rest of the page is still valid.
             let why = why_missing(reader, task, gap.to.saturating_sub(1)).await.unwrap_or_default();
             writer.gap(gap, &why.map_or(Why::Dropped, Why::Disk))?;
         }
@@ -110,7 +115,7 @@ pub(crate) async fn pump(
     }
 }
 
-/// Writes what a program says until it has ended, and says how it did.
+/// Writes a program's output until it exits, and returns its exit status.
 pub(crate) async fn attend(
     worker: &WorkerHandle,
     program: &Program,
@@ -128,7 +133,9 @@ pub(crate) async fn attend(
                 }
                 Ok(exit)
             }
-            Err(_) => Err(Failure::failed("the program is gone, and the worker does not say how it ended")),
+            Err(_) => {
+                Err(Failure::failed("the program is gone, and the worker did not report its exit status"))
+            }
         },
     }
 }
@@ -143,7 +150,8 @@ impl Interruptible for Program {
     }
 }
 
-/// The exit code of this program for that of another one: a signal is 128 and its number, as shells have it.
+/// Converts a remote program's exit status into the CLI's exit code. As in shells, a signal maps to 128 plus
+/// its number.
 fn code(exit: ProgramExit) -> u8 {
     let number = match exit {
         ProgramExit::Code(code) => code & 0xff,
@@ -152,7 +160,7 @@ fn code(exit: ProgramExit) -> u8 {
     u8::try_from(number).unwrap_or(u8::MAX)
 }
 
-/// Says to programs how the other one has ended.
+/// Writes the remote program's exit status, if the output format is JSON.
 pub(crate) fn tell_end(writer: &mut Writer, exit: ProgramExit) -> Result<(), Failure> {
     match exit {
         ProgramExit::Code(code) => writer.end(Some(code.into()), None),
@@ -160,7 +168,7 @@ pub(crate) fn tell_end(writer: &mut Writer, exit: ProgramExit) -> Result<(), Fai
     }
 }
 
-/// Ends this program as the other one has ended.
+/// Returns the result that makes the CLI exit with the remote program's status.
 pub(crate) fn end_like(exit: ProgramExit) -> Result<(), Failure> {
     end_with(code(exit))
 }

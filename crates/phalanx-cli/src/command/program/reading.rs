@@ -1,4 +1,5 @@
-//! The output of a program that waits for it to be read here: all of it, or a failure.
+//! Reads the output of an attached program, which blocks until its output is read. Either all of the output
+//! arrives, or the command fails.
 
 use std::future::pending;
 
@@ -12,13 +13,15 @@ use super::super::remote::{PAGE_WAIT, Writer, of_this_program, reader};
 use super::{LAST_WORD, attend, begin};
 use crate::exit::Failure;
 
-/// A program that was started from here, with its output unless its worker is too old to let it wait for that.
+/// A program started by this command, and its output stream. `output` is `None` if the worker is too old to
+/// support attached programs.
 pub(crate) struct Attached {
     pub(crate) program: Program,
     output: Option<Output>,
 }
 
-/// Starts a program that waits for its reader here. Returns when it runs, or the worker has said why not.
+/// Starts a program that blocks until this command reads its output. Returns once it is running or the worker
+/// reports an error.
 pub(crate) async fn attach(worker: &WorkerHandle, what: Run) -> Result<Attached, Failure> {
     let program = run(worker, what.clone().attached()).await?;
     let mut output = program.output();
@@ -32,7 +35,8 @@ pub(crate) async fn attach(worker: &WorkerHandle, what: Run) -> Result<Attached,
         },
     };
     match end {
-        // A worker of 0.1.0 or 0.1.1 has run nothing; and if it is invalid for another reason, the worker says so again.
+        // A worker of version 0.1.0 or 0.1.1 rejects an attached run without starting it, so retry
+        // unattached. If the request is invalid for another reason, the worker rejects it again.
         Some(Err(TaskError::Failed(ProcessError::Invalid(_)))) => {
             return Ok(Attached { program: begin(worker, what).await?, output: None });
         }
@@ -45,10 +49,10 @@ pub(crate) async fn attach(worker: &WorkerHandle, what: Run) -> Result<Attached,
     Ok(Attached { program, output: Some(output) })
 }
 
-/// Writes all that a program says until it has ended, and says how it did.
+/// Writes all of a program's output until it exits, and returns its exit status.
 ///
 /// # Errors
-/// Something is missing, or the worker is gone.
+/// Fails if output is missing or the worker is lost.
 pub(crate) async fn read(
     worker: &WorkerHandle,
     attached: &mut Attached,
@@ -74,20 +78,20 @@ async fn read_all(
         match chunk {
             Ok(chunk) => writer.output(vec![chunk]).await?,
             Err(OutputError::Over) => return Err(cut_short(program, output.received()).await),
-            Err(error) => return Err(Failure::failed(format!("the output is not whole: {error}"))),
+            Err(error) => return Err(Failure::failed(format!("the output is incomplete: {error}"))),
         }
     }
-    output.exit().ok_or_else(|| Failure::failed("the worker does not say how the program has ended"))
+    output.exit().ok_or_else(|| Failure::failed("the worker did not report the program's exit status"))
 }
 
-/// What is wrong where a task has ended before all of its output was read.
+/// Returns the error for a task that ended before all of its output was read.
 async fn cut_short(program: &Program, received: u64) -> Failure {
     let Ok(finished) = timeout(LAST_WORD, program.finished()).await else {
-        return Failure::failed("the worker gives no more of the output, and does not say why");
+        return Failure::failed("the worker stopped sending output without giving a reason");
     };
     of_this_program(match finished {
         Ok(Finished { exit, stdout_bytes, stderr_bytes, .. }) => Failure::failed(format!(
-            "{} bytes of the output are missing: the task was ended before they were read here ({exit})",
+            "{} bytes of output are missing: the task was stopped before they were read ({exit})",
             stdout_bytes.saturating_add(stderr_bytes).saturating_sub(received)
         )),
         Err(error) if received == 0 => error.into(),
@@ -97,14 +101,16 @@ async fn cut_short(program: &Program, received: u64) -> Failure {
     })
 }
 
-/// Waits until the worker is gone, or cannot be reached for long. A question that is under way hears of that first.
+/// Waits until the worker is lost or stays unreachable past the retry timeout. A request in flight is the
+/// first to detect that.
 async fn until_lost(worker: &WorkerHandle, program: &Program) -> Failure {
     let reader = reader(worker);
     loop {
-        // Where nothing is yet, and never will be.
+        // Long-poll at an offset that the log will never reach.
         match follow(&reader, program.task().id(), u64::MAX, PAGE_WAIT).await {
             Ok(page) if page.state == LogState::GoesOn => {}
-            // Its end is told with its output; a log that cannot be read is no loss of it.
+            // The exit status arrives with the output, and an unreadable log does not mean that the worker is
+            // lost.
             Ok(_) | Err(CallError::Failed(_)) => pending().await,
             Err(error) => return error.into(),
         }

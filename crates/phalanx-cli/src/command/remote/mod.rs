@@ -1,4 +1,5 @@
-//! What runs elsewhere, as if it ran here: what it writes, the signals that it gets, and how this program ends with it.
+//! Shared code for commands that attach to a remote program or container: output, signal forwarding and exit
+//! codes.
 
 mod signals;
 mod writer;
@@ -18,45 +19,47 @@ pub(crate) use writer::{Why, Writer};
 
 use crate::exit::{Exit, Failure};
 
-/// The code for every failure that is not the other program's own: as `ssh` has it.
+/// The exit code for any failure that is not the remote program's own, as in `ssh`.
 const FAILED: u8 = 255;
 
-/// How long one question for output waits: less than any deadline on the way.
+/// How long one long-poll request for output waits. This is shorter than every deadline along the request's
+/// path.
 pub(crate) const PAGE_WAIT: Duration = Duration::from_secs(10);
 
-/// The pause before what is about to start is looked at again.
+/// Interval between checks of whether a program or container has started.
 pub(crate) const START_PAUSE: Duration = Duration::from_millis(10);
 
-/// How long output is waited for while links and owners change.
+/// How long requests for output are retried during a reconnect or a failover.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// The same worker, for the output of what runs there. What ends with the worker's process is not looked for in the next one.
+/// Returns a handle to the same worker for reading output. Requests are not retried on a restarted worker,
+/// because the output is lost with the worker's process.
 pub(crate) fn reader(worker: &WorkerHandle) -> WorkerHandle {
     worker.clone().with(CallOptions { patience: PATIENCE, ..CallOptions::default() })
 }
 
-/// The patience of a command that waits with [`comes_back`], and says so first.
+/// The retry timeout of a command that then reports the outage and waits with [`wait_for_worker`].
 #[cfg(feature = "process")]
 const SHORT_PATIENCE: Duration = Duration::from_secs(2);
 
-/// The pause before a worker that is away is asked again.
+/// Interval between checks of whether an unreachable worker is back.
 #[cfg(feature = "process")]
 const AWAY_PAUSE: Duration = Duration::from_secs(1);
 
-/// The same worker, for output that the worker's next process has too.
+/// Returns a handle to the same worker for reading output that survives a restart of the worker.
 #[cfg(feature = "process")]
 pub(crate) fn lasting_reader(worker: &WorkerHandle) -> WorkerHandle {
     let options = CallOptions { idempotent: true, patience: SHORT_PATIENCE, ..CallOptions::default() };
     worker.clone().with(options)
 }
 
-/// Says that a worker is away, and waits until it is back.
+/// Reports that a worker is unreachable, and waits until it responds again.
 ///
 /// # Errors
-/// The `failure` that has told so, where it stays away.
+/// Returns `failure`, the original error, if the worker does not respond within the retry timeout.
 #[cfg(feature = "process")]
 pub(crate) async fn comes_back(worker: &WorkerHandle, failure: Failure) -> Result<(), Failure> {
-    say!("phalanx: waiting {} s for {}: {failure}", PATIENCE.as_secs(), worker.id());
+    say!("phalanx: waiting up to {} s for {}: {failure}", PATIENCE.as_secs(), worker.id());
     let asking = async {
         while worker.info().await.is_err() {
             tokio::time::sleep(AWAY_PAUSE).await;
@@ -65,7 +68,7 @@ pub(crate) async fn comes_back(worker: &WorkerHandle, failure: Failure) -> Resul
     tokio::time::timeout(PATIENCE, asking).await.map_err(|_| failure)
 }
 
-/// Ends this program with the code of another one.
+/// Returns the result that makes the CLI exit with a remote program's exit code.
 pub(crate) fn end_with(code: u8) -> Result<(), Failure> {
     match code {
         0 => Ok(()),
@@ -73,16 +76,17 @@ pub(crate) fn end_with(code: u8) -> Result<(), Failure> {
     }
 }
 
-/// The same failure with the code that says that it is none of the other program's own.
+/// Sets a failure's exit code to 255, to distinguish it from the remote program's exit codes. A failure that
+/// already carries such a code is unchanged.
 pub(crate) fn of_this_program(failure: Failure) -> Failure {
     if failure.is_of_program() { failure } else { failure.with(Exit::Program(FAILED)) }
 }
 
-/// A variable of an environment, as people write it.
+/// Parses an environment variable given as `NAME=VALUE`.
 pub(crate) fn variable(text: &str) -> Result<(String, String), &'static str> {
     match text.split_once('=') {
         Some((name, value)) if !name.is_empty() => Ok((name.to_owned(), value.to_owned())),
-        _ => Err("invalid variable: use NAME=VALUE"),
+        _ => Err("invalid environment variable: use NAME=VALUE"),
     }
 }
 

@@ -1,4 +1,4 @@
-//! Signals: those that this program gets and another one is to have, and their names.
+//! Forwards the signals that the CLI receives to a remote program or container.
 
 use std::future::poll_fn;
 use std::task::Poll;
@@ -10,17 +10,17 @@ use tokio::time::timeout;
 use crate::exit::{Exit, Failure};
 use crate::ignored::is_ignored;
 
-/// Ended by the user: 128 and the number of SIGINT, as shells have it.
+/// The exit code after an interrupt: 128 plus the number of SIGINT, as in shells.
 const ENDED_BY_USER: u8 = 130;
 
-/// How long a program is given to be ended with this one.
+/// Timeout for killing the remote program when the CLI exits.
 const END_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long a forwarded signal may take.
+/// Timeout for delivering a forwarded signal.
 const SIGNAL_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The signals that are passed on. From when it is made on they end nothing here by themselves. Those that this program was started
-/// to ignore, as `nohup` does, stay ignored.
+/// Handlers for the signals that are forwarded. Once they are installed, those signals no longer terminate
+/// the CLI. Signals that the CLI was started with ignored, for example by `nohup`, stay ignored.
 pub(crate) struct Interrupts(Vec<(SignalKind, Signal)>);
 
 impl Interrupts {
@@ -32,7 +32,7 @@ impl Interrupts {
         heard.map(listen).collect::<Result<_, _>>().map(Self)
     }
 
-    /// The number of the next one. Cancellation safe.
+    /// Waits for the next signal and returns its number. Cancellation safe.
     pub(crate) async fn next(&mut self) -> i32 {
         poll_fn(|cx| {
             let mut heard = self.0.iter_mut();
@@ -43,44 +43,46 @@ impl Interrupts {
     }
 }
 
-/// What signals are passed on to.
+/// A remote program or container to which signals can be forwarded.
 pub(crate) trait Interruptible {
-    /// Sends it a signal; says whether it has got it.
+    /// Sends a signal, and returns whether it was delivered.
     fn interrupt(&self, signal: i32) -> impl Future<Output = bool>;
 
-    /// Ends it at once; says whether its worker knows.
+    /// Kills the program or container, and returns whether its worker acknowledged that.
     fn end(&self) -> impl Future<Output = bool>;
 }
 
-/// Passes signals on. The second request to end it ends the program, and this one.
+/// Forwards the first signal to the program. A second signal kills the program, and returns the failure with
+/// which the CLI exits.
 pub(crate) async fn pass_on(program: &impl Interruptible, interrupts: &mut Interrupts) -> Failure {
     let mut was_asked = false;
     loop {
         let signal = interrupts.next().await;
         if std::mem::replace(&mut was_asked, true) {
-            // Where even this does not arrive, the words say what may be.
+            // If the kill is not acknowledged either, warn that the program may still be running.
             return match timeout(END_TIMEOUT, program.end()).await {
-                Ok(true) => ended_by_user("the program was ended"),
-                _ => ended_by_user("the worker does not answer: the program may still run"),
+                Ok(true) => ended_by_user("the program was killed"),
+                _ => ended_by_user("the worker is not responding: the program may still be running"),
             };
         }
         let sending = timeout(SIGNAL_TIMEOUT, program.interrupt(signal));
         tokio::select! {
             biased;
             sent = sending => if sent != Ok(true) {
-                say!("phalanx: the signal did not arrive; send it again to end the program");
+                say!("phalanx: cannot deliver the signal; send it again to kill the program");
             },
-            // The next one is not to wait for an answer that does not come.
+            // A second signal must not wait for a response to the first that may never come.
             _ = interrupts.next() => {
                 let _ = timeout(END_TIMEOUT, program.end()).await;
-                return ended_by_user("the program was told to end");
+                return ended_by_user("sent a request to kill the program");
             }
         }
     }
 }
 
-/// What is wrong where a program was attended that may still run, unless the failure says that it has ended. One whose output is not read
-/// any more is ended, as a pipe would end it here.
+/// Returns the error for losing track of an attached program. Appends `hint`, unless the failure already
+/// carries the program's exit code. If the CLI's output pipe was closed, kills the program, as SIGPIPE would
+/// kill a local one.
 pub(crate) async fn given_up(program: &impl Interruptible, failure: Failure, and_now: &str) -> Failure {
     if failure.is_unread() {
         let _ = timeout(END_TIMEOUT, program.end()).await;
@@ -92,7 +94,7 @@ pub(crate) async fn given_up(program: &impl Interruptible, failure: Failure, and
     Failure::failed(format!("{failure}; {and_now}"))
 }
 
-/// How this program ends when its user has had enough.
+/// Returns the failure with which the CLI exits when the user interrupts it.
 pub(crate) fn ended_by_user(words: &str) -> Failure {
     Failure::new(Exit::Program(ENDED_BY_USER), words)
 }

@@ -1,4 +1,4 @@
-//! What a program writes, written here: as it is, or as JSON lines.
+//! Writes a remote program's output locally, either unchanged or as JSON lines.
 
 use std::io::{self, ErrorKind};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -13,41 +13,42 @@ use crate::output::{Format, RawOutput, json_line, print_json_line};
 
 pub(crate) use phalanx_operator::forms::Why;
 
-/// Where output goes.
+/// Writes a remote program's output to the CLI's standard output and standard error.
 #[derive(Debug)]
 pub(crate) struct Writer {
     format: Format,
     raw: Arc<Mutex<RawOutput>>,
-    /// How many bytes were gone from the log before they were read.
+    /// The number of bytes that were dropped from the log before they were read.
     missing: u64,
-    /// Whether something was written.
+    /// Whether any output has been written yet.
     has_begun: bool,
 }
 
 impl Writer {
-    /// `is_raw`: also a terminal gets the bytes as they are, since its user has started this program, or has asked for them.
+    /// Creates a writer. If `is_raw` is set, a terminal also gets the bytes unescaped, because the user
+    /// started the program or passed `--raw`.
     pub(crate) fn new(format: Format, is_raw: bool) -> Self {
-        // JSON escapes what a terminal would obey.
+        // JSON already escapes terminal control characters.
         let raw = RawOutput::new(is_raw || format == Format::Json);
         Self { format, raw: Arc::new(Mutex::new(raw)), missing: 0, has_begun: false }
     }
 
-    /// Whether all that the program said was written.
+    /// Checks that none of the program's output was lost.
     ///
     /// # Errors
-    /// A failure that says how much is missing.
+    /// Returns a failure that states how many bytes are missing.
     #[cfg(feature = "process")]
     pub(crate) fn check_whole(&self) -> Result<(), Failure> {
         match self.missing {
             0 => Ok(()),
             missing => Err(Failure::failed(format!(
-                "{missing} bytes of the output are missing: its worker gives no more than its log keeps; update the worker, or let \
-                 the program write into a file there, and copy that"
+                "{missing} bytes of output are missing: this worker can only send what its log retains; \
+                 upgrade the worker, or redirect the output to a file on the worker and copy that"
             ))),
         }
     }
 
-    /// Names what a log lacks.
+    /// Reports a gap in the log.
     pub(crate) fn gap(&mut self, gap: Gap, why: &Why) -> Result<(), Failure> {
         self.missing += gap.to.saturating_sub(gap.from);
         match self.format {
@@ -59,8 +60,8 @@ impl Writer {
         }
     }
 
-    /// Writes output, for as long as its reader here takes for it: everything else goes on meanwhile. Dropping the future may leave it
-    /// written or not.
+    /// Writes output on a blocking thread, so that a slow reader does not stall other work. If the future is
+    /// dropped, the output may or may not be written.
     pub(crate) async fn output(&mut self, chunks: Vec<Chunk>) -> Result<(), Failure> {
         if chunks.is_empty() {
             return Ok(());
@@ -71,12 +72,12 @@ impl Writer {
         writing.await.unwrap_or_else(|error| Err(Failure::failed(error)))
     }
 
-    /// Writes what is left, when no more output comes.
+    /// Flushes buffered bytes after the last output.
     pub(crate) fn finish(&self) -> Result<(), Failure> {
         checked(locked(&self.raw).end())
     }
 
-    /// Writes how the program has ended: with a code, or by a signal.
+    /// Writes the program's exit code or signal, if the output format is JSON.
     pub(crate) fn end(&mut self, code: Option<i64>, signal: Option<i32>) -> Result<(), Failure> {
         match self.format {
             Format::Json => print_json_line(&exit_form(code, signal)),
@@ -101,7 +102,8 @@ fn locked(raw: &Mutex<RawOutput>) -> MutexGuard<'_, RawOutput> {
     raw.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// That the reader has gone is for the caller to know: the program that writes is elsewhere, and hears nothing of it by itself.
+/// Converts a broken pipe into [`Exit::BrokenPipe`]. The caller must handle it, because the remote program
+/// does not get SIGPIPE.
 fn checked(written: io::Result<()>) -> Result<(), Failure> {
     match written {
         Err(error) if error.kind() == ErrorKind::BrokenPipe => Err(Failure::new(Exit::Unread, "")),
@@ -109,23 +111,26 @@ fn checked(written: io::Result<()>) -> Result<(), Failure> {
     }
 }
 
-/// `has_begun`: something before the gap was read.
+/// Describes a gap in a log. `has_begun` is whether any output before the gap was read.
 fn gap_words(gap: Gap, why: &Why, has_begun: bool) -> String {
     let Gap { from, to } = gap;
     let bytes = to.saturating_sub(from);
     match why {
         Why::Dropped if has_begun => format!(
-            "bytes {from} to {to} are not in the log any more: {bytes} bytes came faster than they were read here"
+            "bytes {from} to {to} are no longer in the log: {bytes} bytes were written faster than they \
+             were read"
         ),
         Why::Dropped => {
             format!(
-                "bytes {from} to {to} are not in the log any more: {bytes} bytes have made room for newer ones"
+                "bytes {from} to {to} are no longer in the log: {bytes} bytes were dropped in favor of \
+                 newer output"
             )
         }
         #[cfg(feature = "process")]
         Why::Disk(error) => {
             format!(
-                "bytes {from} to {to} are not in the log: the worker's disk did not take {bytes} bytes ({error})"
+                "bytes {from} to {to} are not in the log: the worker could not write {bytes} bytes to \
+                 disk ({error})"
             )
         }
     }
@@ -159,12 +164,13 @@ mod tests {
         let words = |why, has_begun| gap_words(Gap { from: 3, to: 10 }, &why, has_begun);
         assert_eq!(
             words(Why::Dropped, false),
-            "bytes 3 to 10 are not in the log any more: 7 bytes have made room for newer ones"
+            "bytes 3 to 10 are no longer in the log: 7 bytes were dropped in favor of newer output"
         );
-        assert!(words(Why::Dropped, true).ends_with("7 bytes came faster than they were read here"));
+        assert!(words(Why::Dropped, true).ends_with("7 bytes were written faster than they were read"));
         #[cfg(feature = "process")]
         assert!(
-            words(Why::Disk("full".into()), true).ends_with("the worker's disk did not take 7 bytes (full)")
+            words(Why::Disk("full".into()), true)
+                .ends_with("the worker could not write 7 bytes to disk (full)")
         );
     }
 }

@@ -1,4 +1,4 @@
-//! A file of secrets that is changed in place: another program sees the old one or the new one, and nothing between.
+//! Replaces a secret file atomically, so that a reader sees either the old or the new contents.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -12,9 +12,9 @@ use crate::credential::SecretText;
 use crate::exit::Failure;
 use crate::login::create;
 
-/// A file that was read, and will be replaced.
+/// A secret file that has been read and can be replaced.
 pub(super) struct SecretsFile {
-    /// As it was given.
+    /// The path as the user gave it, with symbolic links unresolved.
     path: PathBuf,
     secrets: Secrets,
 }
@@ -36,16 +36,16 @@ impl SecretsFile {
         &self.secrets
     }
 
-    /// Writes other secrets into its place, with the same owner and mode.
+    /// Atomically replaces the file's contents with `secrets`, preserving its owner and mode.
     pub(super) fn replace(&self, by: &Secrets) -> Result<(), Failure> {
         replace(&self.path, by).map_err(|error| {
-            Failure::failed(format!("{}: {error}: nothing has changed", self.path.display()))
+            Failure::failed(format!("cannot replace {}: {error}; the file is unchanged", self.path.display()))
         })
     }
 }
 
 fn replace(path: &Path, by: &Secrets) -> io::Result<()> {
-    // A link stays one.
+    // Resolve symbolic links, so that the target is replaced and not the link.
     let path = fs::canonicalize(path)?;
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     let beside = Beside(path.with_file_name(format!(".{name}.{}", std::process::id())));
@@ -59,17 +59,18 @@ fn replace(path: &Path, by: &Secrets) -> io::Result<()> {
     file.write_all(Zeroizing::new(by.expose() + "\n").as_bytes())?;
     file.sync_all()?;
     fs::rename(&beside.0, &path)?;
-    // So that it outlives a power cut. It is in place already, and some file systems know no such order.
+    // Sync the directory, so that the rename survives a power failure. Errors are ignored: the file is
+    // already in place, and some file systems do not support this.
     let _ = path.parent().map(|folder| File::open(folder)?.sync_all());
     Ok(())
 }
 
-/// What is written, until it has taken its place.
+/// The path of a temporary file, which is deleted on drop unless it has been renamed into place.
 struct Beside(PathBuf);
 
 impl Drop for Beside {
     fn drop(&mut self) {
-        // Gone already where it has.
+        // This fails harmlessly if the file has been renamed.
         let _ = fs::remove_file(&self.0);
     }
 }

@@ -1,4 +1,4 @@
-//! The commands that make and change secrets: the only ones that print them.
+//! `phalanx secret`: generates and rotates cluster secrets. No other command prints them.
 
 mod file;
 
@@ -14,21 +14,21 @@ use file::SecretsFile;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Print a new cluster secret, or a worker's credential from one
+    /// Print a new cluster secret, or derive the worker credential from one
     Generate {
-        /// Print the credential of a worker, which cannot run a control node, from the secret in this file; - for the
-        /// standard input
-        #[arg(long, value_name = "FROM")]
+        /// Derive the worker credential, which cannot run a control node, from the secret in this file, or -
+        /// for standard input
+        #[arg(long, value_name = "FILE")]
         worker: Option<PathBuf>,
     },
-    /// Put a new secret above the present one, which still counts: the first step of changing a cluster's secret
+    /// Start a rotation: add a new secret to the file, and keep the current one valid
     Rotate {
-        /// The file of the cluster's secret
+        /// File that contains the cluster's secret
         file: PathBuf,
     },
-    /// Take the older secret away: the last step of changing a cluster's secret
+    /// Finish a rotation: remove the old secret from the file
     Retire {
-        /// The file of the cluster's secret
+        /// File that contains the cluster's secret
         file: PathBuf,
     },
 }
@@ -65,18 +65,19 @@ fn rotate(path: PathBuf) -> Result<(), Failure> {
     let file = SecretsFile::open(path)?;
     let name = file.path().display().to_string();
     let secret = Secret::generate(&SystemEntropy::new());
-    let secrets = file
-        .secrets()
-        .with_new(secret)
-        .map_err(|error| Failure::usage(format!("{name}: {error}: `phalanx secret retire {name}`")))?;
+    let secrets = file.secrets().with_new(secret).map_err(|error| {
+        Failure::usage(format!("{name}: {error}: run `phalanx secret retire {name}` first"))
+    })?;
     file.replace(&secrets)?;
     print(&format!(
-        "{name}: a new secret stands above the older one. Both count where this file is.
+        "\
+{name}: added a new secret. Nodes that have this file accept both the new and the old secret.
 
-1. Copy the file to each control node. An agent takes it within seconds, and its `phalanx status` says so.
-2. Give each worker its part of it: `phalanx secret generate --worker {name}`.
-3. Invite operators anew, and replace HTTP tokens and MQTT passwords: those of the older secret end with it.
-4. Then take the older secret away: `phalanx secret retire {name}`.
+1. Copy the file to each control node. The agent loads it within seconds; check with `phalanx status`.
+2. Give each worker the new credential: `phalanx secret generate --worker {name}`.
+3. Invite operators again, and replace HTTP tokens and MQTT passwords: they stop working with the old \
+secret.
+4. Then remove the old secret: `phalanx secret retire {name}`.
 "
     ))
 }
@@ -85,14 +86,16 @@ fn retire(path: PathBuf) -> Result<(), Failure> {
     let file = SecretsFile::open(path)?;
     let name = file.path().display().to_string();
     if file.secrets().older().is_none() {
-        return Err(Failure::usage(format!("{name}: there is no older secret in it")));
+        return Err(Failure::usage(format!("{name}: the file has no older secret to retire")));
     }
     file.replace(&file.secrets().without_older())?;
     print(&format!(
-        "{name}: the older secret is gone. The line below the present one keeps the cluster's id.
+        "\
+{name}: removed the old secret. Keep the line below the current secret: it preserves the cluster's ID.
 
-1. Copy the file to each control node. It closes the links that the older secret has proved, some at a time.
-2. Give each worker its part of it: `phalanx secret generate --worker {name}`.
+1. Copy the file to each control node, which then gradually closes the links that the old secret \
+authenticated.
+2. Give each worker the new credential: `phalanx secret generate --worker {name}`.
 "
     ))
 }

@@ -1,4 +1,4 @@
-//! The command that shows everything that is known of a task.
+//! `phalanx task describe`: shows the details of a task.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use phalanx_operator::forms::{TaskName, find, more, shown, state, task as form};
 #[derive(Debug, Args)]
 #[command(after_help = "Example: phalanx task describe camera-7/control-1@18c2a#7")]
 pub(crate) struct Describe {
-    /// The task: its name, the beginning of it, or the number behind its #
+    /// Task: its full name, a prefix of it, or the number after its #
     task: TaskName,
     #[command(flatten)]
     target: Target,
@@ -29,7 +29,10 @@ impl Describe {
         let worker = calls.worker(&node);
         let details = worker.task_details(&task).await?;
         let details = details.ok_or_else(|| {
-            Failure::new(Exit::NotFound, format!("{node} has no task {} (any more)", self.task))
+            Failure::new(
+                Exit::NotFound,
+                format!("{node} has no task {}, or no longer has a record of it", self.task),
+            )
         })?;
         let (program, ending) = more(&worker, &details).await;
         match self.format.output {
@@ -45,16 +48,16 @@ fn text(node: &NodeId, details: &TaskDetails, program: &[String], ending: Option
         format!("task      {}", shown(node, &details.task)),
         format!("class     {}", forms::class(&details.class)),
         format!("state     {}", state(details, ending)),
-        format!("ran for   {}", seconds(details.running_ms)),
+        format!("run time  {}", seconds(details.running_ms)),
     ];
     if !program.is_empty() {
         lines.insert(2, format!("program   {}", command_line(program)));
     }
     if let Some(instance) = &details.instance {
-        lines.push(format!("instance  {instance}"));
+        lines.push(format!("instance  {}", crate::output::attempt_name(instance)));
     }
     if let Some(ending) = ending {
-        lines.push(format!("end       {}", ending.words));
+        lines.push(format!("result    {}", ending.words));
     }
     if let Some(ago) = details.ended_ms_ago {
         lines.push(format!("ended     {} ago", seconds(ago)));
@@ -95,7 +98,7 @@ mod tests {
             text(&node, &details, &program, Some(&ending)),
             form(&node, &details, &program, Some(&ending))
         ));
-        // Its worker does not know, or there is no program.
+        // No program is shown if the task has none, or its worker does not know it.
         assert!(!text(&node, &details, &[], None).contains("program"));
     }
 }

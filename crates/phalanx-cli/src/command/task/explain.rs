@@ -1,4 +1,4 @@
-//! The command that says where a task would run, and why not elsewhere.
+//! `phalanx task explain`: shows which worker would run a task, and why the others would not.
 
 use clap::Args;
 use phalanx_operator::forms::{Waits, Workers, class_of, explanation as form, ordered, place, reasons};
@@ -13,7 +13,7 @@ use crate::target::Target;
 #[derive(Debug, Args)]
 #[command(after_help = "Example: phalanx task explain --where 'gpu && zone=a' --prefer 'rack=7:50'")]
 pub(crate) struct Explain {
-    /// The job class that it must run
+    /// Job class that the worker must support
     #[arg(long, value_name = "NAME/VERSION", default_value = "process/1", value_parser = class_of)]
     class: Class,
     #[command(flatten)]
@@ -31,7 +31,7 @@ impl Explain {
         if let Some(object) = self.choosing.object() {
             match Near::look(&calls, object).await {
                 Ok(near) => workers = near.label(workers),
-                // Each worker lacks it then, and why is worth a line.
+                // Report the error and continue: every worker is then shown as lacking the object.
                 Err(error) => say!("phalanx: {error}"),
             }
         }
@@ -49,7 +49,7 @@ impl Explain {
             }
         }
         for node in workers.silent() {
-            say!("phalanx: {node} did not answer, so its workers are missing");
+            say!("phalanx: {node} did not respond, so its workers are not listed");
         }
         match explanation.decision {
             Ok(_) => Ok(()),
@@ -59,7 +59,7 @@ impl Explain {
 }
 
 fn table(explanation: &Explanation<'_>) -> Table {
-    let mut table = Table::new(&["PLACE", "NODE", "VERDICT"]).keeps(&["NODE"]).reads(&["VERDICT"]);
+    let mut table = Table::new(&["RANK", "NODE", "VERDICT"]).keeps(&["NODE"]).reads(&["VERDICT"]);
     for (node, verdict) in ordered(explanation) {
         let place = place(explanation, node).map(|place| place.to_string()).unwrap_or_default();
         table.row([place, node.to_string(), verdict.to_string()]);
@@ -67,9 +67,10 @@ fn table(explanation: &Explanation<'_>) -> Table {
     table
 }
 
-/// The jobs of the class that wait, each with the reason: what holds them up holds up the next task as well.
+/// Lists the waiting jobs of the class with their reasons, because whatever blocks them would also block a
+/// new task.
 fn waiting(waits: &Waits) -> String {
-    visible::lines(waits.iter().map(|(job, why)| format!("job {job} waits: {why}")))
+    visible::lines(waits.iter().map(|(job, why)| format!("job {job} is waiting: {why}")))
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! The command that lists tasks: those that run, and those that have ended and are still known.
+//! `phalanx task ls`: lists running tasks, and optionally those that ended recently.
 
 use std::time::Duration;
 
@@ -14,10 +14,10 @@ use phalanx_operator::forms::{Listed, Row, Which, list, shown, tasks as form};
 #[derive(Debug, Args)]
 #[command(after_help = "Example: phalanx task ls --node camera-7 --all")]
 pub(crate) struct List {
-    /// Only tasks of this worker
+    /// Only list the tasks on this worker
     #[arg(long)]
     node: Option<NodeId>,
-    /// Also ended tasks that their workers remember
+    /// Include ended tasks that their workers still have a record of
     #[arg(short, long)]
     all: bool,
     #[command(flatten)]
@@ -37,21 +37,24 @@ impl List {
         }
         let [(first, why), rest @ ..] = &listed.silent[..] else { return Ok(()) };
         Err(Failure::failed(format!(
-            "{first} did not answer ({why}), nor did {} others, so their tasks are missing",
-            rest.len()
+            "the list is incomplete: {} did not respond; {first}: {why}",
+            crate::output::plural(rest.len() + 1, "node")
         )))
     }
 }
 
 fn table(listed: &Listed, all: bool) -> Table {
     let table = match all {
-        true => Table::new(&["TASK", "CLASS", "STATE", "INSTANCE", "ENDED", "PROGRAM", "END"]),
+        true => Table::new(&["TASK", "CLASS", "STATE", "INSTANCE", "ENDED", "PROGRAM", "RESULT"]),
         false => Table::new(&["TASK", "CLASS", "STATE", "INSTANCE", "PROGRAM"]),
     };
-    let mut table = table.keeps(&["TASK", "STATE", "INSTANCE"]).reads(&["END", "PROGRAM"]);
+    let mut table = table.keeps(&["TASK", "STATE", "INSTANCE"]).reads(&["RESULT", "PROGRAM"]);
     for (worker, row) in &listed.tasks {
         let [name, class] = [shown(worker, &row.task), forms::class(&row.class)];
-        let [state, instance] = [row.state.to_owned(), row.instance.clone().unwrap_or_default()];
+        let [state, instance] = [
+            row.state.to_owned(),
+            row.instance.as_ref().map(crate::output::attempt_name).unwrap_or_default(),
+        ];
         let program = program_in_line(&row.program);
         let end = row.ended.as_ref().map(|(ending, _)| words_in_line(ending)).unwrap_or_default();
         match all {
@@ -62,7 +65,7 @@ fn table(listed: &Listed, all: bool) -> Table {
     table
 }
 
-/// In whole seconds: people read no more of it.
+/// Formats how long ago a task ended, rounded down to whole seconds.
 fn ago(row: &Row) -> String {
     let Some((_, ms)) = row.ended else { return String::new() };
     format!("{} ago", humantime::format_duration(Duration::from_secs(ms / 1_000)))

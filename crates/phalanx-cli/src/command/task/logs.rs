@@ -1,4 +1,4 @@
-//! The command that shows what a program has written.
+//! `phalanx task logs`: shows the output of a task's program.
 
 use clap::Args;
 
@@ -10,18 +10,17 @@ use crate::target::Target;
 use phalanx_operator::forms::{TaskName, find};
 
 #[derive(Debug, Args)]
-#[command(
-    after_help = "The worker keeps as much output as its configuration says. The standard error names each gap, with the reason. \
-The program does not wait for this command.
-Example: phalanx task logs -f worker-1/control-1@18c2a#7"
-)]
+#[command(after_help = "\
+The worker's configuration limits how much output is kept. Gaps are reported on standard error, with the \
+reason. The program does not wait for this command to read its output.
+Example: phalanx task logs -f worker-1/control-1@18c2a#7")]
 pub(crate) struct Logs {
-    /// The task: its name, the beginning of it, or the number behind its #
+    /// Task: its full name, a prefix of it, or the number after its #
     task: TaskName,
-    /// Follow the output until the program ends
+    /// Follow the output until the program exits
     #[arg(short, long)]
     follow: bool,
-    /// Start at this offset, in bytes of both streams together
+    /// Start at this byte offset in the combined stdout and stderr
     #[arg(long, value_name = "OFFSET", default_value_t = 0)]
     since: u64,
     #[command(flatten)]
@@ -40,7 +39,8 @@ impl Logs {
         let (reader, mut from) = (lasting_reader(&calls.worker(&node)), self.since);
         let reached = loop {
             match pump(&reader, &task, &mut from, self.follow, &mut writer).await {
-                // A program that is kept goes on writing, and its log is there again.
+                // A kept program continues while its worker restarts, and its log is readable again
+                // afterwards.
                 Err(failure) if self.follow && failure.is_unreachable() => {
                     comes_back(&reader, failure).await?
                 }
@@ -51,17 +51,18 @@ impl Logs {
         match reached {
             Reached::Ended(exit) => {
                 tell_end(&mut writer, exit)?;
-                say!("phalanx: the program has ended with {exit}");
+                say!("phalanx: the program ended with {exit}");
                 Ok(())
             }
             Reached::Goes => Ok(()),
-            // Its worker may know more than the log tells, such as where the disk was full.
+            // The worker may know the exit status even if the log lacks it, for example because the disk was
+            // full.
             Reached::Lost => {
                 match reader.task_note(&task).await.unwrap_or_default().and_then(|note| note.ending) {
-                    Some(ending) => Err(Failure::failed(format!("its log does not reach its end: {ending}"))),
+                    Some(ending) => Err(Failure::failed(format!("the task's log is incomplete: {ending}"))),
                     None => Err(Failure::failed(
-                        "its log does not reach its end, and its worker does not know how it has ended: the worker's disk was full, its machine \
-                     has failed, or the process that held the program was killed",
+                        "the task's log is incomplete and its exit status is unknown: the worker's disk \
+                         was full, its machine failed, or the program's supervisor process was killed",
                     )),
                 }
             }

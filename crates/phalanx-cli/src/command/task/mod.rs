@@ -1,4 +1,4 @@
-//! The commands about tasks.
+//! `phalanx task`: runs, inspects and stops tasks.
 
 mod describe;
 mod explain;
@@ -18,27 +18,27 @@ use crate::exit::Failure;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// List the tasks of a cluster
+    /// List tasks
     Ls(list::List),
-    /// Show a task in detail
+    /// Show the details of a task
     Describe(describe::Describe),
-    /// Stop a task, and kill it when its time is over
+    /// Stop a task, and kill it after a grace period
     Stop(tell::Stop),
-    /// Kill a task
+    /// Kill a task immediately
     Kill(tell::Kill),
-    /// Run a program at a worker, as a task
+    /// Run a program on a worker as a task
     #[cfg(feature = "process")]
     Run(Box<run::Run>),
-    /// Show the output of a program
+    /// Show the output of a task's program
     #[cfg(feature = "process")]
     Logs(logs::Logs),
-    /// Send a signal to a program
+    /// Send a signal to a task's program
     #[cfg(feature = "process")]
     Signal(program::Signal),
-    /// Write to the standard input of a program
+    /// Write to the standard input of a task's program
     #[cfg(feature = "process")]
     Write(program::Write),
-    /// Explain where a task would run, and why not elsewhere
+    /// Explain which worker would run a task, and why the others would not
     Explain(Box<explain::Explain>),
 }
 

@@ -1,4 +1,5 @@
-//! Tasks beside an object of data: which workers have it, and how one of them holds it for a task.
+//! Data locality for `--near`: finds the workers that hold an object, and pins the object on one of them for
+//! a task.
 
 use phalanx::{NodeId, WorkerHandle};
 use phalanx_data::{DataError, DataSet, Whereabouts, object_of};
@@ -7,7 +8,7 @@ use phalanx_operator::Calls;
 use crate::exit::Failure;
 use phalanx_operator::forms::Workers;
 
-/// An object, and where it is.
+/// A stored object, and the workers that hold a complete replica of it.
 pub(super) struct Near {
     object: String,
     set: DataSet,
@@ -15,7 +16,7 @@ pub(super) struct Near {
 }
 
 impl Near {
-    /// Looks where an object is.
+    /// Looks up which workers hold an object.
     pub(super) async fn look(calls: &Calls, object: &str) -> Result<Self, Failure> {
         let (set, name) = object_of(object).map_err(Failure::usage)?;
         let set = calls.data(set);
@@ -23,20 +24,21 @@ impl Near {
         Ok(Self { object: object.to_owned(), set, at })
     }
 
-    /// Says so to a choice.
+    /// Labels the workers that hold the object, so that worker selection can require it.
     pub(super) fn label(&self, workers: Workers) -> Workers {
         workers.near(&self.object, &self.at.workers)
     }
 
-    /// A handle for one task, which finds the object beside it.
+    /// Pins the object on `worker`, and returns a handle for starting one task that has the object as its
+    /// input.
     pub(super) async fn hold(&self, worker: WorkerHandle) -> Result<WorkerHandle, DataError> {
         let name = self.object.split_once('/').map_or("", |(_, name)| name);
         let held = self.set.hold(name, &self.at.entry, worker.id()).await?;
         Ok(worker.beside(held))
     }
 
-    /// The first of some workers that holds it.
-    #[cfg_attr(not(feature = "process"), allow(dead_code, reason = "only programs are started"))]
+    /// Pins the object on the first of `workers` where that succeeds, and returns the handle for that worker.
+    #[cfg_attr(not(feature = "process"), allow(dead_code, reason = "only the process driver starts tasks"))]
     pub(super) async fn first(&self, calls: &Calls, workers: Vec<NodeId>) -> Result<WorkerHandle, Failure> {
         let mut last = None;
         for worker in workers {
@@ -45,6 +47,6 @@ impl Near {
                 Err(error) => last = Some(error),
             }
         }
-        Err(last.map_or_else(|| Failure::failed("no worker was chosen"), Failure::from))
+        Err(last.map_or_else(|| Failure::failed("no worker was selected"), Failure::from))
     }
 }

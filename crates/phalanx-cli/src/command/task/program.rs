@@ -1,4 +1,4 @@
-//! The commands that tell a program something: a signal, or what it is to read.
+//! `phalanx task signal` and `write`: send a signal or input to a task's program.
 
 use bytes::Bytes;
 use clap::Args;
@@ -16,20 +16,20 @@ use crate::exit::Failure;
 pub(crate) struct Signal {
     #[command(flatten)]
     told: Told,
-    /// The signal, by name or number; the program's whole process group gets it
+    /// Signal name or number; it is sent to the program's whole process group
     #[arg(value_parser = signal_number)]
     signal: i32,
 }
 
 #[derive(Debug, Args)]
-#[command(after_help = "The program must have been started with an open input (task run --stdin).
+#[command(after_help = "The program must have been started with `phalanx task run --stdin`.
 Example: phalanx task write camera-7/control-1@18c2a#7 'reload'")]
 pub(crate) struct Write {
     #[command(flatten)]
     told: Told,
-    /// The text, which gets a newline; - for the standard input as it is
+    /// Text to write, followed by a newline, or - to forward standard input unchanged
     text: Option<String>,
-    /// Close the program's input, after the text if there is one
+    /// Close the program's standard input, after writing the text if there is any
     #[arg(long, required_unless_present = "text")]
     close: bool,
 }

@@ -1,4 +1,4 @@
-//! The command that runs a program as a task.
+//! `phalanx task run`: runs a program on a worker as a task.
 
 use clap::Args;
 use phalanx::NodeId;
@@ -19,26 +19,26 @@ use phalanx_operator::forms::Workers;
 use phalanx_operator::forms::shown;
 
 #[derive(Debug, Args)]
-#[command(
-    after_help = "Prints the name of the task. With --follow, prints the program's output instead, and ends with its exit code.
+#[command(after_help = "\
+Prints the name of the task. With --follow, streams the program's output instead, and exits with its exit \
+code.
 Examples: phalanx task run camera-7 -- gzip --keep report.csv
           phalanx task run --where 'gpu && zone=a' --memory 2GiB -- train --epochs 9
-          phalanx task run --near photos/2026/cat.jpg -- resize"
-)]
+          phalanx task run --near photos/2026/cat.jpg -- resize")]
 pub(crate) struct Run {
-    /// The worker; or choose one with --where or --near
+    /// Name of the worker; omit it to select one with --where or --near
     #[arg(required_unless_present_any = ["selector", "near"], conflicts_with = "selector")]
     node: Option<NodeId>,
-    /// The program, as the worker's configuration names it, and its arguments; no shell expands them
+    /// Program to run, as listed in the worker's configuration, and its arguments, without shell expansion
     #[arg(last = true, required = true, value_name = "PROGRAM")]
     command: Vec<String>,
-    /// Print the program's output until it ends, and end with its exit code
+    /// Stream the program's output until it exits, and exit with its exit code
     #[arg(short, long)]
     follow: bool,
-    /// Keep its standard input open for `phalanx task write`
+    /// Keep the program's standard input open for `phalanx task write`
     #[arg(long)]
     stdin: bool,
-    /// Let the program go on while the worker restarts; the worker's configuration has to allow it
+    /// Keep the program running if the worker restarts; requires drivers.process.keep on the worker
     #[arg(long)]
     keep: bool,
     #[command(flatten)]

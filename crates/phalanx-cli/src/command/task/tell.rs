@@ -1,4 +1,4 @@
-//! The commands that tell a task something: to end, and what its program is to read or to be signalled.
+//! `phalanx task stop` and `kill`, and the arguments shared by the commands that act on one task.
 
 use std::time::Duration;
 
@@ -15,29 +15,29 @@ use phalanx_operator::forms::{TaskName, TimeSpan, ended_form, find, shown, until
 
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Returns when the task has ended. Example: phalanx task stop camera-7/control-1@18c2a#7 --grace 1m"
+    after_help = "Waits until the task has ended. Example: phalanx task stop camera-7/control-1@18c2a#7 --grace 1m"
 )]
 pub(crate) struct Stop {
     #[command(flatten)]
     told: Told,
-    /// The time that the task has to stop
+    /// Time that the task has to stop before it is killed
     #[arg(long, value_name = "DURATION", default_value = "10s")]
     grace: TimeSpan,
 }
 
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Returns when the task has ended. Example: phalanx task kill camera-7/control-1@18c2a#7"
+    after_help = "Waits until the task has ended. Example: phalanx task kill camera-7/control-1@18c2a#7"
 )]
 pub(crate) struct Kill {
     #[command(flatten)]
     told: Told,
 }
 
-/// The task that is told something
+/// The task to operate on
 #[derive(Debug, Args)]
 pub(super) struct Told {
-    /// The task: its name, the beginning of it, or the number behind its #
+    /// Task: its full name, a prefix of it, or the number after its #
     task: TaskName,
     #[command(flatten)]
     target: Target,
@@ -46,14 +46,14 @@ pub(super) struct Told {
 }
 
 impl Told {
-    /// Finds the task.
+    /// Connects to the cluster, and resolves the task's name to its worker and ID.
     pub(super) async fn find(&self) -> Result<(Calls, NodeId, TaskId), Failure> {
         let (mut client, calls) = self.target.both().await?;
         let (node, task) = find(&mut client, &calls, &self.task).await?;
         Ok((calls, node, task))
     }
 
-    /// Says in JSON which task it was; people know it.
+    /// Prints the task's full name if the output format is JSON. Table output prints nothing on success.
     #[cfg(feature = "process")]
     pub(super) fn done(&self, node: &NodeId, task: &TaskId) -> Result<(), Failure> {
         match self.format.output {
@@ -62,7 +62,7 @@ impl Told {
         }
     }
 
-    /// Waits until the task has ended, and says how.
+    /// Waits until the task has ended, and prints its exit status.
     async fn ended(
         &self,
         calls: &Calls,

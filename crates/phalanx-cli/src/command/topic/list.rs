@@ -1,4 +1,4 @@
-//! The command that lists who subscribes, and what control nodes have counted.
+//! `phalanx topic ls`: lists subscriptions and the message counters of the control nodes.
 
 use clap::Args;
 use phalanx::NodeId;
@@ -12,9 +12,11 @@ use crate::size::Size;
 use crate::target::Target;
 
 #[derive(Debug, Args)]
-#[command(after_help = "Example: phalanx topic ls -o json
-Messages count since the start of their node. PUBLISHED is what came from its own publishers, RECEIVED what other control nodes gave it. \
-LOST is what another control node did not take before it ended, or what a program read too slowly.")]
+#[command(after_help = "\
+Example: phalanx topic ls -o json
+Counters start at zero when their node starts. PUBLISHED counts messages from the node's own publishers, \
+and RECEIVED those from other control nodes. LOST counts messages that another control node did not accept \
+before it stopped, or that a subscriber read too slowly.")]
 pub(super) struct List {
     #[command(flatten)]
     target: Target,

@@ -1,4 +1,4 @@
-//! The commands for topics: publish, hear, and see who does.
+//! `phalanx topic`: publishes and subscribes to topics, and lists their subscribers and rules.
 
 mod list;
 mod publish;
@@ -20,15 +20,15 @@ pub(crate) struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Publish a message on a topic
+    /// Publish a message to a topic
     Pub(publish::Publish),
-    /// Print the messages of topics: retained ones first, then new ones until Ctrl-C
+    /// Subscribe to topics: print retained messages, then new ones until interrupted
     Sub(subscribe::Subscribe),
-    /// List the filters that have subscribers, and the figures of each control node
+    /// List subscribed topic filters and the message counters of each control node
     Ls(list::List),
-    /// Print the retained messages
+    /// Print retained messages
     Retained(retained::Retained),
-    /// List what MQTT clients may publish and read, and change it
+    /// List and change the topic access rules for MQTT clients and workers
     Rules(rules::Rules),
 }
 

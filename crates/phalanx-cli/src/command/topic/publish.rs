@@ -1,4 +1,4 @@
-//! The command that publishes a message on a topic.
+//! `phalanx topic pub`: publishes a message to a topic.
 
 use std::time::Duration;
 
@@ -15,28 +15,28 @@ use crate::size::Size;
 use crate::target::Target;
 use phalanx_operator::forms::{TimeSpan, qos_number};
 
-/// The largest message of an operator. Programs and MQTT clients may send larger ones.
+/// Size limit of a message that an operator publishes. Applications and MQTT clients may send larger ones.
 const PAYLOAD_BYTES_MAX: usize = 60 << 10;
 
-// The question also has the topic, and a few numbers.
+// The request also carries the topic and a few numbers.
 const _: () = assert!(PAYLOAD_BYTES_MAX + phalanx_topics::TOPIC_BYTES_MAX + 64 <= REQUEST_BYTES_MAX);
 
 #[derive(Debug, Args)]
 #[command(after_help = "Example: phalanx topic pub plant/7/heat 21.5 --retain --expires 1h
-An empty message with --retain removes the one that was retained.")]
+An empty message with --retain removes the topic's retained message.")]
 pub(super) struct Publish {
-    /// The topic
+    /// Topic to publish to
     topic: TopicName,
-    /// The message, as text; - for the standard input. At most 60 KiB
+    /// Message text, or - to read from standard input; at most 60 KiB
     #[arg(allow_negative_numbers = true)]
     message: String,
-    /// Keep it as the last word of its topic, for later subscribers
+    /// Retain the message, so that later subscribers receive it first
     #[arg(long)]
     retain: bool,
-    /// Delivery: 0 at most once, 1 at least once, 2 exactly once
+    /// Quality of service: 0 at most once, 1 at least once, 2 exactly once
     #[arg(long, value_name = "QOS", default_value = "1", value_parser = qos)]
     qos: Qos,
-    /// Time after which it is of no use any more, such as 1h
+    /// Time after which the message expires, such as 1h
     #[arg(long, value_name = "DURATION")]
     expires: Option<TimeSpan>,
     #[command(flatten)]
@@ -56,12 +56,14 @@ fn qos(text: &str) -> Result<Qos, &'static str> {
 
 impl Publish {
     pub(super) async fn run(self) -> Result<(), Failure> {
-        let instead = "publish it from a program, or as an MQTT client";
+        let instead = "publish it from an application or an MQTT client instead";
         let payload = bytes_of(self.message, PAYLOAD_BYTES_MAX as u64)?
-            .map_err(|words| Failure::usage(format!("{words} into a message: {instead}")))?;
+            .map_err(|words| Failure::usage(format!("{words} for a message: {instead}")))?;
         if payload.len() > PAYLOAD_BYTES_MAX {
             let (given, most) = (Size(payload.len() as u64), Size(PAYLOAD_BYTES_MAX as u64));
-            return Err(Failure::usage(format!("the message has {given}, and {most} fit: {instead}")));
+            return Err(Failure::usage(format!(
+                "the message is {given}, but the limit is {most}: {instead}"
+            )));
         }
         let form = json!({
             "topic": self.topic.as_str(),

@@ -1,4 +1,4 @@
-//! The command that prints retained messages.
+//! `phalanx topic retained`: prints retained messages.
 
 use clap::Args;
 use phalanx_topics::{Filter, TopicName};
@@ -10,10 +10,12 @@ use crate::output::{FormatArguments, RawArguments};
 use crate::target::Target;
 
 #[derive(Debug, Args)]
-#[command(after_help = "Example: phalanx topic retained 'plant/+/heat'
-It prints lines as `phalanx topic sub` does. Where one topic is named that has no retained message, it ends with code 3.")]
+#[command(after_help = "\
+Example: phalanx topic retained 'plant/+/heat'
+The output has the same format as that of `phalanx topic sub`. Exits with 3 if FILTER names a single topic \
+that has no retained message.")]
 pub(super) struct Retained {
-    /// The topics
+    /// Topic filter
     #[arg(value_name = "FILTER", default_value = "#")]
     filter: Filter,
     #[command(flatten)]

@@ -1,4 +1,4 @@
-//! The commands for what MQTT clients may do.
+//! `phalanx topic rules`: manages the topic access rules for MQTT clients and workers.
 
 use clap::{Args, Subcommand};
 use phalanx::{NodeId, TopicAction as Action, TopicRule as Rule, Who};
@@ -11,10 +11,10 @@ use crate::target::Target;
 
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true)]
-#[command(
-    after_help = "Each client may publish and read clients/ID/#, its own topics, and each worker workers/NAME/#. Rules allow more; what none allows is denied.
-Example: phalanx topic rules allow 'plant/%c/#' --publish"
-)]
+#[command(after_help = "\
+Each client can publish and subscribe to clients/ID/#, and each worker to workers/NAME/#. Rules grant \
+access to other topics; everything else is denied.
+Example: phalanx topic rules allow 'plant/%c/#' --publish")]
 pub(super) struct Rules {
     #[command(subcommand)]
     command: Option<Command>,
@@ -26,11 +26,11 @@ pub(super) struct Rules {
 enum Command {
     /// List the rules
     Ls(List),
-    /// Allow clients or workers to publish and to read some topics
-    #[command(after_help = "Example: phalanx topic rules allow 'plant/#' --subscribe --user board")]
+    /// Allow clients or workers to publish or subscribe to topics
+    #[command(after_help = "Example: phalanx topic rules allow 'plant/#' --subscribe --user dashboard")]
     Allow(Change),
-    /// Take a rule back, as it is listed
-    #[command(after_help = "Example: phalanx topic rules revoke 'plant/#' --subscribe --user board")]
+    /// Remove a rule; the arguments must match the rule as it is listed
+    #[command(after_help = "Example: phalanx topic rules revoke 'plant/#' --subscribe --user dashboard")]
     Revoke(Change),
 }
 
@@ -44,24 +44,24 @@ struct List {
 
 #[derive(Debug, Args)]
 struct Change {
-    /// The topics; %c stands for the client's own id, or the worker's name
+    /// Topic filter; %c stands for the client's ID or the worker's name
     filter: String,
-    /// Only for the client of this id; by default for every client
+    /// Apply only to the client with this ID [default: all clients]
     #[arg(long, value_name = "ID", conflicts_with = "user")]
     client: Option<String>,
-    /// Only for clients with the password of this user: phalanx mqtt password --user NAME
+    /// Apply only to clients that authenticate as this user; see `phalanx mqtt password --user`
     #[arg(long, value_name = "NAME")]
     user: Option<String>,
-    /// For the programs of this worker instead of clients
+    /// Apply to the programs on this worker instead of to clients
     #[arg(long, value_name = "NAME", conflicts_with_all = ["client", "user"])]
     worker: Option<NodeId>,
-    /// For the programs of every worker
+    /// Apply to the programs on all workers instead of to clients
     #[arg(long, conflicts_with_all = ["client", "user", "worker"])]
     workers: bool,
-    /// Only to publish; by default both
+    /// Cover only publishing [default: publishing and subscribing]
     #[arg(long)]
     publish: bool,
-    /// Only to read
+    /// Cover only subscribing
     #[arg(long)]
     subscribe: bool,
     #[command(flatten)]
@@ -107,7 +107,7 @@ impl Change {
             _ => Action::Both,
         };
         Rule::new(who, action, &self.filter)
-            .map_err(|error| Failure::usage(format!("{:?} names no topics: {error}", self.filter)))
+            .map_err(|error| Failure::usage(format!("invalid topic filter {:?}: {error}", self.filter)))
     }
 
     async fn allow(self) -> Result<(), Failure> {
@@ -121,7 +121,7 @@ impl Change {
         let rule = self.rule()?;
         let revoked = self.target.connect().await?.revoke_topics(&rule).await;
         if !answered(&self.target, revoked).await? {
-            let words = "there is no such rule: `phalanx topic rules` lists those that there are";
+            let words = "no such rule: run `phalanx topic rules` to list the rules";
             return Err(Failure::new(Exit::NotFound, words));
         }
         forms::done(self.format.output, &changed(&rule, "revoked"))
@@ -153,7 +153,8 @@ fn form(rule: &Rule) -> Value {
 }
 
 fn table(rules: &[Rule]) -> Table {
-    let mut table = Table::new(&["WHO", "MAY", "TOPICS"]).keeps(&["WHO", "TOPICS", "MAY"]);
+    let mut table =
+        Table::new(&["SUBJECT", "PERMISSIONS", "TOPICS"]).keeps(&["SUBJECT", "TOPICS", "PERMISSIONS"]);
     for rule in rules {
         let who = match rule.who() {
             Who::Client(id) => format!("client {id}"),

@@ -1,4 +1,4 @@
-//! A message of a topic, as people and programs see it.
+//! Prints topic messages as text or JSON.
 
 use phalanx_operator::ToldMessage;
 use phalanx_operator::forms::message as form;
@@ -6,10 +6,13 @@ use phalanx_operator::forms::message as form;
 use crate::exit::Failure;
 use crate::output::{Format, RawArguments, print_json_while_read, print_line_while_read};
 
-/// Prints a message on a line of its own, and says before it what is missing.
+/// Prints a message on its own line, preceded by a warning if earlier messages were dropped.
 pub(super) fn print_message(message: &ToldMessage, format: Format, raw: RawArguments) -> Result<(), Failure> {
     if message.missed > 0 {
-        say!("phalanx: {} messages came faster than they were read here, and are lost", message.missed);
+        say!(
+            "phalanx: dropped {} because this subscriber read too slowly",
+            crate::output::plural(message.missed, "message")
+        );
     }
     match format {
         Format::Json => print_json_while_read(&form(message)),

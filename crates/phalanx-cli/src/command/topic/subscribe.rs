@@ -1,4 +1,4 @@
-//! The command that prints what is said on topics.
+//! `phalanx topic sub`: subscribes to topics and prints their messages.
 
 use std::num::NonZeroU64;
 
@@ -12,14 +12,15 @@ use crate::output::{FormatArguments, RawArguments};
 use crate::target::Target;
 
 #[derive(Debug, Args)]
-#[command(after_help = "Example: phalanx topic sub 'plant/+/heat' 'plant/+/alarm/#'
-Each line has a topic, a space and the message. In files and pipes a message is as it was sent, line ends included: programs read \
--o json, with one message a line.")]
+#[command(after_help = "\
+Example: phalanx topic sub 'plant/+/heat' 'plant/+/alarm/#'
+Each line has the topic, a space and the message. In files and pipes, messages are written unchanged and \
+may contain newlines, so scripts should use -o json, which prints one message per line.")]
 pub(super) struct Subscribe {
-    /// The topics: + stands for one level, and # at the end for all that follow
+    /// Topic filters: + matches one level, and a trailing # matches all remaining levels
     #[arg(required = true, value_name = "FILTER")]
     filters: Vec<Filter>,
-    /// End after this number of messages
+    /// Exit after this many messages
     #[arg(short = 'n', long, value_name = "NUMBER")]
     limit: Option<NonZeroU64>,
     #[command(flatten)]
@@ -37,7 +38,7 @@ impl Subscribe {
         let mut left = self.limit.map(NonZeroU64::get);
         while left != Some(0) {
             let Some(message) = messages.next().await? else {
-                return Err(Failure::new(Exit::Unreachable, "the node has ended"));
+                return Err(Failure::new(Exit::Unreachable, "the node has shut down"));
             };
             print_message(&message, self.format.output, self.raw)?;
             left = left.map(|left| left - 1);

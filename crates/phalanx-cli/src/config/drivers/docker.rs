@@ -1,4 +1,4 @@
-//! What may be done with the Docker daemon of a node's machine.
+//! The Docker driver's settings, which define what callers may do with the machine's Docker daemon.
 
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
@@ -10,7 +10,7 @@ use super::super::settings::Reader;
 use super::{AbsolutePath, Access};
 use crate::size::Size;
 
-/// Containers.
+/// Settings of the Docker driver.
 #[derive(Debug)]
 #[cfg_attr(not(feature = "docker"), allow(dead_code, reason = "no driver reads the settings"))]
 pub(crate) struct Docker {
@@ -34,7 +34,7 @@ pub(crate) struct Docker {
     pub(crate) reports_orphans: bool,
 }
 
-/// Ports of the machine that containers may publish, and at which of its addresses.
+/// The host ports that containers may publish, and the host address to publish them on.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[cfg_attr(not(feature = "docker"), allow(dead_code, reason = "no driver reads the settings"))]
 pub(crate) struct Ports {
@@ -45,7 +45,7 @@ pub(crate) struct Ports {
 impl FromStr for Ports {
     type Err = &'static str;
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let wrong = "invalid ports: use IP:FIRST-LAST, such as 127.0.0.1:8000-8999";
+        let wrong = "invalid port range: use IP:FIRST-LAST, such as 127.0.0.1:8000-8999";
         let (address, ports) = text.rsplit_once(':').ok_or(wrong)?;
         let address = address.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(address);
         let (first, last) = ports.split_once('-').unwrap_or((ports, ports));
@@ -58,7 +58,7 @@ impl FromStr for Ports {
     }
 }
 
-/// What becomes of containers of an earlier start.
+/// Whether containers left from an earlier run of the agent are reported (`true`) or removed (`false`).
 struct Orphans(bool);
 
 impl FromStr for Orphans {
@@ -72,7 +72,7 @@ impl FromStr for Orphans {
     }
 }
 
-/// What the layers say of containers; nothing without an image.
+/// Reads the Docker driver's settings. Returns `None` if no image is allowed.
 pub(super) fn read(reader: &mut Reader<'_>) -> Option<Docker> {
     let size = |reader: &mut Reader<'_>, name| reader.one::<Size>(name).map(|size| size.0);
     let docker = Docker {
@@ -98,9 +98,9 @@ pub(super) fn read(reader: &mut Reader<'_>) -> Option<Docker> {
     if docker.images.is_empty() {
         return None;
     }
-    // Else its next start would not know the containers of this one.
+    // Without a fixed node name, the agent would not recognize its containers after a restart.
     if reader.layers.given("node").is_none() {
-        let words = "containers carry the name of their node: set node";
+        let words = "the Docker driver labels containers with the node's name: set node";
         reader.mistake("drivers.docker.images", words.to_owned());
     }
     Some(docker)

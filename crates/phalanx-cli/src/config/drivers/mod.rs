@@ -1,6 +1,8 @@
-//! What others may do with a node: nothing, but for what its configuration says.
+//! The driver settings, which define what callers may do on a node. Everything is denied unless the
+//! configuration allows it.
 //!
-//! These are plain values, the same in whichever way the program was built; what is made of them is in `agent/jobs.rs`.
+//! The settings are plain values that do not depend on the enabled features. `agent/jobs.rs` builds the
+//! drivers from them.
 
 mod docker;
 mod variable;
@@ -20,13 +22,13 @@ use variable::Variable;
 pub(crate) use wasm::Grant;
 pub(crate) use wasm::Wasm;
 
-/// The largest value that a worker takes, whatever it is told.
+/// The hard limit on the size of a key-value entry's value, regardless of the configuration.
 #[cfg(feature = "kv")]
 const VALUE_BYTES_MAX: u64 = phalanx_drivers::kv::VALUE_BYTES_CEILING as u64;
 #[cfg(not(feature = "kv"))]
 const VALUE_BYTES_MAX: u64 = u64::MAX;
 
-/// The drivers of a node, each of which is there only where the configuration says so.
+/// The settings of a node's drivers. Each is `None` unless the configuration enables that driver.
 #[derive(Debug, Default)]
 #[cfg_attr(
     not(all(feature = "kv", feature = "files", feature = "process", feature = "docker", feature = "wasm")),
@@ -41,14 +43,14 @@ pub(crate) struct Drivers {
     pub(crate) wasm: Option<Wasm>,
 }
 
-/// Copies of the cluster's data.
+/// Settings of the replica store for replicated object storage.
 #[derive(Debug)]
 pub(crate) struct Data {
     pub(crate) folder: PathBuf,
     pub(crate) bytes_max: u64,
 }
 
-/// Small data.
+/// Settings of the key-value store.
 #[derive(Debug)]
 #[cfg_attr(not(feature = "kv"), allow(dead_code, reason = "no driver reads the settings"))]
 pub(crate) struct Kv {
@@ -57,7 +59,7 @@ pub(crate) struct Kv {
     pub(crate) bytes_max: u64,
 }
 
-/// Files below some folders.
+/// Settings of the file transfer driver.
 #[derive(Debug)]
 #[cfg_attr(not(feature = "files"), allow(dead_code, reason = "no driver reads the settings"))]
 pub(crate) struct Files {
@@ -66,7 +68,7 @@ pub(crate) struct Files {
     pub(crate) transfers_max: usize,
 }
 
-/// What may be done in a folder.
+/// The access that callers have to a directory or volume.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Access {
     Read,
@@ -74,7 +76,7 @@ pub(crate) enum Access {
     ReadWrite,
 }
 
-/// Programs.
+/// Settings of the process driver.
 #[derive(Debug)]
 #[cfg_attr(not(feature = "process"), allow(dead_code, reason = "no driver reads the settings"))]
 pub(crate) struct Process {
@@ -96,7 +98,7 @@ pub(crate) struct Process {
     pub(crate) cgroup: Option<PathBuf>,
 }
 
-/// A folder and the name that others know it by.
+/// A directory for file transfers, and the name by which callers refer to it.
 struct Root {
     name: String,
     folder: PathBuf,
@@ -107,18 +109,18 @@ impl FromStr for Root {
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let (name, folder) =
             text.split_once('=').ok_or("invalid root: use NAME=PATH, such as logs=/var/log/app")?;
-        // A name is the first step of `NODE:NAME/PATH`, and is written with the letters of a node's.
+        // The name is the first component in `NODE:NAME/PATH`, and follows the rules for node names.
         if NodeId::new(name).is_err() {
-            return Err("invalid name of a root: use 1 to 64 of a-z, A-Z, 0-9, '.', '_' and '-'");
+            return Err("invalid root name: use 1 to 64 of the characters a-z, A-Z, 0-9, '.', '_' and '-'");
         }
         match Path::new(folder).is_absolute() {
             true => Ok(Self { name: name.to_owned(), folder: folder.into() }),
-            false => Err("the folder of a root must be an absolute path"),
+            false => Err("the directory of a root must be an absolute path"),
         }
     }
 }
 
-/// An absolute path.
+/// A path that is validated to be absolute.
 struct AbsolutePath(PathBuf);
 
 impl FromStr for AbsolutePath {
@@ -130,13 +132,14 @@ impl FromStr for AbsolutePath {
 }
 
 impl Drivers {
-    /// What is allowed, and may not be meant so, at a node that has the cluster's secret or has it not.
+    /// Returns warnings about driver settings that are valid but probably unintended. `holds_secret` is
+    /// whether the node has the cluster's secret.
     pub(crate) fn warnings(&self, holds_secret: bool) -> Vec<String> {
         let process = self.process.iter().flat_map(|process| process.warnings(holds_secret));
         process.chain(self.kv.iter().filter_map(Kv::unreached)).collect()
     }
 
-    /// What the layers say of drivers.
+    /// Reads the settings of all drivers.
     pub(super) fn read(reader: &mut Reader<'_>, data_folder: Option<&Path>) -> Self {
         let drivers = Self {
             data: data(reader),
@@ -154,8 +157,9 @@ impl Drivers {
             (drivers.wasm.is_some(), cfg!(feature = "wasm"), "wasm"),
         ] {
             if is_given && !is_built {
-                let words =
-                    format!("this program was built without {name}: build it with `--features {name}`");
+                let words = format!(
+                    "this build does not include the {name} driver: rebuild with `--features {name}`"
+                );
                 reader.mistake(&format!("drivers.{name}"), words);
             }
         }
@@ -164,31 +168,33 @@ impl Drivers {
 }
 
 impl Process {
-    /// What is allowed, and may not be meant so.
+    /// Returns warnings about process driver settings that are valid but probably unintended.
     fn warnings(&self, holds_secret: bool) -> Vec<String> {
         let mut warnings = Vec::new();
         let is_root = self.user.as_deref().is_some_and(|user| user == "root" || user.starts_with("0:"));
         if holds_secret && (self.user.is_none() || is_root) {
             warnings.push(
-                "programs run as a user who may read the cluster's secret: give drivers.process.user, or give a worker \
-                 worker-credential-file instead of the secret"
+                "programs run as a user who can read the cluster's secret: set drivers.process.user, or \
+                 give a worker worker-credential-file instead of the secret"
                     .to_owned(),
             );
         }
         let needless = self.environment_allowed.iter().filter(|variable| variable.is_needless());
         warnings.extend(needless.map(|Variable(name)| {
             format!(
-                "drivers.process.environment-allowed names {name}, which callers may set in any case: it keeps no other variable out"
+                "drivers.process.environment-allowed lists {name}, which callers can set anyway; the \
+                 list does not block other environment variables"
             )
         }));
-        // Each program that runs may fill its log.
+        // Each running program may fill its log.
         let running = self.logs_bytes_max / self.log_bytes_max.max(1);
         if running < u64::from(self.programs_max) {
             let (most, one) = (self.programs_max, Size(self.log_bytes_max));
             let needed = Size(self.log_bytes_max.saturating_mul(most.into()));
             warnings.push(format!(
-                "drivers.process.programs-max is {most}, but {running} programs run at one time: logs-bytes-max has room for no more \
-                 logs of {one}; raise it to {needed}, or lower log-bytes-max"
+                "drivers.process.programs-max is {most}, but only {running} programs can run \
+                 concurrently, because each needs {one} of logs-bytes-max; raise that to {needed}, or \
+                 lower log-bytes-max"
             ));
         }
         warnings
@@ -196,13 +202,14 @@ impl Process {
 }
 
 impl Kv {
-    /// A limit that another one keeps from being reached.
+    /// Returns a warning if another limit makes `value-bytes-max` unreachable.
     fn unreached(&self) -> Option<String> {
         let most = VALUE_BYTES_MAX.min(self.bytes_max);
         (self.value_bytes_max > most).then(|| {
             let (given, most) = (Size(self.value_bytes_max), Size(most));
             format!(
-                "drivers.kv.value-bytes-max is {given}, but no value of more than {most} is taken: lower it"
+                "drivers.kv.value-bytes-max is {given}, but other limits reject values larger than \
+                 {most}: lower it"
             )
         })
     }
@@ -214,12 +221,16 @@ fn data(reader: &mut Reader<'_>) -> Option<Data> {
     match (folder, bytes_max) {
         (Some(folder), Some(bytes_max)) => Some(Data { folder, bytes_max }),
         (Some(_), None) => {
-            let words = "data needs a limit: say how much of the disk it may take, such as 100GiB";
+            let words = "drivers.data.bytes-max is not set: specify how much disk space replicas may use, such \
+                 as 100GiB";
             reader.mistake("drivers.data.bytes-max", words.to_owned());
             None
         }
         (None, Some(_)) => {
-            reader.mistake("drivers.data.folder", "the limit is of a folder that is not given".to_owned());
+            reader.mistake(
+                "drivers.data.folder",
+                "drivers.data.bytes-max is set without drivers.data.folder".to_owned(),
+            );
             None
         }
         (None, None) => None,
@@ -245,7 +256,7 @@ fn files(reader: &mut Reader<'_>) -> Option<Files> {
     ] {
         for Root { name, folder } in reader.all::<Root>(key) {
             if roots.insert(name.clone(), (folder, access)).is_some() {
-                let words = format!("the root {name:?} is given twice: give one of them another name");
+                let words = format!("the root {name:?} is defined twice: rename one of them");
                 reader.mistake(key, words);
             }
         }
@@ -291,10 +302,10 @@ fn process(reader: &mut Reader<'_>, data_folder: Option<&Path>) -> Option<Proces
     }
     let mut missing = |words: &str| reader.mistake("drivers.process.programs", words.to_owned());
     if process.roots.is_empty() {
-        missing("programs need a folder to work in: set drivers.process.roots");
+        missing("programs need a working directory: set drivers.process.roots");
     }
     if logs.is_none() {
-        missing("programs need a folder for their output: set data-dir or drivers.process.logs");
+        missing("programs need a directory for their output: set data-dir or drivers.process.logs");
     }
     Some(process)
 }

@@ -1,21 +1,22 @@
-//! Variables that callers may set although they make programs run other code.
+//! Environment variables that callers are allowed to set even though they can make programs load other code.
 
 use std::str::FromStr;
 
 use super::super::key::{distance, nearest};
 
-/// The name of one.
+/// The name of an environment variable in `drivers.process.environment-allowed`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Variable(pub(crate) String);
 
-/// The names that are refused unless they are given.
+/// The environment variables that the process driver rejects unless the configuration allows them.
 #[cfg(feature = "process")]
 const REFUSED: &[&str] = phalanx_drivers::process::CODE_VARIABLES;
 #[cfg(not(feature = "process"))]
 const REFUSED: &[&str] = &[];
 
 impl Variable {
-    /// Whether callers may set it in any case: an operator who gives such a name may believe that it keeps the others out.
+    /// Returns whether callers can set this variable anyway. An operator who lists it may wrongly believe
+    /// that the list blocks all others.
     pub(super) fn is_needless(&self) -> bool {
         let is_refused = |known: &&str| match known.strip_suffix('*') {
             Some(begin) => self.0.starts_with(begin),
@@ -32,13 +33,13 @@ impl FromStr for Variable {
         let is_odd = |letter: char| letter.is_whitespace() || "=,;:$\"'".contains(letter);
         if text.is_empty() || text.contains(is_odd) {
             return Err(
-                "no name of a variable: write the names alone, such as [\"LD_PRELOAD\", \"LD_AUDIT\"]"
+                "invalid environment variable name: list only names, such as [\"LD_PRELOAD\", \"LD_AUDIT\"]"
                     .to_owned(),
             );
         }
         let (variable, upper) = (Self(text.to_owned()), text.to_ascii_uppercase());
         match nearest(&upper, REFUSED.iter().copied()) {
-            // A quarter of the letters may be wrong.
+            // Treat it as a typo if at most a quarter of the characters differ.
             Some(meant) if variable.is_needless() && 4 * distance(&upper, meant) <= meant.len() => {
                 Err(format!("did you mean {:?}?", meant.trim_end_matches('*')))
             }
@@ -61,9 +62,9 @@ mod tests {
         for (text, told) in [
             ("ld_preload", "\"LD_PRELOAD\""),
             ("LD_PRELOD", "\"LD_PRELOAD\""),
-            ("LD_PRELOAD,LD_AUDIT", "names alone"),
-            ("LD_PRELOAD=/lib/a.so", "names alone"),
-            ("", "names alone"),
+            ("LD_PRELOAD,LD_AUDIT", "list only names"),
+            ("LD_PRELOAD=/lib/a.so", "list only names"),
+            ("", "list only names"),
         ] {
             let refused = text.parse::<Variable>().unwrap_err();
             assert!(refused.contains(told), "{text}: {refused}");

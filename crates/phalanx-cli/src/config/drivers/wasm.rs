@@ -1,4 +1,4 @@
-//! Code that may be shipped to a node while it runs.
+//! The WebAssembly driver's settings, which define the modules that callers may deploy to a running node.
 
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
@@ -7,13 +7,13 @@ use std::time::Duration;
 use super::super::settings::Reader;
 use crate::size::Size;
 
-/// Shipped code.
+/// Settings of the WebAssembly driver.
 #[derive(Debug)]
 #[cfg_attr(not(feature = "wasm"), allow(dead_code, reason = "no driver reads the settings"))]
 pub(crate) struct Wasm {
-    /// Names, and public keys in hexadecimal digits.
+    /// The trusted signers, each a name and a hexadecimal public key.
     pub(crate) signers: Vec<(String, String)>,
-    /// Without one, code is forgotten with the process.
+    /// The directory in which modules are stored. Without it, modules are lost when the agent exits.
     pub(crate) folder: Option<PathBuf>,
     pub(crate) grants: Vec<Grant>,
     pub(crate) module_bytes_max: u64,
@@ -25,7 +25,7 @@ pub(crate) struct Wasm {
     pub(crate) tasks_max: usize,
 }
 
-/// What shipped code may use of its node.
+/// A host capability that WebAssembly modules may use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Grant {
     Log,
@@ -47,7 +47,7 @@ impl FromStr for Grant {
     }
 }
 
-/// Whose code may come.
+/// The name and public key of a signer whose modules are accepted.
 struct Signer(String, String);
 
 impl FromStr for Signer {
@@ -56,7 +56,7 @@ impl FromStr for Signer {
         let (name, key) = text.split_once('=').ok_or("invalid signer: use NAME=KEY")?;
         let is_key = key.len() == 64 && key.bytes().all(|digit| digit.is_ascii_hexdigit());
         match (name.is_empty(), is_key) {
-            (true, _) => Err("missing name of a signer: use NAME=KEY"),
+            (true, _) => Err("missing signer name: use NAME=KEY"),
             (_, false) => {
                 Err("invalid public key: use the 64 hexadecimal digits that `phalanx class keygen` prints")
             }
@@ -65,7 +65,7 @@ impl FromStr for Signer {
     }
 }
 
-/// What the layers say of shipped code; nothing without a signer.
+/// Reads the WebAssembly driver's settings. Returns `None` if no signer is configured.
 pub(super) fn read(reader: &mut Reader<'_>, data_folder: Option<&Path>) -> Option<Wasm> {
     let signers = reader.all::<Signer>("drivers.wasm.signers");
     let folder = reader.one::<PathBuf>("drivers.wasm.folder");

@@ -1,27 +1,29 @@
-//! Which columns of a table a terminal has room for, and how wide each is.
+//! Decides which columns of a table fit a terminal, and how wide each one is.
 
-/// Two spaces tell columns apart.
+/// The number of spaces between columns.
 pub(super) const GAP: usize = 2;
 
-/// So much of a reason is shown before there is anything of a less important column.
+/// The width that a reason column gets before any less important column is shown.
 const REASON: usize = 40;
 
-/// So much of any text is worth being shown. What is shorter is shown whole or not at all: a part of a number is another number.
+/// The minimum width of a truncated column. A narrower column is shown in full or not at all, because a
+/// truncated number would read as a different number.
 const PART: usize = 16;
 
-/// What a column is to those who read the table, the most important first.
+/// The priority of a column, ordered from most to least important. The number ranks columns of the same kind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Weight {
-    /// A name that one has to type, or a state: whole, or given up after all below.
+    /// A name that users copy, or a state. Shown in full, and truncated or dropped only after all less
+    /// important columns.
     Kept(usize),
-    /// A reason, which can be read in part.
+    /// An explanation, which is useful even when it is truncated.
     Read(usize),
-    /// All else, from left to right.
+    /// Any other column, ranked from left to right.
     Other(usize),
 }
 
 impl Weight {
-    /// How much of a column there has to be before a less important one is shown.
+    /// Returns the width that this column must get before a less important one is shown.
     fn least(self, width: usize) -> usize {
         match self {
             Self::Kept(_) => width,
@@ -31,8 +33,8 @@ impl Weight {
     }
 }
 
-/// How much of each column is shown; of one that is left out, nothing. The most important one is always there, and whole: a terminal
-/// that is too narrow for it shows it on two lines, from which it can be copied.
+/// Returns the width at which to show each column, or 0 for an omitted one. The most important column is
+/// always shown in full: a narrow terminal wraps it, so that it can still be copied.
 pub(super) fn fit(columns: &[(Weight, usize)], room: usize) -> Vec<usize> {
     let mut order: Vec<usize> = (0..columns.len()).collect();
     order.sort_by_key(|&at| columns[at].0);
@@ -46,7 +48,7 @@ pub(super) fn fit(columns: &[(Weight, usize)], room: usize) -> Vec<usize> {
             left = left.saturating_sub(shown[at] + GAP);
             continue;
         }
-        // Nothing less important is shown, so a part of it takes nothing from it.
+        // No less important column will be shown, so truncating this one takes no space from any other.
         if width > PART && left >= PART + GAP {
             shown[at] = PART;
             left -= PART + GAP;
@@ -73,14 +75,14 @@ mod tests {
     fn the_least_important_give_way_first() {
         let columns =
             [(Weight::Kept(0), 10), (Weight::Other(1), 30), (Weight::Read(2), 50), (Weight::Kept(3), 5)];
-        assert_eq!(fit(&columns, 101), [10, 30, 50, 5], "all is whole");
+        assert_eq!(fit(&columns, 101), [10, 30, 50, 5], "every column fits");
         assert_eq!(fit(&columns, 100), [10, 29, 50, 5]);
         assert_eq!(fit(&columns, 80), [10, 16, 43, 5]);
         assert_eq!(fit(&columns, 76), [10, 0, 50, 5]);
         assert_eq!(fit(&columns, 40), [10, 0, 21, 5]);
-        assert_eq!(fit(&columns, 30), [10, 0, 0, 5], "too little of a reason tells nothing");
+        assert_eq!(fit(&columns, 30), [10, 0, 0, 5], "a reason is omitted rather than cut too short");
         assert_eq!(fit(&columns, 16), [10, 0, 0, 0]);
-        assert_eq!(fit(&columns, 3), [10, 0, 0, 0], "a name stays whole");
+        assert_eq!(fit(&columns, 3), [10, 0, 0, 0], "a key column is never truncated");
     }
 
     proptest! {
@@ -105,7 +107,7 @@ mod tests {
                 let less = columns.iter().zip(&shown).filter(|((other, _), _)| *other > weight);
                 let is_less_there = less.clone().any(|(_, &part)| part > 0);
                 prop_assert!(is_whole || !is_less_there || !matches!(weight, Weight::Kept(_)));
-                prop_assert!(part > 0 || !is_less_there, "what is left out is the least important");
+                prop_assert!(part > 0 || !is_less_there, "the least important columns are omitted");
                 prop_assert!(is_whole || weight != most);
             }
             let alone = columns.iter().find(|(weight, _)| *weight == most).unwrap().1;

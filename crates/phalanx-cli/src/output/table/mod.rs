@@ -1,17 +1,18 @@
-//! Columns, aligned.
+//! Renders tables with aligned columns.
 
 mod fit;
 
 use super::visible;
 use fit::{GAP, Weight, fit};
 
-/// A cell that is longer than this pushes the rest of its row aside where all is whole, and moves no other row.
+/// Maximum width to which a column is padded in an untruncated table. A longer cell shifts only the rest of
+/// its own row.
 const ALIGNED: usize = 64;
 
 const BOLD: &str = "\u{1b}[1m";
 const PLAIN: &str = "\u{1b}[0m";
 
-/// Rows of cells below a head.
+/// A text table with a header row.
 #[derive(Debug)]
 pub(crate) struct Table {
     head: Vec<&'static str>,
@@ -21,31 +22,33 @@ pub(crate) struct Table {
 }
 
 impl Table {
-    /// Where a terminal is too narrow, the columns on the right give way first.
+    /// Creates an empty table. On a narrow terminal, the rightmost columns are truncated or dropped first.
     pub(crate) fn new(head: &[&'static str]) -> Self {
         let weights = (0..head.len()).map(Weight::Other).collect();
         Self { head: head.to_vec(), weights, is_whole: false, rows: Vec::new() }
     }
 
-    /// The names that a reader types into the next command, and the states, the most important first: they are whole as long as anything
-    /// else is shown.
+    /// Marks key columns, most important first: the names that users copy into other commands, and states.
+    /// They stay complete as long as any less important column is shown.
     pub(crate) fn keeps(self, columns: &[&str]) -> Self {
         self.weighs(columns, Weight::Kept)
     }
 
-    /// The reasons, the most important first: they are shown before all other columns, if only in part.
+    /// Marks the columns that hold explanations, most important first. They take priority over all but the
+    /// key columns, and may be truncated.
     pub(crate) fn reads(self, columns: &[&str]) -> Self {
         self.weighs(columns, Weight::Read)
     }
 
-    /// Its readers need all columns at once: a terminal that is too narrow shows each row on two lines.
+    /// Disables truncation, for a table whose columns are all needed. A narrow terminal wraps its rows
+    /// instead.
     pub(crate) fn stays_whole(self) -> Self {
         Self { is_whole: true, ..self }
     }
 
     fn weighs(mut self, columns: &[&str], weight: fn(usize) -> Weight) -> Self {
         for (place, name) in columns.iter().enumerate() {
-            // A column that is there at times only need not be.
+            // An optional column may be absent from this table.
             if let Some(at) = self.head.iter().position(|head| head == name) {
                 self.weights[at] = weight(place);
             }
@@ -53,28 +56,28 @@ impl Table {
         self
     }
 
-    /// Adds a row; an empty cell is shown as a dash, so that columns can be told by counting.
+    /// Adds a row. An empty cell is shown as a dash, so that scripts can split rows at whitespace.
     pub(crate) fn row(&mut self, cells: impl IntoIterator<Item = String>) {
         let shown =
             |cell: String| if cell.is_empty() { "-".to_owned() } else { visible::line(&cell).into_owned() };
         self.rows.push(cells.into_iter().map(shown).collect());
     }
 
-    /// As lines that are whole, the head in bold if that is wanted.
+    /// Renders the table without truncation, with a bold header if `bold` is set.
     #[cfg(test)]
     pub(crate) fn render(&self, bold: bool) -> String {
         self.render_in(None, bold)
     }
 
-    /// As terminals of several widths show it, each below a line of its width.
+    /// Renders the table at several terminal widths, each under a ruler of that width.
     #[cfg(test)]
     pub(crate) fn at_widths(&self) -> String {
         let shown = |room: usize| format!("{room:-<room$}\n{}", self.render_in(Some(room), false));
         [40, 60, 80, 120].map(shown).concat()
     }
 
-    /// As lines, the head in bold if that is wanted. Where they have so much room only, cells that are cut end with `…`, and a last line
-    /// names the columns that are left out.
+    /// Renders the table, with a bold header if `bold` is set. If it exceeds `max_width`, truncated cells end
+    /// with `…`, and a final line names the omitted columns.
     pub(crate) fn render_in(&self, room: Option<usize>, bold: bool) -> String {
         let widths = self.widths();
         let room = room.filter(|_| !self.is_whole);
@@ -103,7 +106,7 @@ impl Table {
         text + &hint(left_out.map(|(name, _)| *name), room.unwrap_or(usize::MAX))
     }
 
-    /// How wide each column is when it is whole.
+    /// Returns the untruncated width of each column.
     fn widths(&self) -> Vec<usize> {
         let width = |(column, head): (usize, &&str)| {
             let cells = self.rows.iter().filter_map(|row| row.get(column)).map(|cell| visible::width(cell));
@@ -113,7 +116,7 @@ impl Table {
     }
 }
 
-/// Names the columns that are left out, on as many lines as that takes.
+/// Returns a note that names the omitted columns, wrapped to `max_width`.
 fn hint<'a>(left_out: impl Iterator<Item = &'a str>, room: usize) -> String {
     let names: Vec<&str> = left_out.collect();
     if names.is_empty() {

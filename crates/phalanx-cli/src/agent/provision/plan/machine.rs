@@ -1,8 +1,8 @@
-//! The life of one provisioned machine.
+//! The lifecycle of one provisioned machine.
 
 use std::time::{Duration, Instant};
 
-/// The delay after a failure, which doubles with each further one.
+/// The initial backoff after a failure. It doubles with each further failure.
 const BACKOFF_MIN: Duration = Duration::from_secs(10);
 pub(super) const BACKOFF_MAX: Duration = Duration::from_secs(10 * 60);
 
@@ -12,28 +12,29 @@ pub(super) enum State {
     Starting { since: Instant },
     /// The worker takes tasks.
     Serving { idle_since: Option<Instant> },
-    /// The worker is being drained, to be stopped afterwards.
+    /// The worker is being drained, and its machine will be stopped afterwards.
     Draining,
     /// The worker has disconnected, or never connected. The machine may still exist.
     Lost { stop_at: Instant },
-    /// `stop` has succeeded. The machine is remembered for a while, since its worker may linger in the lists of the cluster.
+    /// `stop` has succeeded. The machine is tracked for a while longer, because its worker may linger in the
+    /// cluster's node lists.
     Stopped { since: Instant, is_connected: bool },
 }
 
 #[derive(Debug)]
 pub(super) struct Machine {
     pub(super) state: State,
-    /// Whether its disk may hold replicas.
+    /// Whether the machine's disk may hold replicas.
     pub(super) has_data: bool,
-    /// Whether an operator has given it up since it was last connected.
+    /// Whether an operator has run `node forget` on the worker since it was last connected.
     pub(super) is_forgotten: bool,
-    /// Whether an operator has made its worker refuse tasks.
+    /// Whether an operator has made the worker refuse new tasks.
     pub(super) is_cordoned: bool,
-    /// Whether its last drain was not begun, because its replicas could not move.
+    /// Whether the worker's last drain was postponed because its replicas could not move.
     pub(super) is_pinned: bool,
-    /// Delays the next attempt to drain or stop it.
+    /// Delays the next attempt to drain or stop the machine.
     pub(super) backoff: Backoff,
-    /// Why it could not be stopped.
+    /// The reason why the machine could not be stopped.
     pub(super) error: Option<String>,
 }
 

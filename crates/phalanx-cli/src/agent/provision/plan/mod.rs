@@ -1,4 +1,4 @@
-//! Decides which machines are started, drained and stopped. It has no clock and no I/O.
+//! Decides which machines to start, drain and stop. This module has no clock and does no I/O.
 
 mod machine;
 #[cfg(test)]
@@ -12,16 +12,17 @@ use phalanx::NodeId;
 use crate::config::ProvisionLimits as Limits;
 use machine::{BACKOFF_MAX, Backoff, Machine, State};
 
-/// How many machines are started per survey: a mistake in a job should cost little before a person sees it.
+/// Maximum number of machines started per survey, which limits the cost of a mistake in a job before an
+/// operator notices it.
 const STARTS_MAX: usize = 4;
 
-/// How many workers are drained at a time.
+/// Maximum number of workers that are drained concurrently.
 const DRAINS_MAX: usize = 32;
 
-/// How many machines are remembered from the events of other control nodes.
+/// Maximum number of machines tracked from the events of other control nodes.
 const FOLLOWED_MAX: usize = 100_000;
 
-/// How many problems the notice describes.
+/// Maximum number of problems that the node's provisioning notice describes.
 const PROBLEMS_MAX: usize = 3;
 
 /// How long a worker may take to connect after `start`: a virtual machine takes minutes.
@@ -30,23 +31,24 @@ const START_MAX: Duration = Duration::from_secs(10 * 60);
 /// How long a worker may be disconnected before its machine is stopped: enough for a reboot.
 const LOST_MAX: Duration = Duration::from_secs(5 * 60);
 
-/// How long a worker may stay connected after `stop` before that runs again.
+/// How long a worker may stay connected after `stop` before `stop` is run again.
 const STOP_MAX: Duration = Duration::from_secs(2 * 60);
 
-/// How long an idle worker whose replicas cannot move is left alone.
+/// Backoff before another attempt to drain an idle worker whose replicas cannot move.
 const PINNED_RETRY: Duration = Duration::from_secs(30);
 
-/// Instances that still wait while a worker has been idle for this long cannot use it, so more workers of its kind do not help.
+/// If instances still wait after a worker has been idle for this long, they cannot use it, so starting more
+/// workers of its kind would not help.
 const USED_WITHIN: Duration = Duration::from_secs(60);
 
-/// A survey of the cluster.
+/// A snapshot of the cluster state that provisioning decisions are based on.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Seen {
     /// The provisioned workers that are connected.
     pub(super) workers: BTreeMap<NodeId, SeenWorker>,
     /// The provisioned workers that the cluster lists as missing, and whether each may hold replicas.
     pub(super) missing: BTreeMap<NodeId, bool>,
-    /// How many instances of jobs wait for a worker.
+    /// The number of job instances that are waiting for a worker.
     pub(super) waiting: usize,
     /// Whether the cluster has any data set.
     pub(super) has_sets: bool,
@@ -54,13 +56,14 @@ pub(super) struct Seen {
 
 #[derive(Debug, Clone, Copy)]
 pub(super) struct SeenWorker {
-    /// Whether it runs no task but those of per-node jobs, and no task that failed there is about to restart.
+    /// Whether the worker runs only tasks of per-node jobs, and no task that failed on it is about to
+    /// restart.
     pub(super) is_idle: bool,
-    /// Whether an operator has made it refuse tasks.
+    /// Whether an operator has made the worker refuse new tasks.
     pub(super) is_cordoned: bool,
-    /// Whether a provisioner has drained it.
+    /// Whether a provisioner has drained the worker.
     pub(super) is_drained: bool,
-    /// Whether it can store replicas.
+    /// Whether the worker can store replicas.
     pub(super) has_data: bool,
 }
 
@@ -69,9 +72,9 @@ pub(super) enum Order {
     Start(NodeId),
     /// Drain the worker, and stop its machine if that succeeds.
     Drain(NodeId),
-    /// Make a worker ready whose drain was cancelled or has failed.
+    /// Make the worker accept tasks again after its drain was cancelled or failed.
     Resume(NodeId),
-    /// Stop the machine of a drained worker again.
+    /// Run `stop` again for a drained worker that is still connected.
     StopDrained(NodeId),
     /// Stop the machine of a worker that is not connected.
     StopLost(NodeId),
@@ -84,9 +87,9 @@ pub(super) struct Plan {
     limits: Limits,
     machines: BTreeMap<NodeId, Machine>,
     start_backoff: Backoff,
-    /// Why the last start failed, until a worker connects or none is wanted.
+    /// The error of the last failed start. Cleared when a new worker connects or no more workers are needed.
     start_error: Option<String>,
-    /// How many of the waiting instances are not helped by more workers.
+    /// The number of waiting instances that more workers would not help.
     helpless: usize,
 }
 
@@ -100,7 +103,7 @@ impl Plan {
         self.machines.get(worker).is_some_and(|machine| machine.state == State::Draining)
     }
 
-    /// The failures that last, for the node's notice.
+    /// Describes the ongoing provisioning failures for the node's notice. Returns `None` if there are none.
     pub(super) fn problems(&self) -> Option<String> {
         let of_machines = self.machines.values().filter_map(|machine| machine.error.as_deref());
         let mut problems = self.start_error.as_deref().into_iter().chain(of_machines);
@@ -111,7 +114,8 @@ impl Plan {
         }
     }
 
-    /// This control node begins to act. It has not watched the workers, so every timeout starts over.
+    /// Restarts every timeout when this control node becomes the provisioner, because it has not been
+    /// watching the workers.
     pub(super) fn handle_takeover(&mut self, now: Instant) {
         for machine in self.machines.values_mut() {
             machine.state = match machine.state {
@@ -122,19 +126,21 @@ impl Plan {
         }
     }
 
-    /// Another control node has started a machine, which may be given replicas without this node noticing.
+    /// Records a machine that another control node started. It is assumed to hold replicas, because it may
+    /// receive some without this node noticing.
     pub(super) fn handle_started_elsewhere(&mut self, now: Instant, worker: NodeId) {
         if self.machines.len() < FOLLOWED_MAX {
             self.machines.entry(worker).or_insert(Machine::new(State::Starting { since: now }, true));
         }
     }
 
-    /// The machine does not exist, or is not this node's concern any more.
+    /// Stops tracking a machine that does not exist or is no longer this node's responsibility.
     pub(super) fn handle_removed(&mut self, worker: &NodeId) {
         self.machines.remove(worker);
     }
 
-    /// An operator says that a worker will not come back. If it is not connected, its machine is stopped at once, whatever it holds.
+    /// Handles an operator's `node forget`. If the worker is not connected, its machine is stopped
+    /// immediately, even if it may hold replicas.
     pub(super) fn handle_forgotten(&mut self, now: Instant, worker: &NodeId) {
         if let Some(machine) = self.machines.get_mut(worker)
             && !matches!(machine.state, State::Stopped { .. })
@@ -151,7 +157,8 @@ impl Plan {
         self.start_error = Some(format!("cannot start the worker {worker}: {error}"));
     }
 
-    /// A drain was not begun, because the worker's replicas cannot move. Returns whether that is new.
+    /// Postpones a worker's drain because its replicas cannot move. Returns `true` the first time, so that
+    /// the caller logs it once.
     pub(super) fn handle_pinned(&mut self, now: Instant, worker: &NodeId) -> bool {
         let Some(machine) = self.machines.get_mut(worker) else { return false };
         machine.state = State::Serving { idle_since: Some(now) };
@@ -159,7 +166,8 @@ impl Plan {
         !std::mem::replace(&mut machine.is_pinned, true)
     }
 
-    /// The worker may not be removed. The long delay keeps it available most of the time.
+    /// Returns a worker to service after a failed drain. The long backoff keeps it available most of the
+    /// time.
     pub(super) fn handle_drain_failed(&mut self, now: Instant, worker: &NodeId) {
         if let Some(machine) = self.machines.get_mut(worker) {
             machine.state = State::Serving { idle_since: None };
@@ -177,7 +185,8 @@ impl Plan {
     pub(super) fn handle_stop_failed(&mut self, now: Instant, worker: &NodeId, error: &str) {
         let Some(machine) = self.machines.get_mut(worker) else { return };
         match machine.state {
-            // The operator's way out if `stop` fails for a machine that no longer exists.
+            // `node forget` is the operator's way out if `stop` keeps failing for a machine that no longer
+            // exists.
             State::Lost { .. } if machine.is_forgotten => return self.handle_removed(worker),
             State::Lost { .. } => {}
             _ => machine.state = State::Serving { idle_since: None },
@@ -186,7 +195,7 @@ impl Plan {
         machine.error = Some(format!("cannot stop the worker {worker}: {error}"));
     }
 
-    /// Decides what to do after a survey. `new_name` names new workers.
+    /// Returns the orders to execute after a survey. `new_name` generates the names of new workers.
     pub(super) fn handle_seen(
         &mut self,
         now: Instant,
@@ -210,17 +219,17 @@ impl Plan {
         self.machines.values().filter(|machine| is_counted(machine.state)).count()
     }
 
-    /// The machines that an operator has not excluded from new tasks.
+    /// Returns the machines that an operator has not excluded from new tasks.
     fn usable(&self) -> impl Iterator<Item = &Machine> {
         self.machines.values().filter(|machine| !machine.is_cordoned)
     }
 
-    /// The machines that take tasks, or are about to.
+    /// Counts the machines that accept tasks or are starting.
     fn available(&self) -> usize {
         self.count(|state| matches!(state, State::Starting { .. } | State::Serving { .. }))
     }
 
-    /// Brings the state of each machine in line with the survey.
+    /// Updates the state of each machine from a survey.
     fn update(&mut self, now: Instant, seen: &Seen) {
         let lost = State::Lost { stop_at: now + LOST_MAX };
         let connected = seen.workers.iter().map(|(worker, seen)| (worker, &seen.has_data));
@@ -250,7 +259,7 @@ impl Plan {
                     late = Some(name.clone());
                     State::Lost { stop_at: now }
                 }
-                // It connected and died between two surveys.
+                // The worker connected and died between two surveys.
                 (State::Starting { .. }, None) if seen.missing.contains_key(name) => {
                     machine.has_data |= seen.missing[name];
                     lost
@@ -266,7 +275,8 @@ impl Plan {
         }
     }
 
-    /// The orders that concern single machines, whatever the demand.
+    /// Returns the orders for individual machines that do not depend on demand, and forgets machines that are
+    /// gone.
     fn tend(&mut self, now: Instant, seen: &Seen) -> Vec<Order> {
         let mut orders = Vec::new();
         self.machines.retain(|worker, machine| {

@@ -1,4 +1,4 @@
-//! The plan against a simulated cloud whose machines start, die and refuse to stop.
+//! Tests the provisioning plan against a simulated cloud whose machines start, die and fail to stop.
 
 #![allow(clippy::disallowed_methods, reason = "any instant will do")]
 
@@ -9,7 +9,7 @@ use super::*;
 const MINUTE: Duration = Duration::from_secs(60);
 const SURVEY: Duration = Duration::from_secs(5);
 
-/// A cloud and a cluster in virtual time.
+/// A simulated cloud and cluster that run in virtual time.
 struct World {
     plan: Plan,
     now: Instant,
@@ -21,7 +21,7 @@ struct World {
     connects: bool,
     takes_work: bool,
     has_data: bool,
-    /// Whether drains end at once, and whether `stop` succeeds.
+    /// Whether drains finish immediately, and whether `stop` succeeds.
     drains_end: bool,
     stop_works: bool,
 }
@@ -138,7 +138,7 @@ fn a_job_gets_its_workers_and_they_are_gone_ten_minutes_after_it() {
     world.run(MINUTE);
     assert_eq!((world.machines.len(), world.seen.waiting), (5, 0));
     world.run(60 * MINUTE);
-    assert_eq!((world.machines.len(), world.started), (5, 5), "they stay as long as they work");
+    assert_eq!((world.machines.len(), world.started), (5, 5), "busy workers are kept");
     world.end_work();
     world.run(9 * MINUTE);
     assert_eq!(world.machines.len(), 5);
@@ -170,7 +170,7 @@ fn what_no_new_worker_can_run_starts_few_and_not_again() {
     assert_eq!((world.started, world.machines.len()), (3, 0));
     (world.seen.waiting, world.takes_work) = (5, true);
     world.run(MINUTE);
-    assert_eq!(world.started, 5, "two more are another matter");
+    assert_eq!(world.started, 5, "two additional instances start two more workers");
 }
 
 #[test]
@@ -179,7 +179,7 @@ fn failed_starts_back_off_and_are_reported_until_one_succeeds() {
     for _ in 0..60 * 60 / 5 {
         world.now += SURVEY;
         for order in world.survey() {
-            let Order::Start(worker) = order else { panic!("none is there: {order:?}") };
+            let Order::Start(worker) = order else { panic!("expected a start order: {order:?}") };
             world.plan.handle_start_failed(world.now, &worker, "quota");
             world.plan.handle_removed(&worker);
         }

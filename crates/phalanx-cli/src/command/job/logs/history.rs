@@ -1,4 +1,5 @@
-//! Finds the logs of attempts that have ended. A record names only its current task, so the workers are asked for the others.
+//! Finds the logs of attempts that have ended. An instance's record names only its current task, so the
+//! earlier tasks are looked up on the workers.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +11,7 @@ use super::tail::Tail;
 
 type Attempts<'d> = Vec<(&'d InstanceRecord, &'d EndedAttempt)>;
 
-/// The failed attempts on record, oldest first.
+/// Returns the recorded failed attempts of a job's instances, oldest first.
 pub(super) fn failed(details: &JobDetails) -> Attempts<'_> {
     let runs = details.instances.iter().flat_map(|record| runs(record).map(move |run| (record, run)));
     runs.filter(|(_, run)| run.state == InstanceState::Failed).collect()
@@ -25,12 +26,13 @@ fn runs(record: &InstanceRecord) -> impl DoubleEndedIterator<Item = &EndedAttemp
 pub(super) struct History {
     /// The last attempt of each instance that was shown or skipped.
     seen: BTreeMap<InstanceName, Attempt>,
-    /// The ended tasks of each worker that was asked since the last look at the job, or why it did not answer.
+    /// The ended tasks of each worker that was queried since the job was last polled, or the query's error.
     ended: BTreeMap<NodeId, Result<Vec<EndedTask>, String>>,
 }
 
 impl History {
-    /// The attempts that began and ended since the last call. The first call returns the last attempt of each instance without a task.
+    /// Returns the attempts that started and ended since the last call. The first call returns the last
+    /// attempt of each instance that has no task.
     pub(super) fn unread<'d>(&mut self, details: &'d JobDetails) -> Attempts<'d> {
         self.ended.clear();
         let (seen, mut unread) = (std::mem::take(&mut self.seen), Vec::new());
@@ -59,7 +61,13 @@ impl History {
         calls: &Calls,
     ) -> Option<Tail> {
         let (instance, node) = (record.instance.to_string(), run.node.clone()?);
-        say!("phalanx: {instance} attempt {} on {node} {}: {}", run.attempt, run.state, run.reason);
+        say!(
+            "phalanx: {} attempt {} on {node} {}: {}",
+            crate::output::instance_name(&record.job, &instance),
+            run.attempt,
+            run.state,
+            run.reason
+        );
         if !self.ended.contains_key(&node) {
             let answer = asked(calls, &node).ended_tasks().await;
             self.ended.insert(node.clone(), answer.map_err(|error| error.to_string()));
@@ -73,7 +81,7 @@ impl History {
             own == Some((record.job.as_str(), &name, run.attempt.0))
         };
         let found = self.ended.get(&node)?.as_ref().map(|tasks| {
-            // An older one belongs to a removed job of the same name.
+            // Take the newest match. An older one belongs to a removed job with the same name.
             tasks.iter().filter(is_run).min_by_key(|task| task.ended_ms_ago)
         });
         let why = match found {
@@ -82,7 +90,8 @@ impl History {
             Err(error) => error,
         };
         say!(
-            "phalanx: cannot read its log: {why}; `phalanx job describe {} -o json` has its last lines",
+            "phalanx: cannot read the attempt's log: {why}; `phalanx job describe {} -o json` shows its \
+             last lines",
             record.job
         );
         None

@@ -1,9 +1,9 @@
-//! Lines out of pieces that are cut anywhere.
+//! Reassembles lines from chunks of output that are split at arbitrary points.
 
-/// A line that is longer is told in parts.
+/// Maximum line length. Longer lines are split.
 const LINE_BYTES_MAX: usize = 64 << 10;
 
-/// What was written and is not told yet.
+/// A buffer of output that has not been returned as lines yet.
 #[derive(Debug, Default)]
 pub(super) struct Lines(Vec<u8>);
 
@@ -12,7 +12,7 @@ impl Lines {
         self.0.extend_from_slice(bytes);
     }
 
-    /// The next line that is at its end, without that.
+    /// Returns the next complete line, without its newline.
     pub(super) fn next(&mut self) -> Option<Vec<u8>> {
         let end = self.0.iter().take(LINE_BYTES_MAX).position(|byte| *byte == b'\n');
         let (length, with_end) = match end {
@@ -25,7 +25,7 @@ impl Lines {
         Some(line)
     }
 
-    /// What has come without an end of its line.
+    /// Returns the trailing output that has no newline, if there is any.
     pub(super) fn rest(self) -> Option<Vec<u8>> {
         (!self.0.is_empty()).then_some(self.0)
     }

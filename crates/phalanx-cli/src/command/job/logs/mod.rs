@@ -1,4 +1,4 @@
-//! The command that shows what all tasks of a job have written, each line with its instance.
+//! `phalanx job logs`: shows the output of all tasks of a job, each line prefixed with its instance.
 
 mod history;
 mod lines;
@@ -24,23 +24,24 @@ use history::History;
 use lines::Lines;
 use tail::{Kind, Said, Tail, Told};
 
-/// How often a job that is followed is looked at for tasks that are new.
+/// Interval between checks for new tasks while following a job.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How many pieces of output wait to be written: a reader of a log waits then.
+/// Capacity of the channel from the log readers to the printer. The readers wait while it is full.
 const SAID_MAX: usize = 64;
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Each line is prefixed with its instance. An instance without a task shows its last attempt. Gaps are reported on standard error.
+Each line is prefixed with its instance. For an instance with no running task, the last attempt is shown. \
+Gaps are reported on standard error.
 Example: phalanx job logs -f shop/web")]
 pub(crate) struct Logs {
-    /// The job
+    /// Name of the job
     job: JobName,
-    /// Follow the output, also of tasks that start later, until the job is complete, has failed or is removed
+    /// Follow the output, including that of tasks started later, until the job completes, fails or is removed
     #[arg(short, long)]
     follow: bool,
-    /// Show the failed attempts instead, up to five of each instance
+    /// Show the failed attempts instead, up to five per instance
     #[arg(long, conflicts_with = "follow")]
     failed: bool,
     #[command(flatten)]
@@ -57,11 +58,15 @@ impl Logs {
         let details = client.job(self.job.clone()).await?;
         let class = &details.spec.class;
         let kind = Kind::of(&class.name)
-            .ok_or_else(|| Failure::new(Exit::Usage, format!("tasks of the class {class} write no log")))?;
+            .ok_or_else(|| Failure::new(Exit::Usage, format!("tasks of class {class} have no logs")))?;
         if details.more > 0 {
-            say!("phalanx: {} of its tasks are too many for this command, and are left out", details.more);
+            say!(
+                "phalanx: the job is too large for this command: omitting {}",
+                crate::output::plural(details.more, "instance")
+            );
         }
         let mut printer = Printer {
+            job: self.job.clone(),
             format: self.format.output,
             raw: self.raw,
             lines: BTreeMap::new(),
@@ -75,7 +80,7 @@ impl Logs {
         let mut history = History::default();
         let attempts = if self.failed { history::failed(&details) } else { history.unread(&details) };
         if self.failed && attempts.is_empty() {
-            say!("phalanx: job {} has no failed attempt on record", self.job);
+            say!("phalanx: job {} has no recorded failed attempts", self.job);
         }
         for (record, attempt) in attempts {
             // One at a time, so that the output of each attempt follows its heading.
@@ -92,7 +97,8 @@ impl Logs {
         match printer.unreadable.len() {
             0 => Ok(()),
             count => Err(Failure::failed(format!(
-                "the output is incomplete: {count} of the instances have unreadable logs"
+                "the output is incomplete: cannot read the logs of {}",
+                crate::output::plural(count, "instance")
             ))),
         }
     }
@@ -144,11 +150,12 @@ async fn follow(
     }
 }
 
-/// The logs that are read.
+/// The set of task logs that are being read.
 struct Tails {
     kind: Kind,
     goes_on: bool,
-    /// How far the log of each present task was read; `None` while it is, and once it has ended.
+    /// The offset at which to resume each current task's log. `None` while the log is being read, and after
+    /// it has ended.
     known: BTreeMap<(NodeId, TaskId), Option<u64>>,
     reading: JoinSet<Tail>,
     tell: mpsc::Sender<Said>,
@@ -161,7 +168,7 @@ impl Tails {
         Self { kind, goes_on, known: BTreeMap::new(), reading: JoinSet::new(), tell, said }
     }
 
-    /// Begins to read the logs of tasks that are not being read, and are not read to their end.
+    /// Starts a reader for each current task whose log is neither being read nor finished.
     fn look(&mut self, details: &JobDetails, worker: impl Fn(&NodeId) -> WorkerHandle) {
         let task = |record: &InstanceRecord| Some((record.place.as_ref()?.node.clone(), Jobs::task(record)?));
         let present: BTreeSet<_> = details.instances.iter().filter_map(task).collect();
@@ -180,16 +187,16 @@ impl Tails {
         self.reading.spawn(tail.read(self.kind, worker, self.goes_on, self.tell.clone()));
     }
 
-    /// What was read next; nothing once no log is being read.
+    /// Returns the next log entry, or `None` once no log is being read.
     async fn next(&mut self) -> Option<Said> {
         loop {
             tokio::select! {
                 biased;
                 Some(said) = self.said.recv() => return Some(said),
                 ended = self.reading.join_next() => match ended {
-                    // All that was read is told before: it is in the channel.
+                    // Everything that the reader has read is already in the channel, and is returned first.
                     Some(Ok(Tail { node, task, from, .. })) if from < u64::MAX => {
-                        // One that is not there has a successor.
+                        // A task that is no longer in the map has been replaced by a newer attempt.
                         self.known.entry((node, task)).and_modify(|known| *known = Some(from));
                     }
                     Some(_) => {}
@@ -200,11 +207,12 @@ impl Tails {
     }
 }
 
-/// Writes what was read.
+/// Prints the log entries of a job's tasks.
 struct Printer {
+    job: JobName,
     format: Format,
     raw: RawArguments,
-    /// What each task has written of a line that is not at its end, with the task's instance.
+    /// The incomplete last line of each task, with the name of the task's instance.
     lines: BTreeMap<(NodeId, TaskId), (String, Lines)>,
     /// The instances with a log that could not be read. Each is reported once.
     unreadable: BTreeSet<String>,
@@ -226,6 +234,7 @@ impl Printer {
             }
             return print_json_while_read(&form);
         }
+        let instance = crate::output::instance_name(&self.job, instance);
         match told {
             Told::Output(chunk) => {
                 let (_, lines) =
@@ -237,7 +246,7 @@ impl Printer {
             }
             Told::Gap(gap) => {
                 let missing = gap.to.saturating_sub(gap.from);
-                say!("phalanx: {missing} bytes of {instance} are not in its log any more");
+                say!("phalanx: {missing} bytes of output from {instance} are no longer in its log");
             }
             Told::End => {
                 if let Some((instance, lines)) = self.lines.remove(&(node, task)) {
@@ -245,13 +254,13 @@ impl Printer {
                 }
             }
             Told::Failed(words) => {
-                say!("phalanx: the log of {instance} on {node} cannot be read now: {words}")
+                say!("phalanx: cannot read the log of {instance} on {node}: {words}")
             }
         }
         Ok(())
     }
 
-    /// Prints the open logs as far as they go.
+    /// Prints the open logs up to their current end.
     async fn print_all(&mut self, tails: &mut Tails) -> Result<(), Failure> {
         while let Some(said) = tails.next().await {
             self.print(said)?;
@@ -259,7 +268,7 @@ impl Printer {
         self.end()
     }
 
-    /// Writes the lines that have no end.
+    /// Prints the remaining incomplete lines.
     fn end(&mut self) -> Result<(), Failure> {
         std::mem::take(&mut self.lines)
             .into_values()

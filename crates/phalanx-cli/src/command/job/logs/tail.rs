@@ -1,4 +1,4 @@
-//! The log of one task, read to its end or to where it is now.
+//! Reads the log of one task, either up to its current end or until the task ends.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use tokio::sync::mpsc;
 use super::super::super::remote::{PAGE_WAIT, reader};
 use crate::exit::Failure;
 
-/// What writes.
+/// The kind of task that writes a log.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Kind {
     #[cfg(feature = "process")]
@@ -24,7 +24,7 @@ pub(super) enum Kind {
 }
 
 impl Kind {
-    /// Of tasks of this class.
+    /// Returns the kind for a job class, or `None` if tasks of that class have no log.
     pub(super) fn of(class: &str) -> Option<Self> {
         match class {
             #[cfg(feature = "process")]
@@ -36,7 +36,7 @@ impl Kind {
     }
 }
 
-/// Where a log is, and how far it was read: to [`u64::MAX`] where it has come to its end.
+/// A position in a task's log. `from` is the next offset to read, or [`u64::MAX`] once the log has ended.
 pub(super) struct Tail {
     pub(super) instance: String,
     pub(super) node: NodeId,
@@ -44,7 +44,7 @@ pub(super) struct Tail {
     pub(super) from: u64,
 }
 
-/// What a log says.
+/// An event read from a task's log, with the task that it belongs to.
 pub(super) struct Said {
     pub(super) instance: String,
     pub(super) node: NodeId,
@@ -55,13 +55,13 @@ pub(super) struct Said {
 pub(super) enum Told {
     Output(Chunk),
     Gap(Gap),
-    /// The task writes nothing more.
+    /// The task will write no more output.
     End,
-    /// It cannot be read now.
+    /// The log cannot be read at the moment. Holds the error message.
     Failed(String),
 }
 
-/// A part of a log, whichever class it is of.
+/// A page of a program's or a container's log.
 struct Page {
     gap: Option<Gap>,
     chunks: Vec<Chunk>,
@@ -70,7 +70,7 @@ struct Page {
 }
 
 impl Tail {
-    /// Reads the log, and says what it says.
+    /// Reads the log and sends its entries to `sender`. Returns the position at which reading stopped.
     pub(super) async fn read(
         mut self,
         kind: Kind,
@@ -82,7 +82,7 @@ impl Tail {
         loop {
             let page = match page(kind, &reader, &self.task, self.from, wait).await {
                 Ok(Some(page)) => page,
-                // It has not begun, or is not there any more.
+                // The log does not exist yet, or no longer exists.
                 Ok(None) => return self,
                 Err(failure) => {
                     let _ = tell.send(self.said(Told::Failed(failure.to_string()))).await;
@@ -91,7 +91,7 @@ impl Tail {
             };
             let told = page.gap.map(Told::Gap).into_iter().chain(page.chunks.into_iter().map(Told::Output));
             for told in told.chain(page.is_last.then_some(Told::End)) {
-                // Without a listener this is over.
+                // The send fails only if the command is exiting.
                 let _ = tell.send(self.said(told)).await;
             }
             let is_empty = page.next == self.from;
