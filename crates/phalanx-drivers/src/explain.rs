@@ -1,8 +1,9 @@
-//! Tells operators why tasks end, whose errors only their callers can read.
+//! Gives operators a readable reason for task failures, since only callers can decode a task's typed error.
 
 use phalanx_jobs::{JobClass, TaskContext};
 
-/// The end of a task, explained by these words where it is an error that has some.
+/// Returns `ended` unchanged. If it is an error for which `reason` returns a text, records that text as the
+/// reason the task ended.
 pub(crate) async fn explained<C: JobClass, T, E>(
     cx: &TaskContext<C>,
     ended: Result<T, E>,

@@ -1,10 +1,10 @@
-//! Files that a worker keeps for itself: what callers have sent, and what programs have written, is not for other users.
+//! Creates files that only the worker's user can read, to protect callers' data and programs' output.
 
 use std::fs::{File, OpenOptions};
 use std::io;
 use std::path::Path;
 
-/// Options to make a file that its owner alone may read, whatever the umask.
+/// Returns options that create a file readable only by its owner, regardless of the umask.
 pub(crate) fn options() -> OpenOptions {
     let mut options = OpenOptions::new();
     #[cfg(unix)]
@@ -12,12 +12,12 @@ pub(crate) fn options() -> OpenOptions {
     options
 }
 
-/// Makes an empty file, in the place of one that is there.
+/// Creates an owner-only file, truncating an existing one.
 pub(crate) fn create(path: &Path) -> io::Result<File> {
     options().write(true).create(true).truncate(true).open(path)
 }
 
-/// Makes a folder that its owner alone may enter, with those on the way to it. One that is there stays as open as it is.
+/// Creates an owner-only directory and its missing parents. An existing directory keeps its permissions.
 pub(crate) fn create_folder(path: &Path) -> io::Result<()> {
     let mut builder = std::fs::DirBuilder::new();
     #[cfg(unix)]
@@ -25,8 +25,8 @@ pub(crate) fn create_folder(path: &Path) -> io::Result<()> {
     builder.recursive(true).create(path)
 }
 
-/// Takes a file from other users that an earlier version, or the umask, has left open to them. One that stays open is told: it may be
-/// another user's, or on a disk without modes.
+/// Removes other users' access from a file that an earlier version or the umask left readable. Logs a warning
+/// if that fails, for example because another user owns the file or the file system has no permissions.
 #[cfg(any(feature = "kv", feature = "wasm"))]
 pub(crate) fn narrow(file: &File, path: &Path) {
     #[cfg(unix)]
@@ -40,9 +40,11 @@ pub(crate) fn narrow(file: &File, path: &Path) {
         match narrowed() {
             Ok(false) => {}
             Ok(true) => {
-                tracing::warn!(file = %path.display(), "other users may read it: its disk keeps no modes of files");
+                tracing::warn!(file = %path.display(), "the file is readable by other users: its file system does not support permissions");
             }
-            Err(error) => tracing::warn!(file = %path.display(), %error, "other users may read it"),
+            Err(error) => {
+                tracing::warn!(file = %path.display(), %error, "cannot restrict the file's permissions; other users may be able to read it")
+            }
         }
     }
     #[cfg(not(unix))]

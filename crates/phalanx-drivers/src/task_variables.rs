@@ -1,4 +1,4 @@
-//! The environment variables that tell a program or a container which task it is.
+//! The environment variables that identify a task to its program or container.
 
 use std::collections::BTreeMap;
 

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// The value is a number of milliseconds.
+/// The pseudo environment variable that holds the timeout in milliseconds.
 const NAME: &str = "=timeout";
 
 /// The time between SIGTERM and SIGKILL for a task that has no `stop-grace` from a job.
@@ -27,7 +27,7 @@ pub(crate) fn take(environment: &mut BTreeMap<String, String>) -> Option<Duratio
     Some(timeout)
 }
 
-/// Why a task that exceeded its timeout has failed.
+/// Returns the failure reason for a task that exceeded its timeout.
 pub(crate) fn reason(timeout: Duration) -> String {
     format!("it exceeded its timeout of {timeout:?}, and was stopped")
 }

@@ -1,7 +1,8 @@
-//! The newest output of a container, for callers that ask while it runs and for a while after.
+//! Buffers a container's most recent output for callers that poll it during the run and shortly after.
 //!
-//! Events go to control nodes, and not to operators, who ask. Who is attached reads all: the container waits for him, as a
-//! program does whose pipe is full. Who asks now and then reads what there is, and what has gone is named as a gap.
+//! Events go to control nodes only, so operators poll this buffer. An attached caller receives all output:
+//! the container blocks until it is read, like a program writing to a full pipe. Other callers read what is
+//! still buffered, and dropped output is reported as a gap.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -13,17 +14,17 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use super::class::{CHUNK_BYTES_MAX, Chunk, Gap, OutputState, PAGE_BYTES_MAX, Page, Stream};
 use super::run::BACKLOG_BYTES_MAX;
 
-/// How long a container waits for the caller that is attached to it: longer than one question takes, so that a caller that is
-/// still there has asked by then.
+/// How long a container waits for its attached caller to poll again. Longer than one request takes, so a
+/// caller that is still connected polls in time.
 pub(super) const READER_AWAY_MAX: Duration = Duration::from_secs(30);
 
-/// The longest wait of one question.
+/// The longest time that one output request waits for new output.
 pub(super) const WAIT_MAX: Duration = Duration::from_secs(20);
 
-/// What a piece costs beside its bytes, here and in a page.
+/// The per-piece overhead counted against the size limits of the backlog and of a page.
 const PIECE_OVERHEAD_BYTES: usize = 64;
 
-/// Output of one stream that came together.
+/// Contiguous output of one stream.
 #[derive(Debug)]
 struct Piece {
     offset: u64,
@@ -46,10 +47,10 @@ struct State {
     pieces: VecDeque<Piece>,
     cost: usize,
     end: u64,
-    /// How far the reader is who reads ahead of the others.
+    /// The offset that the furthest reader has reached.
     read: u64,
     asked_at: Instant,
-    /// Whether what is unread stays.
+    /// Whether unread output is retained, which blocks the container when the backlog is full.
     waits: bool,
     has_begun: bool,
     over: Option<OutputState>,
@@ -58,7 +59,7 @@ struct State {
 impl State {
     fn push(&mut self, stream: Stream, bytes: &[u8]) {
         match self.pieces.back_mut() {
-            // Who writes byte by byte does not pay for each of them.
+            // Append to the last piece so that tiny writes do not each incur the per-piece overhead.
             Some(last)
                 if last.stream == stream
                     && last.end() == self.end
@@ -77,7 +78,8 @@ impl State {
         self.make_room();
     }
 
-    /// Drops the oldest pieces beyond the cap; unread ones only where no caller waits for them.
+    /// Drops the oldest pieces until the backlog fits its size limit. Unread pieces are kept while a caller
+    /// is attached.
     fn make_room(&mut self) {
         while self.cost > BACKLOG_BYTES_MAX
             && let Some(oldest) = self.pieces.pop_front_if(|oldest| !self.waits || oldest.end() <= self.read)
@@ -86,7 +88,7 @@ impl State {
         }
     }
 
-    /// Whether the container has to wait.
+    /// Returns whether the container must wait for the attached reader.
     fn is_full(&self) -> bool {
         self.waits && self.cost > BACKLOG_BYTES_MAX
     }
@@ -99,7 +101,7 @@ impl State {
         let (mut cost, begin) = (0, page.next);
         for piece in self.pieces.iter().skip_while(|piece| piece.end() <= begin) {
             cost += piece.cost();
-            // The next page begins with the gap.
+            // The next page starts with the gap.
             if cost > PAGE_BYTES_MAX || piece.offset > page.next {
                 return page;
             }
@@ -120,17 +122,17 @@ impl State {
     }
 }
 
-/// The newest output of one container.
+/// A bounded buffer of one container's most recent output.
 #[derive(Debug)]
 pub(super) struct Backlog(watch::Sender<State>);
 
-/// This instant, by the clock of the runtime.
+/// Returns the current time on the runtime's clock.
 fn now() -> Instant {
     sleep(Duration::ZERO).deadline()
 }
 
 impl Backlog {
-    /// An empty one. Where the container waits, what is unread stays until no caller asks any more.
+    /// Creates an empty backlog. With `retains_unread`, unread output is kept until the reader stops polling.
     pub(super) fn new(waits: bool) -> Self {
         Self(watch::Sender::new(State {
             pieces: VecDeque::new(),
@@ -144,22 +146,23 @@ impl Backlog {
         }))
     }
 
-    /// The container runs.
+    /// Records that the container has started.
     pub(super) fn begin(&self) {
         self.0.send_modify(|state| state.has_begun = true);
     }
 
-    /// Adds output.
+    /// Appends output of one stream.
     pub(super) fn push(&self, stream: Stream, bytes: &[u8]) {
         self.0.send_modify(|state| state.push(stream, bytes));
     }
 
-    /// So much is missing here.
+    /// Records a gap of `bytes` bytes at the current offset.
     pub(super) fn skip(&self, bytes: u64) {
         self.0.send_modify(|state| state.end += bytes);
     }
 
-    /// Waits until more may be added, which is at once unless a reader is waited for. Cancellation safe.
+    /// Waits until more output may be added. Returns immediately unless an attached reader has fallen behind.
+    /// Cancellation safe.
     pub(super) async fn room(&self) {
         let mut changes = self.0.subscribe();
         loop {
@@ -179,15 +182,15 @@ impl Backlog {
         }
     }
 
-    /// There is no more. The first word stays.
+    /// Marks the end of the output. Only the first call has an effect.
     pub(super) fn close(&self, over: OutputState) {
         self.0.send_modify(|state| {
             state.over.get_or_insert(over);
         });
     }
 
-    /// What there is from an offset on; waits for so long where there is nothing yet, and of a container that has not begun for
-    /// its begin. Cancellation safe.
+    /// Returns the output from offset `from`. If there is none yet, waits up to `wait` for output or for the
+    /// container to start or end. Cancellation safe.
     pub(super) async fn page(&self, from: u64, wait: Duration) -> Page {
         self.0.send_modify(|state| {
             state.asked_at = now();
@@ -198,12 +201,12 @@ impl Backlog {
         let had_begun = changes.borrow().has_begun;
         let has_more =
             |state: &State| state.end > from || state.over.is_some() || state.has_begun != had_begun;
-        // At the end of the wait there is an empty page.
+        // On timeout, return an empty page.
         let _ = timeout(wait.min(WAIT_MAX), changes.wait_for(has_more)).await;
         self.0.borrow().page(from)
     }
 
-    /// What it takes.
+    /// Returns the size of the buffered output in bytes, including overhead.
     pub(super) fn cost(&self) -> usize {
         self.0.borrow().cost
     }
@@ -215,7 +218,7 @@ mod tests {
 
     use super::*;
 
-    /// Reads on from an offset, without waiting.
+    /// Reads the next page without waiting and advances `from`.
     async fn read(backlog: &Backlog, from: &mut u64) -> (Vec<u8>, Option<Gap>) {
         let page = backlog.page(*from, Duration::ZERO).await;
         let mut at = page.gap.map_or(*from, |gap| gap.to);
@@ -229,10 +232,10 @@ mod tests {
     }
 
     proptest! {
-        // Each has megabytes.
+        // Each case writes megabytes.
         #![proptest_config(ProptestConfig::with_cases(24))]
-        /// Whatever is written and read in turns: each byte is read once and in order, or lies in a gap; without a gap where
-        /// the container waits; and the cap holds.
+        /// For any interleaving of writes and reads, each byte is read once and in order or falls in a gap,
+        /// an attached reader sees no gap, and the size limit holds.
         #[test]
         fn each_byte_is_read_or_in_a_gap(
             steps in prop::collection::vec((any::<bool>(), 1..CHUNK_BYTES_MAX, 0..8_u8), 1..150),

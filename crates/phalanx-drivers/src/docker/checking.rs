@@ -1,4 +1,4 @@
-//! Looks whether a container does its work, for as long as it runs: by a command inside it, or at a port of the machine.
+//! Health checks for a running container: a command inside it, or a probe of a host port.
 
 use std::convert::Infallible;
 use std::net::{IpAddr, Ipv4Addr};
@@ -16,34 +16,36 @@ use super::orders::Orders;
 use super::run::{Protocol, Run};
 use crate::health::{Course, HealthCheck, HealthError, NAME, Probe, late, reach, read};
 
-/// How long a container has to end by itself that has failed its check.
+/// How long a container that failed its health check has to exit before it is killed.
 const GRACE: Duration = Duration::from_secs(10);
 
-/// The network of the machine itself.
+/// The name of Docker's host network.
 const HOST_NETWORK: &str = "host";
 
 impl Run {
-    /// Looks while it runs whether it does its work: one that fails its check is stopped, and its task has failed. A command runs inside the
-    /// container. A port is one of the worker's machine: publish it.
+    /// Adds a health check. If the container fails the check, it is stopped and its task fails. A command
+    /// probe runs inside the container. A port probe connects to a port of the worker's host, so the port
+    /// must be published.
     ///
-    /// The check is kept among the [variables](Run::environment), and no variable of the container. A worker of version 0.1.6 and before
-    /// refuses it with [`DockerError::Invalid`].
+    /// The check is stored among the [environment variables](Run::environment) but is not passed to the
+    /// container. Workers of version 0.1.6 and earlier reject it with [`DockerError::Invalid`].
     ///
     /// # Errors
-    /// [`HealthError::Unpublished`] where the port is none of the container.
+    ///
+    /// [`HealthError::Unpublished`] if the container does not publish the probed port.
     pub fn health_check(mut self, check: &HealthCheck) -> Result<Self, HealthError> {
         self.reaches(check)?;
         self.environment.insert(NAME.to_owned(), check.written());
         Ok(self)
     }
 
-    /// The check that it was given, if it was.
+    /// Returns the container's health check, if one is set.
     #[must_use]
     pub fn health(&self) -> Option<HealthCheck> {
         read(self.environment.get(NAME)?).ok()
     }
 
-    /// Takes the check out of the variables.
+    /// Removes the health check from the environment variables and returns it.
     pub(super) fn take_health(&mut self) -> Result<Option<HealthCheck>, DockerError> {
         let invalid = |error: HealthError| DockerError::Invalid(error.to_string());
         let check = self.environment.remove(NAME).map(|text| read(&text)).transpose().map_err(invalid)?;
@@ -66,23 +68,24 @@ impl Run {
         }
     }
 
-    /// Where its ports are, if the policy publishes them at this address.
+    /// Returns the address at which to probe the container's ports, given the address on which the policy
+    /// publishes them.
     pub(super) fn reached_at(&self, published: IpAddr) -> IpAddr {
         if self.network == HOST_NETWORK { Ipv4Addr::UNSPECIFIED.into() } else { published }
     }
 }
 
-/// What is needed to look at a container.
+/// The state needed to run a container's health check.
 pub(super) struct Checks<'a> {
     pub(super) cx: &'a TaskContext<Docker>,
     pub(super) check: HealthCheck,
     pub(super) orders: Orders,
-    /// Where its ports are.
+    /// The address at which the container's ports are probed.
     pub(super) address: IpAddr,
 }
 
 impl Checks<'_> {
-    /// Makes the checks. Ends when the container has failed them, and says why.
+    /// Runs the health check repeatedly until the container is unhealthy, then returns the reason.
     async fn fail(&self) -> String {
         let mut course = Course::new(self.check.clone(), Instant::now().into_std());
         let mut former = None;
@@ -99,13 +102,14 @@ impl Checks<'_> {
             let answer = match made {
                 Ok(answer) => answer,
                 Err(error) => {
-                    // The daemon may be away, or the worker out of file descriptors. Neither is a fault of the container.
-                    tracing::warn!(task = %self.cx.id(), error, "a health check cannot be made, and does not count");
+                    // The daemon may be down or the worker out of file descriptors. Neither is the
+                    // container's fault.
+                    tracing::warn!(task = %self.cx.id(), error, "cannot run the health check; this attempt is not counted");
                     continue;
                 }
             };
             if self.cx.is_told_to_stop() {
-                // It has its own time to end.
+                // The container is stopping and has its own grace period.
                 std::future::pending::<()>().await;
             }
             self.cx.note_health(answer.is_ok()).await;
@@ -115,7 +119,8 @@ impl Checks<'_> {
         }
     }
 
-    /// Runs a command inside. Docker has no way to end one: while one from before goes on, no other begins.
+    /// Runs a probe command in the container. Docker cannot kill an exec, so no new command starts while the
+    /// previous one is still running.
     async fn command<'f>(
         &'f self,
         words: &[String],
@@ -124,7 +129,10 @@ impl Checks<'_> {
         let longest = self.check.timeout;
         if let Some(running) = former {
             if timeout(longest, running).await.is_err() {
-                return Ok(Err(format!("the command of an earlier check still runs: {}", late(longest))));
+                return Ok(Err(format!(
+                    "the previous health check command is still running: {}",
+                    late(longest)
+                )));
             }
             *former = None;
         }
@@ -134,15 +142,15 @@ impl Checks<'_> {
         *former = None;
         match ended {
             Ok(output) => Ok(judged(&output)),
-            // So it answers where the container has no such program.
+            // The daemon returns this error if the command does not exist in the container.
             Err(DockerError::Api { text, .. }) => Ok(Err(text)),
             Err(error) => Err(error),
         }
     }
 
-    /// Lets the container end, and ends it after a while.
+    /// Sends the stop signal, then kills the container after the grace period. Never returns.
     async fn stop(&self) -> Infallible {
-        // What does not get the signal now is killed later all the same.
+        // If the signal is not delivered, the container is still killed below.
         let _ = self.orders.kill(&self.orders.stop_signal).await;
         sleep(GRACE).await;
         let _ = self.orders.kill("SIGKILL").await;
@@ -159,7 +167,8 @@ fn judged(output: &ExecOutput) -> Result<(), String> {
     Err(format!("exit code {}{last}", output.exit_code))
 }
 
-/// Lets a container run to its end, and looks at it meanwhile. Says also why it was stopped, if it has failed its check.
+/// Runs a container to completion while checking its health. Also returns the reason if it was stopped for
+/// failing the check.
 pub(super) async fn looked_at<T>(
     checks: Option<Checks<'_>>,
     running: impl Future<Output = T>,
@@ -171,7 +180,7 @@ pub(super) async fn looked_at<T>(
         ended = &mut running => return (ended, None),
         why = checks.fail() => why,
     };
-    tracing::info!(task = %checks.cx.id(), why, "a container is stopped");
+    tracing::info!(task = %checks.cx.id(), why, "stopping an unhealthy container");
     tokio::select! {
         biased;
         ended = &mut running => (ended, Some(why)),
@@ -179,7 +188,7 @@ pub(super) async fn looked_at<T>(
     }
 }
 
-/// Ends a task whose container has failed its check, with the reason.
+/// Fails the task of an unhealthy container, logging its last output lines and the reason.
 pub(super) async fn fail(
     cx: &TaskContext<Docker>,
     finished: Finished,

@@ -1,4 +1,4 @@
-//! The contract of running containers: what travels between who asks and the worker.
+//! The Docker job class and the messages exchanged between callers and workers.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ pub use crate::output::{Chunk, Gap, LAST_LINE_BYTES_MAX, LAST_LINES, Stream};
 use super::error::DockerError;
 use super::run::Run;
 
-/// The job class of containers: a task is one run of one container, or brings an image.
+/// The job class for containers. A task runs one container, or pulls or loads an image.
 #[derive(Debug)]
 pub struct Docker;
 
@@ -29,28 +29,29 @@ impl JobClass for Docker {
     type Error = DockerError;
 }
 
-/// The bytes of one piece of output, at most: what the daemon sends at one time.
+/// The maximum size of an output chunk in bytes. Matches what the daemon sends at a time.
 pub const CHUNK_BYTES_MAX: usize = 32 << 10;
 
-/// How many orphans, containers or images one answer lists: each takes some hundred bytes of a reply.
+/// The maximum number of orphans, containers or images in one response. Each entry takes a few hundred bytes.
 pub const ORPHANS_MAX: usize = 1_000;
 
-/// The bytes of a page of output, at most: half of what a reply may have. Each of its chunks counts some bytes more.
+/// The maximum size of an output page in bytes: half the size limit of a response. Each chunk also counts a
+/// small overhead.
 pub const PAGE_BYTES_MAX: usize = 512 << 10;
 
-/// What a task is to do.
+/// The input of a Docker task.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Work {
     /// Run a container.
     Run(Box<Run>),
-    /// Pull an image, by its reference.
+    /// Pull the image with this reference.
     Pull(String),
-    /// Load the image archive that comes as this task's first transfer.
+    /// Load the image archive sent as the task's first transfer.
     Load,
 }
 
 impl Work {
-    /// What operators see of it: the image, and what runs in it as far as the task says.
+    /// Returns the command line shown to operators: the image and, if the task specifies one, the command.
     pub(super) fn words(&self) -> Vec<String> {
         match self {
             Self::Run(run) => run.words(),
@@ -60,222 +61,224 @@ impl Work {
     }
 }
 
-/// What came of it.
+/// The output of a Docker task.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Done {
-    /// The container has ended.
+    /// The container has exited.
     Ended(Finished),
-    /// The image is there; its id.
+    /// The image was pulled. Holds its ID.
     Pulled(String),
-    /// The images of the archive are there; their full references.
+    /// The archive was loaded. Holds the full references of its images.
     Loaded(Vec<String>),
 }
 
-/// How a container ended, whatever its exit code.
+/// The result of a container that has exited, with any exit code.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Finished {
-    /// Its exit code; 128 and the number of the signal where a signal ended it.
+    /// The container's exit code, or 128 plus the signal number if a signal killed it.
     pub exit_code: i64,
-    /// Whether the kernel has killed something in it for lack of memory, as far as the daemon has noticed: it is told beside
-    /// the exit, and now and then too late.
+    /// Whether the kernel killed a process in the container for lack of memory. The daemon learns this
+    /// separately from the exit and sometimes too late, so a kill may be missed.
     pub oom_killed: bool,
-    /// The last [`LAST_LINES`] lines of both streams, in the order in which they came; what is no UTF-8 is replaced.
+    /// The last [`LAST_LINES`] lines of stdout and stderr in arrival order, with invalid UTF-8 replaced.
     pub last_lines: Vec<String>,
-    /// How many bytes it wrote to standard output.
+    /// The number of bytes that the container wrote to standard output.
     pub stdout_bytes: u64,
-    /// How many bytes it wrote to standard error.
+    /// The number of bytes that the container wrote to standard error.
     pub stderr_bytes: u64,
-    /// The daemon's id of the container where it is kept; `None` where it was removed.
+    /// The container's ID if it was kept after exiting, or `None` if it was removed.
     pub kept: Option<String>,
 }
 
-/// How far the pull of an image is: the newest word of the daemon, a few times a second.
+/// The progress of an image pull: the daemon's latest report, emitted a few times per second.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Progress {
-    /// The layer that it is about; empty for the whole.
+    /// The layer that the report is about, or empty for the image as a whole.
     pub layer: String,
-    /// What happens to it, in the daemon's words.
+    /// The daemon's status text for the layer or image.
     pub status: String,
-    /// The bytes of the layer that are done.
+    /// The number of bytes of the layer processed so far.
     pub bytes: u64,
-    /// The bytes of the layer; 0 while that is not known.
+    /// The size of the layer in bytes, or 0 if it is not known yet.
     pub bytes_total: u64,
 }
 
-/// What a task tells.
+/// An event emitted by a Docker task.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Said {
     /// The image is being pulled.
     Pulling(Progress),
-    /// The container runs.
+    /// The container has started.
     Started {
-        /// The daemon's id of it.
+        /// The container's ID.
         container: String,
-        /// The daemon's id of its image.
+        /// The ID of the container's image.
         image: String,
     },
-    /// It has written something.
+    /// The container wrote output.
     Output(Chunk),
-    /// It has written more than may be told: these offsets are lost, but for the last lines.
+    /// The container's output exceeded the event rate limit. This range is lost, except for the last lines.
     Skipped {
-        /// The first offset.
+        /// The offset of the first skipped byte.
         from: u64,
-        /// The offset behind the last.
+        /// The offset just past the last skipped byte.
         to: u64,
     },
-    /// The daemon does not answer; the worker tries again. What the container writes meanwhile comes once it is back. What its log does
-    /// not have any more is told as skipped then; how much that was is an estimate.
+    /// The daemon is unreachable and the worker is retrying. Output written in the meantime is delivered once
+    /// the daemon is back. Output that is no longer in the daemon's log is then reported as skipped, with an
+    /// estimated size.
     DaemonLost(String),
-    /// The daemon answers again, and the container still runs.
+    /// The daemon is reachable again and the container is still running.
     DaemonBack,
 }
 
-/// What a running container can be told.
+/// A command for a running container.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Tell {
-    /// Send this signal to its first process.
+    /// Send this signal to the container's main process.
     Signal(i32),
-    /// Send the stop signal of its image, SIGTERM as a rule; after this many milliseconds kill it.
+    /// Send the image's stop signal (usually SIGTERM), then kill the container after a grace period.
     Stop {
-        /// The time it has.
+        /// The grace period in milliseconds.
         grace_ms: u64,
     },
 }
 
-/// A question to the worker.
+/// A request to a worker's Docker driver.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Ask {
-    /// Run a command in the container of a task that runs.
+    /// Run a command in the container of a running task.
     Exec {
-        /// Whose container.
+        /// The task whose container runs the command.
         task: TaskId,
-        /// The command.
+        /// The command to run.
         exec: Exec,
     },
-    /// What the container of a task uses now.
+    /// Get the current resource usage of a task's container.
     Stats(TaskId),
-    /// The containers of this worker that belong to no task that runs.
+    /// List the worker's containers that belong to no running task.
     Orphans,
-    /// Remove one of these, by the daemon's id of it.
+    /// Remove the orphan container with this ID.
     Remove(String),
-    /// The output of a task's container from this offset on, while it runs and for a while after.
+    /// Read a container's output from an offset. Available while the container runs and for a while after.
     Output {
-        /// Whose container.
+        /// The task whose output is read.
         task: TaskId,
-        /// The first offset.
+        /// The offset of the first byte to read.
         from: u64,
-        /// How many milliseconds to wait when there is nothing yet and more may come. At most twenty seconds.
+        /// How long to wait, in milliseconds, if there is no output yet and more may come. Capped at 20
+        /// seconds.
         wait_ms: u32,
     },
-    /// All containers of this worker.
+    /// List all of the worker's containers.
     Containers,
-    /// The images that are there and that the policy allows.
+    /// List the local images that the policy allows.
     Images,
 }
 
-/// Its answer.
+/// The response to an [`Ask`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Answer {
-    /// The command has ended.
+    /// The exit code and output of the command.
     Exec(ExecOutput),
-    /// What is used.
+    /// The container's resource usage.
     Stats(Stats),
-    /// The oldest [`ORPHANS_MAX`] of them.
+    /// The orphan containers, limited to the oldest [`ORPHANS_MAX`].
     Orphans(Vec<Orphan>),
-    /// It is gone.
+    /// The container was removed.
     Removed,
-    /// A part of what the container has written.
+    /// A page of the container's output.
     Output(Page),
-    /// The oldest [`ORPHANS_MAX`] of them.
+    /// The worker's containers, limited to the oldest [`ORPHANS_MAX`].
     Containers(Vec<Listed>),
-    /// The first [`ORPHANS_MAX`] of them, by their references.
+    /// The allowed images sorted by reference, limited to the first [`ORPHANS_MAX`].
     Images(Vec<ImageInfo>),
 }
 
-/// A part of what a container has written.
+/// A page of a container's output.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Page {
-    /// The offsets before the first chunk that the worker does not have any more.
+    /// The range before the first chunk that the worker no longer has.
     pub gap: Option<Gap>,
-    /// What the container has written, without a gap.
+    /// The output in this page, as contiguous chunks.
     pub chunks: Vec<Chunk>,
-    /// Where the next page begins.
+    /// The offset at which the next page starts.
     pub next: u64,
-    /// Whether more will come.
+    /// Whether more output will follow.
     pub state: OutputState,
 }
 
-/// Whether output goes on.
+/// Whether a container's output continues after a page.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum OutputState {
-    /// There is more, or may be.
+    /// More output is available or may follow.
     GoesOn,
-    /// The page reaches the end of the output of a container that has ended with this exit code.
+    /// The page ends the output of a container that exited with this code.
     Ended(i64),
-    /// The page reaches the end of what there is, and the task has ended without an exit code: its own end says why.
+    /// The page ends the output, and the task ended without an exit code. The task's result gives the reason.
     Over,
-    /// The container has not been started yet: its image may be on its way.
+    /// The container has not started yet, for example because its image is being pulled.
     Begins,
 }
 
-/// A container of this worker.
+/// An entry in the list of a worker's containers.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Listed {
-    /// The container, and the task that it was made for.
+    /// The container and the task that it was created for.
     pub container: Orphan,
-    /// Whether that task runs; else the container is an orphan indeed.
+    /// Whether the container's task is running. If not, the container is an orphan.
     pub has_task: bool,
 }
 
-/// An image that the daemon has.
+/// An image stored by the Docker daemon.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ImageInfo {
-    /// Its full reference.
+    /// The image's full reference.
     pub reference: String,
-    /// The daemon's id of it.
+    /// The image's ID.
     pub id: String,
-    /// Its bytes on the daemon's disk, what it shares with others included.
+    /// The image's size on disk in bytes, including layers shared with other images.
     pub bytes: u64,
-    /// When it was made, in seconds since 1970.
+    /// The image's creation time in seconds since the Unix epoch.
     pub created_s: u64,
 }
 
-/// A command to run in a container that runs.
+/// A command to execute in a running container.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Exec {
-    /// The command and its arguments, without a shell.
+    /// The program and its arguments. No shell is involved.
     pub command: Vec<String>,
-    /// Variables beside those of the container.
+    /// Environment variables to set in addition to the container's.
     pub environment: BTreeMap<String, String>,
-    /// Where it works; `None` is where the container does.
+    /// The working directory, or `None` for the container's.
     pub folder: Option<String>,
-    /// As whom; `None` is as the container does.
+    /// The user to run as, or `None` for the container's user.
     pub user: Option<String>,
 }
 
-/// What came of a command.
+/// The result of a command executed in a container.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExecOutput {
-    /// Its exit code.
+    /// The command's exit code.
     pub exit_code: i64,
-    /// What it wrote to standard output.
+    /// The command's standard output.
     pub stdout: Bytes,
-    /// What it wrote to standard error.
+    /// The command's standard error.
     pub stderr: Bytes,
-    /// Whether it wrote more than [`EXEC_OUTPUT_BYTES_MAX`](super::EXEC_OUTPUT_BYTES_MAX): the rest is lost.
+    /// Whether the output was truncated to [`EXEC_OUTPUT_BYTES_MAX`](super::EXEC_OUTPUT_BYTES_MAX).
     pub is_cut: bool,
 }
 
-/// What a container uses.
+/// A container's resource usage.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stats {
-    /// Nanoseconds of processor time since it has started.
+    /// CPU time used since the container started, in nanoseconds.
     pub cpu_ns: u64,
-    /// Bytes of memory.
+    /// Memory in use, in bytes.
     pub memory_bytes: u64,
-    /// Bytes of memory at most; that of the machine where there is no limit.
+    /// The memory limit in bytes, or the host's total memory if there is no limit.
     pub memory_bytes_max: u64,
-    /// Processes and threads.
+    /// The number of processes and threads.
     pub processes: u64,
     /// Bytes received over the network.
     pub received_bytes: u64,
@@ -283,19 +286,20 @@ pub struct Stats {
     pub sent_bytes: u64,
 }
 
-/// A container of this worker that belongs to no task that runs: of an earlier boot, or kept.
+/// A container of this worker that belongs to no running task, because it is from an earlier boot or was kept
+/// after exiting.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Orphan {
-    /// The daemon's id of it.
+    /// The container's ID.
     pub container: String,
-    /// Its image.
+    /// The container's image.
     pub image: String,
-    /// The task that it was made for.
+    /// The task that the container was created for.
     pub task: String,
-    /// Whether it runs.
+    /// Whether the container is running.
     pub is_running: bool,
-    /// Whether it was to be kept.
+    /// Whether the caller asked to keep the container after it exits.
     pub is_kept: bool,
-    /// When it was made, in seconds since 1970, by the daemon's clock.
+    /// The container's creation time in seconds since the Unix epoch, by the daemon's clock.
     pub created_s: u64,
 }

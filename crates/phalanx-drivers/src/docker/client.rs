@@ -1,4 +1,4 @@
-//! Running containers at a worker, from a control node.
+//! Client functions for running containers on a worker from a control node.
 
 use std::fmt::Display;
 use std::pin::pin;
@@ -15,21 +15,21 @@ use super::class::{
 use super::error::DockerError;
 use super::run::Run;
 
-/// Why a question about a container has no answer.
+/// The error of a call to a worker's Docker driver.
 pub type ContainerError = CallError<DockerError>;
 
-/// Why an image is not there.
+/// An error from pulling or loading an image.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ImageError {
     /// The task did not start, or the caller cannot know whether it did.
-    #[error("the image's task did not start: {0}")]
+    #[error("cannot start the image task: {0}")]
     Start(ContainerError),
-    /// It started, and ended without the image.
-    #[error("the image's task ended without it: {}", why(.0))]
+    /// The task started but failed to pull or load the image.
+    #[error("the image task failed: {}", why(.0))]
     Task(TaskError<DockerError>),
 }
 
-/// The task's own error says more than that it has one.
+/// Returns the task's own error if it has one, which is more informative than the wrapper.
 fn why(error: &TaskError<DockerError>) -> &dyn Display {
     match error {
         TaskError::Failed(error) => error,
@@ -37,27 +37,30 @@ fn why(error: &TaskError<DockerError>) -> &dyn Display {
     }
 }
 
-/// A container at a worker. Cheap to clone; dropping it leaves the container alone.
+/// A handle to a container on a worker. Cheap to clone. Dropping it does not stop the container.
 #[derive(Clone)]
 pub struct Container {
     worker: WorkerHandle,
     task: TaskHandle<Docker>,
 }
 
-/// Runs a container at a worker. What it writes comes to the control node's handler of events for [`Docker`], if it has one.
+/// Runs a container on a worker. Its output goes to the control node's event handler for [`Docker`], if there
+/// is one.
 ///
 /// # Errors
-/// [`CallError`] says whether it may have started. What the worker's policy does not allow is an error of the task:
-/// [`Container::finished`].
+///
+/// The [`CallError`] indicates whether the task may have started. A policy violation is an error of the task
+/// and is returned by [`Container::finished`].
 pub async fn run(worker: &WorkerHandle, run: Run) -> Result<Container, ContainerError> {
     let task = worker.start::<Docker>(Work::Run(Box::new(run))).await?;
     Ok(Container { worker: worker.clone(), task })
 }
 
-/// Pulls an image at a worker, and says the daemon's id of it. Dropping the future leaves the pull alone.
+/// Pulls an image on a worker and returns the image's ID. Dropping the future does not cancel the pull.
 ///
 /// # Errors
-/// [`ImageError`]; pulling again changes nothing.
+///
+/// Returns an [`ImageError`] if the pull fails. It is safe to retry.
 pub async fn pull(worker: &WorkerHandle, image: impl Into<String>) -> Result<String, ImageError> {
     let task = worker.start::<Docker>(Work::Pull(image.into())).await.map_err(ImageError::Start)?;
     match task.output().await.map_err(ImageError::Task)? {
@@ -66,18 +69,19 @@ pub async fn pull(worker: &WorkerHandle, image: impl Into<String>) -> Result<Str
     }
 }
 
-/// Sends an image archive, as `docker save` writes it, to a worker, and loads it there. Says the full references of its
-/// images. Dropping the future ends it; the images may be there then.
+/// Sends an image archive in `docker save` format to a worker and loads it. Returns the full references of
+/// the loaded images. Dropping the future aborts the transfer, but the images may already be loaded.
 ///
 /// # Errors
-/// [`ImageError`]; sending it again changes nothing.
+///
+/// Returns an [`ImageError`] if the archive is not loaded. It is safe to retry.
 pub async fn load<E: Display>(
     worker: &WorkerHandle,
     chunks: impl Stream<Item = Result<Bytes, E>> + Send,
 ) -> Result<Vec<String>, ImageError> {
     let task = worker.start::<Docker>(Work::Load).await.map_err(ImageError::Start)?;
     let mut output = pin!(task.output());
-    // A task that ends before it has all says why; so does one whose transfer breaks off.
+    // The task's result carries the reason, whether the task ends early or the transfer is interrupted.
     let end = tokio::select! {
         biased;
         end = &mut output => end,
@@ -89,19 +93,22 @@ pub async fn load<E: Display>(
     }
 }
 
-/// As [`load`], for an archive that is in memory.
+/// Loads an in-memory image archive on a worker, like [`load`].
 ///
 /// # Errors
-/// As [`load`].
+///
+/// Same as [`load`].
 pub async fn load_bytes(worker: &WorkerHandle, archive: impl Into<Bytes>) -> Result<Vec<String>, ImageError> {
     let chunk: Result<Bytes, std::convert::Infallible> = Ok(archive.into());
     load(worker, stream::iter([chunk])).await
 }
 
-/// The containers of a worker that belong to no task that runs: of an earlier boot, or kept.
+/// Lists a worker's containers that belong to no running task: those from an earlier boot and those kept
+/// after exiting.
 ///
 /// # Errors
-/// [`DockerError::DaemonAbsent`]; else [`CallError`] says why.
+///
+/// [`DockerError::DaemonAbsent`] if the daemon is unreachable, or another [`CallError`] if the request fails.
 pub async fn orphans(worker: &WorkerHandle) -> Result<Vec<Orphan>, ContainerError> {
     match worker.request::<Docker>(Ask::Orphans).await? {
         Answer::Orphans(orphans) => Ok(orphans),
@@ -109,10 +116,11 @@ pub async fn orphans(worker: &WorkerHandle) -> Result<Vec<Orphan>, ContainerErro
     }
 }
 
-/// All containers of a worker, the oldest first.
+/// Lists all containers of a worker, oldest first.
 ///
 /// # Errors
-/// As [`orphans`].
+///
+/// Same as [`orphans`].
 pub async fn containers(worker: &WorkerHandle) -> Result<Vec<Listed>, ContainerError> {
     match worker.request::<Docker>(Ask::Containers).await? {
         Answer::Containers(containers) => Ok(containers),
@@ -120,10 +128,11 @@ pub async fn containers(worker: &WorkerHandle) -> Result<Vec<Listed>, ContainerE
     }
 }
 
-/// The images that a worker's daemon has and that its policy allows, in the order of their references.
+/// Lists a worker's local images that its policy allows, sorted by reference.
 ///
 /// # Errors
-/// As [`orphans`].
+///
+/// Same as [`orphans`].
 pub async fn images(worker: &WorkerHandle) -> Result<Vec<ImageInfo>, ContainerError> {
     match worker.request::<Docker>(Ask::Images).await? {
         Answer::Images(images) => Ok(images),
@@ -131,12 +140,15 @@ pub async fn images(worker: &WorkerHandle) -> Result<Vec<ImageInfo>, ContainerEr
     }
 }
 
-/// Reads what the container of a task has written from an offset on, while it runs and for a while after; waits for so long
-/// (twenty seconds at most) when there is nothing yet. The next page begins at [`Page::next`]. Of a container that is not
-/// [attached](super::Run::attached) the newest [`BACKLOG_BYTES_MAX`](super::BACKLOG_BYTES_MAX) are there.
+/// Reads a page of a container's output from offset `from`, while the container runs and for a while after.
+/// If there is no output yet, waits up to `wait` (at most 20 seconds). The next page starts at
+/// [`Page::next`]. Unless the container is [attached](super::Run::attached), only the last
+/// [`BACKLOG_BYTES_MAX`](super::BACKLOG_BYTES_MAX) bytes are available.
 ///
 /// # Errors
-/// [`DockerError::NoSuchOutput`] when the worker does not have it (any more). Asking again changes nothing.
+///
+/// [`DockerError::NoSuchOutput`] if the worker has no output for the task, or has discarded it. It is safe to
+/// retry.
 pub async fn follow(
     worker: &WorkerHandle,
     task: &TaskId,
@@ -150,10 +162,12 @@ pub async fn follow(
     }
 }
 
-/// Removes one of a worker's orphans, by the daemon's id of it; killed first where it runs.
+/// Removes an orphan container by its ID, killing it first if it is running.
 ///
 /// # Errors
-/// [`DockerError::NoSuchContainer`] when it is none; else [`CallError`] says whether it may be gone.
+///
+/// [`DockerError::NoSuchContainer`] if the ID is not an orphan of this worker. Otherwise the [`CallError`]
+/// indicates whether the container may have been removed.
 pub async fn remove(worker: &WorkerHandle, container: impl Into<String>) -> Result<(), ContainerError> {
     match worker.request::<Docker>(Ask::Remove(container.into())).await? {
         Answer::Removed => Ok(()),
@@ -166,40 +180,46 @@ fn malformed() -> TaskError<DockerError> {
 }
 
 impl Container {
-    /// The container of a task that was started before.
+    /// Creates a handle to the container of an already started task.
     #[must_use]
     pub fn of(worker: &WorkerHandle, task: TaskHandle<Docker>) -> Self {
         Self { worker: worker.clone(), task }
     }
 
-    /// Its task.
+    /// Returns the container's task.
     #[must_use]
     pub fn task(&self) -> &TaskHandle<Docker> {
         &self.task
     }
 
-    /// Sends a signal to its first process.
+    /// Sends a signal to the container's main process.
     ///
     /// # Errors
-    /// [`DockerError::NoSuchSignal`]; else [`CallError`] says whether the worker knows.
+    ///
+    /// [`DockerError::NoSuchSignal`] if the signal number is invalid. Otherwise the [`CallError`] indicates
+    /// whether the worker may have received the command.
     pub async fn signal(&self, signal: i32) -> Result<(), ContainerError> {
         self.task.command(Tell::Signal(signal)).await
     }
 
-    /// Sends it the stop signal of its image, and kills it after `grace`. Returns at once; [`Container::finished`] says how it
-    /// ended.
+    /// Sends the image's stop signal and kills the container after `grace`. Does not wait for the exit; use
+    /// [`Container::finished`] for that.
     ///
     /// # Errors
-    /// [`CallError`] says whether the worker knows.
+    ///
+    /// The [`CallError`] indicates whether the worker may have received the command.
     pub async fn stop(&self, grace: Duration) -> Result<(), ContainerError> {
         let grace_ms = u64::try_from(grace.as_millis()).unwrap_or(u64::MAX);
         self.task.command(Tell::Stop { grace_ms }).await
     }
 
-    /// Runs a command in it, and waits for its end. At the deadline of the request the command is left alone and goes on.
+    /// Runs a command in the container and waits for it to exit. If the request's deadline passes, the
+    /// command keeps running.
     ///
     /// # Errors
-    /// [`DockerError::NotRunning`]; else [`CallError`] says whether it may have run.
+    ///
+    /// [`DockerError::NotRunning`] if the container is not running. Otherwise the [`CallError`] indicates
+    /// whether the command may have run.
     pub async fn exec(&self, exec: Exec) -> Result<ExecOutput, ContainerError> {
         let task = self.task.id().clone();
         match self.worker.request::<Docker>(Ask::Exec { task, exec }).await? {
@@ -208,10 +228,12 @@ impl Container {
         }
     }
 
-    /// What it uses now.
+    /// Returns the container's current resource usage.
     ///
     /// # Errors
-    /// [`DockerError::NotRunning`]; else [`CallError`] says why.
+    ///
+    /// [`DockerError::NotRunning`] if the container is not running, or another [`CallError`] if the request
+    /// fails.
     pub async fn stats(&self) -> Result<Stats, ContainerError> {
         match self.worker.request::<Docker>(Ask::Stats(self.task.id().clone())).await? {
             Answer::Stats(stats) => Ok(stats),
@@ -219,10 +241,11 @@ impl Container {
         }
     }
 
-    /// Waits until it has ended, and says how. Cancellation safe.
+    /// Waits for the container to exit and returns its result. Cancellation safe.
     ///
     /// # Errors
-    /// [`TaskError::Failed`] when it did not run; else as [`TaskHandle::output`].
+    ///
+    /// [`TaskError::Failed`] if the container did not run. Otherwise the same as [`TaskHandle::output`].
     pub async fn finished(&self) -> Result<Finished, TaskError<DockerError>> {
         match self.task.output().await? {
             Done::Ended(finished) => Ok(finished),

@@ -1,4 +1,4 @@
-//! What the daemon is told to make of a run. Each field is named here; what is not, no caller can ask for.
+//! Builds the Docker API request that creates a container. Callers can set only the fields listed here.
 
 use std::collections::BTreeMap;
 
@@ -10,19 +10,19 @@ use bollard::models::{
 use super::policy::Permit;
 use super::run::{Mount, MountSource, Port, Protocol, Run};
 
-/// How a container shows whose it is.
+/// The label that names a container's cluster. With the worker label, it identifies the container's owner.
 pub(super) const LABEL_CLUSTER: &str = "phalanx.cluster";
 pub(super) const LABEL_WORKER: &str = "phalanx.worker";
-/// The boot of the worker that made it.
+/// The label that holds the boot of the worker that created the container.
 pub(super) const LABEL_BOOT: &str = "phalanx.boot";
 pub(super) const LABEL_TASK: &str = "phalanx.task";
-/// On those that are to be kept.
+/// The label set on containers that are kept after they exit.
 pub(super) const LABEL_KEPT: &str = "phalanx.kept";
 
-/// Nanoseconds of processor time in a second, for a hundredth of one core.
+/// CPU nanoseconds per second that correspond to 1% of one core.
 const NANO_CPUS_PER_PERCENT: i64 = 10_000_000;
 
-/// The body of the order to create a container.
+/// Builds the body of the request to create a container.
 pub(super) fn body(
     run: Run,
     permit: &Permit,
@@ -46,7 +46,7 @@ pub(super) fn body(
     }
 }
 
-/// As the API wants variables.
+/// Formats environment variables as the `NAME=value` strings that the API expects.
 pub(super) fn variables(environment: impl IntoIterator<Item = (String, String)>) -> Vec<String> {
     environment.into_iter().map(|(name, value)| format!("{name}={value}")).collect()
 }
@@ -60,7 +60,7 @@ fn host_config(run: &Run, permit: &Permit, log: HostConfigLogConfig) -> HostConf
         let bindings = port_bindings.entry(container_port(port)).or_default();
         bindings.get_or_insert_default().push(PortBinding { host_ip, host_port });
     }
-    // Whatever a program in it may become by its own files: no more than it was.
+    // Prevent privilege escalation through setuid binaries or file capabilities.
     let security_opt = if run.privileged { vec![] } else { vec!["no-new-privileges:true".to_owned()] };
     HostConfig {
         memory: memory_bytes,
@@ -79,7 +79,7 @@ fn host_config(run: &Run, permit: &Permit, log: HostConfigLogConfig) -> HostConf
     }
 }
 
-/// The daemon's own bounded log: half of it goes at one time.
+/// Configures the daemon's size-limited log as two rotated files, so half of it is discarded at a time.
 pub(super) fn log_config(driver: &str, log_bytes_max: u64) -> HostConfigLogConfig {
     let file_bytes = (log_bytes_max / 2).max(1);
     let options = [("max-size", format!("{file_bytes}b")), ("max-file", "2".to_owned())];
@@ -95,7 +95,8 @@ fn container_port(port: &Port) -> String {
     format!("{}/{protocol}", port.container_port)
 }
 
-/// By the API's newer way: what is not there is an error, where the older one made a folder, as root.
+/// Converts a mount for the `Mounts` API, which rejects a missing source. The older `Binds` API would create
+/// the directory as root.
 fn mount(mount: &Mount) -> ApiMount {
     let (typ, source, size_bytes) = match &mount.source {
         MountSource::Host(path) => (MountType::BIND, Some(path.clone()), None),

@@ -1,4 +1,4 @@
-//! The daemon behind the socket: connecting, and what its answers mean.
+//! Connects to the Docker daemon and interprets its responses.
 
 use std::path::Path;
 use std::time::Duration;
@@ -11,23 +11,23 @@ use tokio::time::sleep;
 
 use super::error::{DockerError, shortened};
 
-/// How long the daemon may take to begin an answer, in seconds: it works on a slow disk.
+/// How long the daemon may take to start responding, in seconds. Generous, because its disk may be slow.
 const ANSWER_MAX_S: u64 = 120;
 
-/// How often the daemon is asked about a container that is between two states, and the pause before it is asked again.
+/// The maximum number of queries about a container that is in a transitional state.
 const ASKED_MAX: u32 = 100;
 const STATE_PAUSE: Duration = Duration::from_millis(100);
 
-/// Connects, and agrees on a version with the daemon. Each later call dials anew where it has to, so that the value lives
-/// through restarts of the daemon.
+/// Connects to the daemon and negotiates an API version. Later calls reconnect as needed, so the client
+/// survives daemon restarts.
 pub(super) async fn connect(socket: &Path) -> Result<Api, DockerError> {
     let path = socket.to_string_lossy();
     let api = Api::connect_with_unix(&path, ANSWER_MAX_S, API_DEFAULT_VERSION).map_err(failed)?;
     api.negotiate_version().await.map_err(failed)
 }
 
-/// Asks how containers are. Podman calls one `stopped` for a moment between its end and its clean-up, which Docker's API does not know: it is
-/// asked again then.
+/// Runs a container state query, retrying while the state is transitional. Podman briefly reports `stopped`
+/// between exit and cleanup, a state that the Docker API does not define.
 pub(super) async fn between_states<T, F>(ask: impl Fn() -> F) -> Result<T, Error>
 where
     F: Future<Output = Result<T, Error>>,
@@ -41,18 +41,18 @@ where
     ask().await
 }
 
-/// How a container is.
+/// Inspects a container, retrying while it is in a transitional state.
 pub(super) async fn inspect(api: &Api, container: &str) -> Result<ContainerInspectResponse, Error> {
     between_states(|| api.inspect_container(container, None::<InspectContainerOptions>)).await
 }
 
-/// What the daemon's answer, or the lack of one, means.
+/// Converts a Docker client error into a [`DockerError`].
 pub(super) fn failed(error: Error) -> DockerError {
     match error {
         Error::DockerResponseServerError { status_code, message } => answered(status_code, &message),
         Error::DockerStreamError { error } => answered(500, &error),
         Error::JsonDataError { .. } | Error::JsonSerdeError { .. } | Error::APIVersionParseError {} => {
-            DockerError::Api { status: 200, text: format!("an answer that is not understood: {error}") }
+            DockerError::Api { status: 200, text: format!("cannot parse the response: {error}") }
         }
         other => DockerError::DaemonAbsent(shortened(&other.to_string())),
     }
@@ -66,7 +66,8 @@ fn answered(status: u16, text: &str) -> DockerError {
     DockerError::Api { status, text }
 }
 
-/// Whether the daemon says that a container does not run. Podman has no status of its own for that.
+/// Returns whether the error means that the container is not running. Podman has no dedicated status code for
+/// this.
 pub(super) fn is_not_running(error: &Error) -> bool {
     match error {
         Error::DockerResponseServerError { status_code: 409, .. } => true,
@@ -75,24 +76,25 @@ pub(super) fn is_not_running(error: &Error) -> bool {
     }
 }
 
-/// Whether it is Podman that answers.
+/// Returns whether the daemon is Podman.
 pub(super) async fn is_podman(api: &Api) -> Result<bool, DockerError> {
     let components = api.version().await.map_err(failed)?.components.unwrap_or_default();
     Ok(components.iter().any(|component| component.name.starts_with("Podman")))
 }
 
-/// The driver of the bounded log that the daemon keeps of each container. Podman lacks the newer one.
+/// Returns the log driver to use for size-limited container logs. Podman lacks the newer `local` driver.
 pub(super) async fn log_driver(api: &Api) -> Result<&'static str, DockerError> {
     Ok(if is_podman(api).await? { "json-file" } else { "local" })
 }
 
-/// Whether a warning of the daemon says that a limit does not hold. It goes on without, and names that discarded.
+/// Returns whether a daemon warning means that a resource limit is not enforced. The daemon calls such a
+/// limit "discarded" and continues without it.
 pub(super) fn breaks_limit(warning: &str) -> bool {
     let warning = warning.to_lowercase();
     warning.contains("discarded") && !warning.contains("published ports")
 }
 
-/// Whether the daemon says that there is no such thing.
+/// Returns whether the daemon responded with 404 Not Found.
 pub(super) fn is_absent(error: &Error) -> bool {
     matches!(error, Error::DockerResponseServerError { status_code: 404, .. })
 }

@@ -1,93 +1,103 @@
-//! What can go wrong with containers, in words that say what to do.
+//! The errors of the Docker driver.
 
 use serde::{Deserialize, Serialize};
 
 use super::class::Finished;
 
-/// The longest text of the daemon that an error bears, in bytes.
+/// The maximum length in bytes of daemon text included in an error.
 const TEXT_BYTES_MAX: usize = 512;
 
-/// Why a container or an image did not do as it was told. Unless a variant says otherwise, nothing was started.
+/// An error from a container or image operation. Unless a variant says otherwise, nothing was started.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum DockerError {
-    /// The daemon does not answer. What had been started is removed when it is back.
-    #[error("the worker's Docker daemon does not answer ({0}): start it, or name its socket in the policy")]
+    /// The daemon is unreachable. Any container that was already created is removed when the daemon is back.
+    #[error("cannot reach the worker's Docker daemon ({0}): start it, or set its socket in the policy")]
     DaemonAbsent(String),
-    /// The policy does not name this image. An archive that was sent may have been loaded in part, without this name.
-    #[error("the worker's policy does not allow the image {0:?}: name another one, or allow it there")]
+    /// The policy does not allow this image. An uploaded archive may have been partly loaded, but without
+    /// this image name.
+    #[error(
+        "the worker's policy does not allow the image {0:?}: use another image, or allow it in the policy"
+    )]
     ImageNotAllowed(String),
-    /// There is no such image, here or at its registry.
-    #[error("no image {0:?}: pull it, send it, or check its name")]
+    /// The image exists neither on the worker nor in its registry.
+    #[error("image {0:?} not found: pull it, load it, or check its name")]
     ImageNotFound(String),
-    /// The pull of an image failed.
-    #[error("the pull of {image:?} failed: {text}")]
+    /// Pulling an image failed.
+    #[error("cannot pull {image:?}: {text}")]
     PullFailed {
-        /// Which.
+        /// The image's reference.
         image: String,
-        /// The daemon's words.
+        /// The daemon's error message.
         text: String,
     },
-    /// The archive that was sent was not taken.
-    #[error("the image archive was not loaded: {0}")]
+    /// The uploaded image archive could not be loaded.
+    #[error("cannot load the image archive: {0}")]
     LoadFailed(String),
-    /// The archive that was sent is larger than the policy allows.
-    #[error("the image archive has more than the {0} bytes that the worker's policy allows")]
+    /// The uploaded image archive is larger than the policy allows.
+    #[error("the image archive exceeds the worker's limit of {0} bytes")]
     ArchiveTooLarge(u64),
     /// The daemon's disk is full.
-    #[error("the disk of the worker's Docker daemon is full: make room there ({0})")]
+    #[error("the disk of the worker's Docker daemon is full: free some space ({0})")]
     NoSpace(String),
-    /// The policy refuses something.
-    #[error("the worker's policy does not allow {0}: leave it out, or allow it there")]
+    /// The policy does not allow a requested option or operation.
+    #[error("the worker's policy does not allow {0}: omit it, or allow it in the policy")]
     Refused(String),
-    /// A part of the question is larger than its cap, or has no meaning.
-    #[error("a container cannot have this: {0}")]
+    /// A field of the request is malformed or exceeds its size limit.
+    #[error("invalid container request: {0}")]
     Invalid(String),
-    /// So many containers run already.
-    #[error("{0} containers run at this worker, as many as its policy allows: try again when one has ended")]
+    /// The worker already runs the maximum number of containers.
+    #[error("the worker has reached its limit of running containers ({0}): try again when one has exited")]
     TooMany(u32),
-    /// So many containers are kept already.
-    #[error("{0} containers are kept at this worker, as many as its policy allows: remove one")]
+    /// The worker already keeps the maximum number of exited containers.
+    #[error("the worker has reached its limit of kept containers ({0}): remove one")]
     TooManyKept(u32),
-    /// There is no such signal. Nothing was sent.
+    /// The signal number is invalid. Nothing was sent.
     #[error("unknown signal {0}: use a number from 1 to 64")]
     NoSuchSignal(i32),
-    /// The task has no container that runs.
-    #[error("the task has no container that runs: ask while it does")]
+    /// The task has no running container.
+    #[error("the task has no running container")]
     NotRunning,
-    /// This worker has no such orphan.
-    #[error("the worker has no container {0:?} without a task: ask it for its orphans")]
+    /// The worker has no orphan container with this ID.
+    #[error("the worker has no orphan container {0:?}: list its orphans to find the ID")]
     NoSuchContainer(String),
-    /// The daemon went away while the container ran, and did not come back in time. What is left of the container is removed
-    /// at the worker's next start.
-    #[error("the worker's Docker daemon went away and did not come back ({0}): look at the worker's machine")]
+    /// The daemon became unreachable while the container ran and did not return in time. The container is
+    /// removed when the worker next starts.
+    #[error(
+        "lost the connection to the worker's Docker daemon and cannot reconnect ({0}): check the daemon \
+         on that machine"
+    )]
     DaemonLost(String),
-    /// Another program has removed the container while it ran.
+    /// Another program removed the container while it was running.
     #[error("another program removed the container while it ran")]
     ContainerGone,
-    /// The daemon refuses, in its own words.
-    #[error("the worker's Docker daemon answers {status}: {text}")]
+    /// The daemon returned an error.
+    #[error("the worker's Docker daemon returned status {status}: {text}")]
     Api {
-        /// The status of HTTP.
+        /// The HTTP status code.
         status: u16,
-        /// The words (shortened).
+        /// The daemon's error message, possibly truncated.
         text: String,
     },
-    /// The task was told to stop before its container ran.
-    #[error("the task was told to stop before its container ran")]
+    /// The task was stopped before its container started.
+    #[error("the task was stopped before its container started")]
     Stopped,
-    /// The worker shuts down.
-    #[error("the worker shuts down")]
+    /// The worker is shutting down.
+    #[error("the worker is shutting down")]
     ShuttingDown,
-    /// The container has ended so, and was asked for with [`Run::must_succeed`](super::Run::must_succeed).
-    #[error("the container has ended with exit code {}", .0.exit_code)]
+    /// The container failed its health check, timed out, or exited with a nonzero code although
+    /// [`Run::must_succeed`](super::Run::must_succeed) was set.
+    #[error("the container exited with code {}", .0.exit_code)]
     ExitedBadly(Box<Finished>),
-    /// The worker has no output of this task (any more).
-    #[error("the worker has no output of this task (any more): its last lines are with its end")]
+    /// The worker has no output for this task, or has discarded it.
+    #[error(
+        "the output of this task is not available on the worker: see the task's result for its last lines"
+    )]
     NoSuchOutput,
 }
 
 impl DockerError {
-    /// What operators are told of a task that ends so; nothing where the exit of its container says more.
+    /// Returns the reason shown to operators for a task that ends with this error, or `None` if the exit
+    /// status is more informative.
     pub(super) fn why(&self, is_container: bool) -> Option<String> {
         match self {
             Self::ExitedBadly(_) | Self::ShuttingDown => None,
@@ -98,7 +108,7 @@ impl DockerError {
     }
 }
 
-/// Shortens a text of the daemon to what an error may bear.
+/// Truncates a daemon message to the length allowed in an error.
 pub(super) fn shortened(text: &str) -> String {
     let mut end = text.len().min(TEXT_BYTES_MAX);
     while !text.is_char_boundary(end) {

@@ -1,4 +1,4 @@
-//! Commands in containers that run, and what these use.
+//! Executes commands in running containers and reads their resource usage.
 
 use std::time::Duration;
 
@@ -18,14 +18,15 @@ use super::daemon::{failed, is_absent, is_not_running};
 use super::error::DockerError;
 use super::policy::{check_names, check_words};
 
-/// The bytes of output of a command, of both streams together, at most: half of what a reply may have.
+/// The maximum combined size of a command's stdout and stderr in bytes: half the size limit of a response.
 pub const EXEC_OUTPUT_BYTES_MAX: usize = 512 << 10;
 
-/// How often the daemon is asked for the exit code of a command whose streams have ended: it learns of it a moment later.
+/// How many times to poll for a command's exit code after its streams close. The daemon learns the code
+/// slightly later.
 const EXIT_TRIES: u32 = 100;
 const EXIT_PAUSE: Duration = Duration::from_millis(20);
 
-/// Whether this can be asked.
+/// Validates an exec request.
 pub(super) fn check(exec: &Exec) -> Result<(), DockerError> {
     if exec.command.is_empty() {
         return Err(DockerError::Invalid("an empty command".to_owned()));
@@ -37,7 +38,8 @@ pub(super) fn check(exec: &Exec) -> Result<(), DockerError> {
     check_names(exec.environment.keys())
 }
 
-/// Runs a command in a container. Dropping the future leaves the command alone, since the API has no way to end one.
+/// Runs a command in a container. Dropping the future leaves the command running, because the API cannot kill
+/// it.
 pub(super) async fn run(api: &Api, container: &str, exec: Exec) -> Result<ExecOutput, DockerError> {
     let config = ExecConfig {
         attach_stdout: Some(true),
@@ -52,7 +54,7 @@ pub(super) async fn run(api: &Api, container: &str, exec: Exec) -> Result<ExecOu
     let StartExecResults::Attached { output: mut pieces, .. } =
         api.start_exec(&id, None).await.map_err(not_running)?
     else {
-        return Err(DockerError::Api { status: 200, text: "the command is not attached to".to_owned() });
+        return Err(DockerError::Api { status: 200, text: "cannot attach to the command".to_owned() });
     };
     let mut output = Collected::default();
     while let Some(piece) = pieces.next().await {
@@ -71,10 +73,13 @@ async fn exit_code(api: &Api, id: &str) -> Result<i64, DockerError> {
         }
         sleep(EXIT_PAUSE).await;
     }
-    Err(DockerError::Api { status: 200, text: "the command has closed its output and goes on".to_owned() })
+    Err(DockerError::Api {
+        status: 200,
+        text: "the command closed its output but is still running".to_owned(),
+    })
 }
 
-/// Output up to the cap.
+/// A command's output, truncated to [`EXEC_OUTPUT_BYTES_MAX`].
 #[derive(Default)]
 struct Collected {
     stdout: BytesMut,
@@ -93,7 +98,7 @@ impl Collected {
     }
 }
 
-/// What a container uses now.
+/// Returns a container's current resource usage.
 pub(super) async fn stats(api: &Api, container: &str) -> Result<Stats, DockerError> {
     let options = StatsOptionsBuilder::new().stream(false).one_shot(true).build();
     let answer = Box::pin(api.stats(container, Some(options))).next().await;
@@ -103,7 +108,8 @@ pub(super) async fn stats(api: &Api, container: &str) -> Result<Stats, DockerErr
 fn used(answer: ContainerStatsResponse) -> Stats {
     let cpu = answer.cpu_stats.and_then(|cpu| cpu.cpu_usage);
     let memory = answer.memory_stats.unwrap_or_default();
-    // What the kernel has only kept of files, and gives away once memory is short, is no use of it: version 1 and 2 name that so.
+    // Inactive page cache is reclaimable and does not count as usage. Its key differs between cgroup v1 and
+    // v2.
     let known = memory.stats.unwrap_or_default();
     let files =
         known.get("total_inactive_file").or_else(|| known.get("inactive_file")).copied().unwrap_or_default();
@@ -122,7 +128,7 @@ fn used(answer: ContainerStatsResponse) -> Stats {
     stats
 }
 
-/// A container that is not there, or does not run.
+/// Converts a client error, mapping a missing or stopped container to [`DockerError::NotRunning`].
 fn not_running(error: Error) -> DockerError {
     match error {
         error if is_not_running(&error) || is_absent(&error) => DockerError::NotRunning,

@@ -1,13 +1,14 @@
-//! Patterns with `*`, which stands for any characters or none.
+//! Glob patterns in which `*` matches zero or more characters.
 
-/// Whether a text is as the pattern says. Takes at most the product of both lengths in time.
+/// Returns whether `text` matches `pattern`. Runs in time proportional to the product of their lengths at
+/// worst.
 pub(super) fn matches(pattern: &str, text: &str) -> bool {
     let Some((first, rest)) = pattern.split_once('*') else { return pattern == text };
     let Some(mut text) = text.strip_prefix(first) else { return false };
     let mut parts = rest.split('*');
     let last = parts.next_back().unwrap_or_default();
     for part in parts {
-        // The first place is the best one: it leaves most for what follows.
+        // The earliest match is optimal because it leaves the most text for the rest of the pattern.
         let Some(at) = text.find(part) else { return false };
         text = &text[at + part.len()..];
     }
@@ -20,7 +21,7 @@ mod tests {
 
     use super::*;
 
-    /// The definition, slow and plain.
+    /// A slow, obviously correct reference implementation of glob matching.
     fn by_definition(pattern: &[u8], text: &[u8]) -> bool {
         match pattern.split_first() {
             None => text.is_empty(),

@@ -1,4 +1,4 @@
-//! The worker's half: takes what the policy allows to the daemon.
+//! The worker-side handler, which checks calls against the policy and sends them to the daemon.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -30,13 +30,14 @@ use crate::explain::explained;
 use crate::output::OUT_OF_MEMORY;
 use crate::task_variables;
 
-/// The signal that stops a container whose image names none: the daemon's own rule.
+/// The daemon's default stop signal, used if the image specifies none.
 const STOP_SIGNAL: &str = "SIGTERM";
 
-/// How long a worker that starts waits for the daemon: one that hangs, or is about to start, must not keep it from its cluster.
+/// How long a starting worker waits for the daemon. A daemon that hangs or is still starting must not keep
+/// the worker from joining its cluster.
 const OPENING_MAX: Duration = Duration::from_secs(5);
 
-/// Runs containers as its policy allows: the [`JobHandler`] of [`Docker`].
+/// The [`JobHandler`] for [`Docker`], which runs containers within the limits of a policy.
 #[derive(Debug)]
 pub struct Containers {
     shared: Arc<Shared>,
@@ -47,23 +48,25 @@ pub struct Containers {
 struct Shared {
     policy: Policy,
     maker: Maker,
-    /// The daemon, once it has answered and its orphans were looked after.
+    /// The daemon client, set once the daemon has responded and orphans have been handled.
     api: OnceCell<Api>,
-    /// How it keeps a log that has a bound.
+    /// The log driver used for size-limited container logs.
     log_driver: OnceCell<&'static str>,
     tasks: Arc<Tasks>,
     made: AtomicU64,
-    /// Where containers are removed whose tasks were dropped.
+    /// The runtime that removes the containers of dropped tasks.
     runtime: Handle,
 }
 
 impl Containers {
-    /// Puts a policy in force for a worker of a cluster, whose names its containers bear as labels. Looks after the
-    /// containers of the worker's earlier boots; where the daemon does not answer, that is done before the first call that
-    /// finds it. Containers of tasks that are dropped are removed on the runtime that this is called on.
+    /// Creates a handler that enforces `policy`. Its containers are labeled with the cluster and worker
+    /// names. Containers from the worker's earlier boots are handled now or, if the daemon is unreachable,
+    /// before the first call that reaches it. Containers of dropped tasks are removed on the runtime that
+    /// calls this function.
     ///
     /// # Errors
-    /// [`PolicyError`] says what to change; nothing is in force.
+    ///
+    /// Returns a [`PolicyError`] if the policy is invalid.
     pub async fn open(
         policy: Policy,
         cluster: &str,
@@ -87,15 +90,17 @@ impl Containers {
             runtime: Handle::current(),
         };
         let shared = Arc::new(shared);
-        // It goes on by itself where it takes long: orphans must end, also when no caller comes.
+        // Spawned so that it continues after the timeout: orphans must be handled even if no call arrives.
         let opened = shared.clone();
         let opening = shared.runtime.spawn(async move {
             if let Err(error) = opened.api().await {
-                tracing::warn!(%error, "this worker runs no containers for now");
+                tracing::warn!(%error, "cannot initialize the Docker daemon connection; containers are unavailable for now");
             }
         });
         if timeout(OPENING_MAX, opening).await.is_err() {
-            tracing::warn!("the Docker daemon is slow to answer: this worker does not wait for it");
+            tracing::warn!(
+                "the Docker daemon is slow to respond; starting the worker without waiting for it"
+            );
         }
         Ok(Self { shared, free })
     }
@@ -107,7 +112,7 @@ impl JobHandler<Docker> for Containers {
         let is_container = matches!(work, Work::Run(_));
         let ended = self.work(&cx, work).await;
         if let Ok(Done::Pulled(_) | Done::Loaded(_)) = &ended {
-            cx.explain_end("the image is there").await;
+            cx.explain_end("the image is available").await;
         }
         explained(&cx, ended, |error| error.why(is_container)).await
     }
@@ -161,22 +166,22 @@ impl Containers {
     }
 }
 
-/// Refuses a container that would run without a limit which it was to have.
+/// Fails if the daemon's warnings show that a requested limit would not be enforced.
 fn check_limits(warnings: &[String]) -> Result<(), DockerError> {
     for warning in warnings {
         if breaks_limit(warning) {
             return Err(DockerError::Invalid(format!(
-                "a limit that the worker's Docker daemon does not hold: {}; mount the control groups of that machine, or choose another \
-                 worker",
+                "the worker's Docker daemon cannot enforce a limit: {}; mount cgroups on that machine, \
+                 or choose another worker",
                 shortened(warning)
             )));
         }
-        tracing::warn!("the Docker daemon warns of a container: {}", shortened(warning));
+        tracing::warn!("the Docker daemon returned a warning for a container: {}", shortened(warning));
     }
     Ok(())
 }
 
-/// Does something for a task that has no container yet: told to stop, it lets go of it.
+/// Runs `work` for a task that has no container yet, and cancels it if the task is stopped.
 async fn until_stopped<T>(
     cx: &TaskContext<Docker>,
     work: impl Future<Output = Result<T, DockerError>>,
@@ -202,7 +207,8 @@ async fn until_stopped<T>(
 }
 
 impl Shared {
-    /// The daemon. Its orphans are looked after before anything is made.
+    /// Returns the daemon client. The first successful call connects and handles orphans, before any
+    /// container is created.
     async fn api(&self) -> Result<&Api, DockerError> {
         let begin = async || {
             let api = connect(&self.policy.socket).await?;
@@ -266,7 +272,7 @@ impl Shared {
         if must_succeed && !was_told_to_stop { succeeded(cx, finished).await } else { Ok(finished) }
     }
 
-    /// Makes a container and starts it. Its output is attached to before, so that nothing of it is missing.
+    /// Creates and starts a container. Attaches to its output before the start so that none is lost.
     async fn start(
         &self,
         cx: &TaskContext<Docker>,
@@ -330,7 +336,7 @@ impl Shared {
     async fn remove(&self, container: String) -> Result<Answer, DockerError> {
         let api = self.api().await?;
         let orphans = orphans::list(api, &self.maker, &self.tasks.containers()).await?;
-        // Only by its whole id, and only one of this worker's own.
+        // Accept only the full ID of one of this worker's own orphans.
         if !orphans.iter().any(|orphan| orphan.container == container) {
             return Err(DockerError::NoSuchContainer(super::error::shortened(&container)));
         }
@@ -339,8 +345,8 @@ impl Shared {
     }
 }
 
-/// A container that must succeed has failed with any other exit code. The task's own log says how: its supervisor sees
-/// no more of it.
+/// Fails the task if a container that must succeed exited with a nonzero code. The details go to the task's
+/// log, which is all that the job supervisor sees.
 async fn succeeded(cx: &TaskContext<Docker>, finished: Finished) -> Result<Finished, DockerError> {
     if finished.exit_code == 0 {
         return Ok(finished);
@@ -348,11 +354,12 @@ async fn succeeded(cx: &TaskContext<Docker>, finished: Finished) -> Result<Finis
     for line in &finished.last_lines {
         cx.log(line).await;
     }
-    cx.log(format!("the container has ended with exit code {}", finished.exit_code)).await;
+    cx.log(format!("the container exited with code {}", finished.exit_code)).await;
     Err(DockerError::ExitedBadly(Box::new(finished)))
 }
 
-/// Absent may be the image, or a network or volume: the daemon's words say which.
+/// Converts a 404 from container creation. The daemon's message shows whether the image, a network or a
+/// volume is missing.
 fn not_found(permit: &Permit, error: bollard::errors::Error) -> DockerError {
     match failed(error) {
         DockerError::Api { text, .. } if text.to_lowercase().contains("no such image") => {

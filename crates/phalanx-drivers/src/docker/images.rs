@@ -1,4 +1,4 @@
-//! Images: whether they are there, and pulling them.
+//! Looks up, lists and pulls images.
 
 use std::time::Duration;
 
@@ -17,10 +17,10 @@ use super::policy::Policy;
 use super::reference::{Reference, Version};
 use super::run::Pull;
 
-/// How often the progress of a pull is told: a person looks at it.
+/// The interval between pull progress events. Chosen for a human reader.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Sees to it that an image is there.
+/// Pulls an image if the pull mode requires it.
 pub(super) async fn ensure(
     cx: &TaskContext<Docker>,
     api: &Api,
@@ -32,11 +32,11 @@ pub(super) async fn ensure(
         policy.pull()?;
         return pull(cx, api, image).await;
     }
-    // What is not there now is found so when the container is made.
+    // A missing image is reported when the container is created.
     Ok(())
 }
 
-/// The id of an image, if it is there.
+/// Returns the ID of an image, or `None` if it is not present locally.
 pub(super) async fn id(api: &Api, image: &Reference) -> Result<Option<String>, DockerError> {
     match api.inspect_image(&image.to_string()).await {
         Ok(inspected) => Ok(inspected.id),
@@ -45,7 +45,7 @@ pub(super) async fn id(api: &Api, image: &Reference) -> Result<Option<String>, D
     }
 }
 
-/// The images that are there and that the policy allows, each under each of its references, in their order.
+/// Lists the local images that the policy allows, one entry per reference, sorted by reference.
 pub(super) async fn list(api: &Api, policy: &Policy) -> Result<Vec<ImageInfo>, DockerError> {
     let images = api.list_images(None::<ListImagesOptions>).await.map_err(failed)?;
     let mut listed: Vec<ImageInfo> = images.iter().flat_map(|image| infos(image, policy)).collect();
@@ -66,7 +66,7 @@ fn infos(image: &ImageSummary, policy: &Policy) -> Vec<ImageInfo> {
     allowed.collect()
 }
 
-/// Pulls an image, and tells how far it is.
+/// Pulls an image and emits progress events.
 pub(super) async fn pull(cx: &TaskContext<Docker>, api: &Api, image: &Reference) -> Result<(), DockerError> {
     let version = match &image.version {
         Version::Tag(version) | Version::Digest(version) => version,
@@ -106,7 +106,7 @@ fn progress(info: CreateImageInfo) -> Progress {
 
 fn pull_failed(image: &Reference, error: Error) -> DockerError {
     let image = image.to_string();
-    // The registry does not say whether it has it: the caller is to see what the daemon has heard.
+    // The registry does not reveal whether the image exists, so pass the daemon's message to the caller.
     if let Error::DockerResponseServerError { message, .. } = &error
         && message.contains("access denied")
     {
@@ -116,7 +116,7 @@ fn pull_failed(image: &Reference, error: Error) -> DockerError {
         return DockerError::ImageNotFound(image);
     }
     match failed(error) {
-        // The word of a registry that is there and does not have it.
+        // The registry is reachable and does not have the image.
         DockerError::Api { text, .. } if text.contains("manifest unknown") => {
             DockerError::ImageNotFound(image)
         }
@@ -129,7 +129,7 @@ fn pull_failed(image: &Reference, error: Error) -> DockerError {
 mod tests {
     use super::*;
 
-    /// The daemon answers both with the same status.
+    /// The daemon returns 404 both for a denied pull and for a missing image.
     #[test]
     fn an_image_that_is_not_shown_may_be_there() {
         let image = Reference::parse("team/app:1").unwrap();

@@ -1,25 +1,25 @@
-//! What a container may use.
+//! Resource limits for containers.
 
 use serde::{Deserialize, Serialize};
 
-/// What a container may use. `None` is no limit.
+/// A container's resource limits. `None` means unlimited.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Limits {
-    /// Bytes of memory, all of its processes together; it gets no swap beside it.
+    /// The memory limit in bytes for all of the container's processes. No additional swap is allowed.
     pub memory_bytes: Option<u64>,
-    /// Hundredths of one core: 150 is one and a half.
+    /// The CPU limit in percent of one core: 150 means one and a half cores.
     pub cpu_percent: Option<u32>,
-    /// Processes and threads.
+    /// The maximum number of processes and threads.
     pub processes: Option<u32>,
 }
 
 impl Limits {
-    /// Whether one of them is 0, which would mean the opposite to the daemon.
+    /// Returns whether any limit is 0, which the daemon would treat as unlimited.
     pub(super) fn has_zero(self) -> bool {
         self.memory_bytes == Some(0) || self.cpu_percent == Some(0) || self.processes == Some(0)
     }
 
-    /// The smaller of each.
+    /// Returns the stricter of the two values for each limit.
     #[must_use]
     pub fn min(self, other: Self) -> Self {
         fn smaller<T: Ord>(one: Option<T>, other: Option<T>) -> Option<T> {

@@ -1,10 +1,9 @@
-//! Image archives that are sent as transfers: what `docker save` writes goes from the stream to the daemon, a few chunks at a
-//! time.
+//! Loads image archives from transfers, streaming `docker save` output to the daemon a few chunks at a time.
 //!
-//! The end is held back until the whole was found to be what the sender hashed: the last chunk with content, and the zeros
-//! behind it, of which an archive may have any number and which mark its end. So the daemon takes no archive that is not
-//! whole. An archive names its images itself, and loading moves those names; a name that the
-//! policy does not allow is given back to the image that had it before.
+//! The tail of the archive is held back until the transfer's hash is verified, so the daemon never accepts an
+//! incomplete archive. The tail is the last nonzero chunk and the trailing zeros, of any length, that mark
+//! the end. An archive names its own images, and loading it moves those names. A name that the policy does
+//! not allow is restored to the image that had it before.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -28,37 +27,40 @@ use super::error::{DockerError, shortened};
 use super::policy::Policy;
 use super::reference::{Reference, Version};
 
-/// How long a task waits for its archive to begin: the caller that starts it sends at once.
+/// How long a task waits for the archive transfer to start. Callers send it immediately after starting the
+/// task.
 const BEGIN_MAX: Duration = Duration::from_secs(60);
 
-/// How long an archive may pause on its way.
+/// How long an archive transfer may stall.
 const IDLE_MAX: Duration = Duration::from_secs(60);
 
-/// Chunks on their way to the daemon: the transfer has a queue of its own.
+/// The number of chunks queued for the daemon. Small, because the transfer has its own queue.
 const CHUNKS_MAX: usize = 2;
 
-/// How long the daemon may take to unpack an archive after its last byte: many gigabytes on a slow disk.
+/// How long the daemon may take to unpack an archive after its last byte. Allows for many gigabytes on a slow
+/// disk.
 const UNPACK_MAX: Duration = Duration::from_secs(3_600);
 
-/// Names of images that are told, at most: an archive of so many is no one's release.
+/// The maximum number of image names reported for one archive. Real archives have far fewer.
 const NAMES_MAX: usize = 256;
 
-/// Whose turn it is: which names an archive has moved can be said of one at a time.
+/// Serializes loads, because moved image names can be attributed to only one archive at a time.
 static TURN: Mutex<()> = Mutex::const_new(());
 
-/// How the daemon says which names are there now.
+/// The prefix of the daemon's output lines that name a loaded image.
 const LOADED: &str = "Loaded image: ";
 
-/// What Podman puts before a name that has no registry.
+/// The prefix that Podman adds to an image name without a registry.
 const OWN_REGISTRY: &str = "localhost/";
 
-/// Zeros, a piece at a time.
+/// A block of zeros from which held-back zeros are sent.
 static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
 
 type Chunks = mpsc::Sender<io::Result<Bytes>>;
 
-/// Loads the archive that comes as the task's first transfer. Says the full references of its images. What the daemon has renamed is
-/// looked at on `runtime` also where this is dropped, or the archive breaks off.
+/// Loads the archive sent as the task's first transfer and returns the full references of its images. The
+/// names that the daemon moved are checked on `runtime`, even if this future is dropped or the transfer is
+/// interrupted.
 pub(super) async fn load(
     cx: &TaskContext<Docker>,
     api: &Api,
@@ -67,7 +69,7 @@ pub(super) async fn load(
 ) -> Result<Vec<String>, DockerError> {
     let refused = || DockerError::Refused("image archives".to_owned());
     let bytes_max = policy.archive_bytes_max.ok_or_else(refused)?;
-    let none = || DockerError::LoadFailed(format!("none came within {} s", BEGIN_MAX.as_secs()));
+    let none = || DockerError::LoadFailed(format!("no archive arrived within {} s", BEGIN_MAX.as_secs()));
     let transfer = timeout(BEGIN_MAX, cx.transfer()).await.map_err(|_| none())?;
     let transfer = transfer.ok_or(DockerError::ShuttingDown)?;
     let (sender, receiver) = mpsc::channel(CHUNKS_MAX);
@@ -80,20 +82,24 @@ pub(super) async fn load(
         loaded.and(checked)
     });
     let (pumped, loaded) = tokio::join!(pump(transfer, sender, bytes_max), ordered);
-    // The transfer's end says more than what the daemon makes of half an archive.
+    // A transfer error is more informative than the daemon's error about a partial archive.
     pumped?;
     loaded.map_err(|error| DockerError::LoadFailed(error.to_string()))?
 }
 
-/// Hands the chunks on. Whatever ends them early ends the order to the daemon with an error.
+/// Forwards the transfer's chunks to the daemon. If the transfer ends early, the daemon request is aborted
+/// with an error.
 async fn pump(mut transfer: Transfer, chunks: Chunks, bytes_max: u64) -> Result<(), DockerError> {
     let (mut held, mut bytes) = (Held::default(), 0_u64);
-    let broken = || Err(io::Error::other("the archive broke off"));
+    let broken = || Err(io::Error::other("the archive transfer was interrupted"));
     loop {
-        // Others wait for their turn.
+        // Time out, because other loads are waiting for the lock.
         let Ok(next) = timeout(IDLE_MAX, transfer.next()).await else {
             let _ = chunks.send(broken()).await;
-            return Err(DockerError::LoadFailed(format!("nothing more came for {} s", IDLE_MAX.as_secs())));
+            return Err(DockerError::LoadFailed(format!(
+                "the transfer stalled for {} s",
+                IDLE_MAX.as_secs()
+            )));
         };
         match next {
             Some(Ok(chunk)) => {
@@ -102,7 +108,7 @@ async fn pump(mut transfer: Transfer, chunks: Chunks, bytes_max: u64) -> Result<
                     let _ = chunks.send(broken()).await;
                     return Err(DockerError::ArchiveTooLarge(bytes_max));
                 }
-                // A daemon that takes no more says why in its answer.
+                // If the daemon stops reading, its response gives the reason.
                 if held.push(chunk, &chunks).await.is_err() {
                     return Ok(());
                 }
@@ -113,7 +119,8 @@ async fn pump(mut transfer: Transfer, chunks: Chunks, bytes_max: u64) -> Result<
             }
             None => {
                 if held.release(&chunks).await.is_ok() {
-                    // Only this is its end: a channel that closes without it says that the sender gave up.
+                    // An empty chunk marks the end. A channel that closes without one means that the sender
+                    // aborted.
                     let _ = chunks.send(Ok(Bytes::new())).await;
                 }
                 return Ok(());
@@ -122,7 +129,8 @@ async fn pump(mut transfer: Transfer, chunks: Chunks, bytes_max: u64) -> Result<
     }
 }
 
-/// The chunks up to the empty one. Where they end before it comes an error comes instead, and then nothing.
+/// Yields chunks up to the empty end marker. If the channel closes before the marker, yields one error and
+/// ends.
 fn until_end(mut chunks: mpsc::Receiver<io::Result<Bytes>>) -> impl Stream<Item = io::Result<Bytes>> {
     let mut is_over = false;
     stream::poll_fn(move |context| {
@@ -133,21 +141,21 @@ fn until_end(mut chunks: mpsc::Receiver<io::Result<Bytes>>) -> impl Stream<Item 
         is_over = !matches!(&chunk, Some(Ok(bytes)) if !bytes.is_empty());
         Poll::Ready(match chunk {
             Some(Ok(bytes)) if bytes.is_empty() => None,
-            None => Some(Err(io::Error::other("the archive broke off"))),
+            None => Some(Err(io::Error::other("the archive transfer was interrupted"))),
             chunk => chunk,
         })
     })
 }
 
-/// What may be the end of the archive.
+/// The data held back because it may be the end of the archive.
 #[derive(Debug, Default)]
 struct Held {
     chunk: Bytes,
-    /// So many follow.
+    /// The number of zero bytes that follow `chunk`.
     zeros: u64,
 }
 
-/// The daemon takes no more.
+/// The error returned when the daemon has stopped reading.
 type Closed = mpsc::error::SendError<io::Result<Bytes>>;
 
 impl Held {
@@ -175,12 +183,13 @@ impl Held {
     }
 }
 
-/// Gives the daemon the order, and collects the names that it tells: those that it has moved before it failed, too.
+/// Sends the archive to the daemon and collects the image names that it reports, including those moved before
+/// a failure.
 async fn order(
     api: &Api,
     chunks: mpsc::Receiver<io::Result<Bytes>>,
 ) -> (Vec<String>, Result<(), DockerError>) {
-    // It answers when it has read all.
+    // The daemon responds only after it has read the whole archive.
     let api = api.clone().with_timeout(UNPACK_MAX);
     let options = ImportImageOptionsBuilder::new().quiet(true).build();
     collect(api.import_image_stream(options, until_end(chunks), None)).await
@@ -205,7 +214,7 @@ async fn collect(
     (names, Ok(()))
 }
 
-/// Which image each name stands for.
+/// Returns the image ID for each tagged image name.
 async fn names(api: &Api) -> Result<BTreeMap<String, String>, DockerError> {
     let listed = api.list_images(Some(ListImagesOptionsBuilder::new().build())).await.map_err(failed)?;
     let mut names = BTreeMap::new();
@@ -215,7 +224,7 @@ async fn names(api: &Api) -> Result<BTreeMap<String, String>, DockerError> {
     Ok(names)
 }
 
-/// Takes back each name that the policy does not allow.
+/// Checks the loaded image names against the policy and reverts each one that is not allowed.
 async fn check(
     api: &Api,
     policy: &Policy,
@@ -231,7 +240,7 @@ async fn check(
                     allowed.push(name);
                     continue;
                 }
-                // The others are taken back all the same.
+                // Continue after an error so that the remaining names are reverted too.
                 refused = Some(take_back(api, &name, before.get(&name)).await.err().unwrap_or(error));
             }
         }
@@ -239,15 +248,16 @@ async fn check(
     allowed.truncate(NAMES_MAX);
     match refused {
         Some(error) => Err(error),
-        None if allowed.is_empty() => {
-            Err(DockerError::LoadFailed("it names no image: save it by a name with a tag".to_owned()))
-        }
+        None if allowed.is_empty() => Err(DockerError::LoadFailed(
+            "it contains no named image: save the image by name and tag".to_owned(),
+        )),
         None => Ok(allowed),
     }
 }
 
-/// Gives an image the name that it has at a Docker daemon: to Podman a name without a registry is one of the machine's own. Says the name,
-/// where the policy allows it.
+/// Retags an image with the name that Docker would give it, because Podman puts names without a registry
+/// under `localhost/`. Returns the new name, or `None` if the policy does not allow it or the daemon is not
+/// Podman.
 async fn name_as_docker(api: &Api, policy: &Policy, name: &str) -> Result<Option<String>, DockerError> {
     let reference = name.strip_prefix(OWN_REGISTRY).and_then(|short| policy.image(short).ok());
     let Some(reference) = reference else { return Ok(None) };
@@ -262,7 +272,10 @@ async fn name_as_docker(api: &Api, policy: &Policy, name: &str) -> Result<Option
 }
 
 async fn take_back(api: &Api, name: &str, before: Option<&String>) -> Result<(), DockerError> {
-    tracing::warn!(image = shortened(name), "an archive names an image that the policy does not allow");
+    tracing::warn!(
+        image = shortened(name),
+        "an archive contains an image name that the policy does not allow"
+    );
     let Some(reference) = Reference::parse(name) else { return Ok(()) };
     match (before, &reference.version) {
         (Some(image), Version::Tag(tag)) => {
@@ -299,8 +312,8 @@ mod tests {
     }
 
     proptest! {
-        /// However an archive is cut: what is released is what was pushed, and before the release at the end the last
-        /// content and all that follows is missing.
+        /// For any chunking of an archive, the released bytes equal the pushed bytes, and the last nonzero
+        /// chunk and everything after it are held back until the final release.
         #[test]
         fn the_end_is_held_back(pieces in prop::collection::vec((any::<bool>(), 1..100_000_usize), 1..12)) {
             let pieces = pieces.into_iter().map(|(is_zero, length)| vec![u8::from(!is_zero); length]);

@@ -1,14 +1,15 @@
-//! Containers as tasks, by the Docker API. Unix only.
+//! Runs containers as tasks through the Docker API. Unix only.
 //!
-//! A task runs one container of an image that the worker's [`Policy`] allows; what it writes is told as events, signals are
-//! commands, its exit code is the task's output, and the container is gone when the task has ended. Other tasks pull an
-//! image, or load one that is sent as a transfer. A worker runs nothing until its own program says what.
+//! A task runs one container from an image that the worker's [`Policy`] allows. The container's output is
+//! emitted as events, signals are sent as commands, and the exit code is the task's output. The container is
+//! removed when the task ends. Other tasks pull an image or load one from a transfer. A worker runs nothing
+//! unless its application's policy allows it.
 //!
-//! **The daemon's socket is root.** A user who can open it can mount the machine's disk into a container and do as he
-//! likes there. So this driver never passes on what a caller sends: it builds each order for the daemon itself, from the
-//! few things that it knows, and leaves out everything else (devices, capabilities, namespaces of the machine or of other
-//! containers, options of volume drivers, settings of the kernel). What a policy can open is named there one by one, with
-//! what it gives away.
+//! **Access to the daemon's socket is root access.** Anyone who can open the socket can mount the host's disk
+//! into a container and modify it. This driver therefore never forwards a caller's request. It builds each
+//! Docker API request itself from a small set of known fields and omits everything else (devices,
+//! capabilities, namespaces of the host or of other containers, volume driver options, kernel settings).
+//! [`Policy`] documents each thing that can be allowed and the access that it grants.
 
 mod backlog;
 mod checking;

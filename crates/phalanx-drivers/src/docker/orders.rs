@@ -1,4 +1,4 @@
-//! What the daemon is asked about one container that has been started, and told to do with it.
+//! Daemon requests that query and control one started container.
 
 use std::pin::Pin;
 use std::time::Duration;
@@ -18,49 +18,50 @@ use super::daemon::{failed, inspect, is_not_running};
 use super::error::DockerError;
 use super::resuming::Known;
 
-/// How long a short order to the daemon may take: then the next one is tried.
+/// The timeout for a short daemon request, after which the next request is tried.
 pub(super) const ORDER_MAX: Duration = Duration::from_secs(10);
 
-/// What a container writes.
+/// The stream of a container's output.
 pub(super) type Output = Pin<Box<dyn Stream<Item = Result<LogOutput, Error>> + Send>>;
 
-/// The daemon's one word when it ends.
+/// The stream that yields the daemon's single response when a container exits.
 pub(super) type Exit = Pin<Box<dyn Stream<Item = Result<ContainerWaitResponse, Error>> + Send>>;
 
-/// A container, and how it is told to stop.
+/// A handle for querying and signaling one container.
 #[derive(Debug, Clone)]
 pub(super) struct Orders {
     pub(super) api: Api,
-    /// As this worker has named it.
+    /// The name that this worker gave the container.
     pub(super) container: String,
     pub(super) stop_signal: String,
 }
 
-/// What a daemon that is back says of a container.
+/// A container's state after reconnecting to the daemon.
 pub(super) struct Again {
-    /// How it has ended, if it has.
+    /// The container's final state, if it has exited.
     pub(super) ended: Option<Box<ContainerState>>,
-    /// What it has written since, or writes from now on.
+    /// The output since the connection was lost or, if that is unavailable, from now on.
     pub(super) output: Output,
-    /// About how many bytes are missing before that.
+    /// The estimated number of bytes lost before `output`.
     pub(super) missing: u64,
 }
 
-/// Attaches to the output of a container, from now on.
+/// Attaches to a container's output from this point on.
 pub(super) async fn attach(api: &Api, container: &str) -> Result<Output, Error> {
     let options = AttachContainerOptionsBuilder::new().stream(true).stdout(true).stderr(true).build();
     Ok(api.attach_container(container, Some(options)).await?.output)
 }
 
 impl Orders {
-    /// Its end, however long ago.
+    /// Waits for the container to exit. Also yields if it has already exited.
     pub(super) fn exit(&self) -> Exit {
         let options = WaitContainerOptionsBuilder::new().condition("not-running").build();
         Box::pin(self.api.wait_container(&self.container, Some(options)))
     }
 
-    /// Goes on with its output, of which this was read until the daemon was lost, in seconds since 1970. Where the daemon's log does not
-    /// tell what came since, it says how much that was.
+    /// Resumes the container's output after the daemon was lost at `lost_at_s` (Unix seconds). `position` is
+    /// the output read so far. If the daemon's log does not continue from there, estimates how many bytes
+    /// were lost.
     pub(super) async fn attach_again(&self, known: &Known, lost_at_s: i32) -> Result<Again, Error> {
         let state = self.state().await?;
         let runs = state.running == Some(true);
@@ -75,27 +76,28 @@ impl Orders {
         Ok(Again { ended, output, missing: since.await })
     }
 
-    /// The daemon's own log of it from this second on; without an end while it runs and is followed.
+    /// Returns the daemon's log of the container from `since_s` (Unix seconds). With `follows`, the stream
+    /// continues while the container runs.
     fn log(&self, follows: bool, since_s: i32) -> Output {
         let options =
             LogsOptionsBuilder::new().stdout(true).stderr(true).follow(follows).since(since_s).build();
         Box::pin(self.api.logs(&self.container, Some(options)))
     }
 
-    /// How it is now.
+    /// Returns the container's current state.
     pub(super) async fn state(&self) -> Result<ContainerState, Error> {
         let inspected = inspect(&self.api, &self.container).await?;
         Ok(inspected.state.unwrap_or_default())
     }
 
-    /// Sends it a signal, by name or number.
+    /// Sends a signal, given by name or number, to the container.
     pub(super) async fn kill(&self, signal: &str) -> Result<(), DockerError> {
         let options = KillContainerOptionsBuilder::new().signal(signal).build();
         match timeout(ORDER_MAX, self.api.kill_container(&self.container, Some(options))).await {
             Ok(Ok(())) => Ok(()),
             Ok(Err(error)) if is_not_running(&error) => Err(DockerError::NotRunning),
             Ok(Err(error)) => Err(failed(error)),
-            Err(_) => Err(DockerError::DaemonAbsent("no answer".to_owned())),
+            Err(_) => Err(DockerError::DaemonAbsent("no response".to_owned())),
         }
     }
 }

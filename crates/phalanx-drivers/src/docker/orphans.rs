@@ -1,8 +1,9 @@
-//! Containers of this worker that belong to no task that runs: of an earlier boot, or kept.
+//! Finds and removes orphans: containers of this worker that belong to no running task, because they are from
+//! an earlier boot or were kept.
 //!
-//! They are known by their labels. A worker that starts removes those of its earlier boots, or leaves them alone for
-//! callers that ask. Here is the place where the tasks of earlier boots could be taken up again: each orphan that runs
-//! bears the id of its task, and its output goes on where it is attached to.
+//! Containers are identified by their labels. A starting worker either removes those of earlier boots or
+//! leaves them for callers to list. Tasks of earlier boots could be resumed here: each running orphan is
+//! labeled with its task ID, and its output continues once it is attached to.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +18,7 @@ use super::error::DockerError;
 use super::policy::OnOrphans;
 use super::removal::with_all;
 
-/// Who makes containers: the labels that they bear.
+/// The identity of the worker that creates containers, stored in their labels.
 #[derive(Debug, Clone)]
 pub(super) struct Maker {
     pub(super) cluster: String,
@@ -40,7 +41,7 @@ impl Maker {
     }
 }
 
-/// One of this worker's containers.
+/// A container that belongs to this worker.
 #[derive(Debug)]
 pub(super) struct Found {
     pub(super) orphan: Orphan,
@@ -48,7 +49,7 @@ pub(super) struct Found {
     is_of_this_boot: bool,
 }
 
-/// All containers of this worker, of whatever boot.
+/// Lists all containers of this worker, from any boot.
 pub(super) async fn find(api: &Api, maker: &Maker) -> Result<Vec<Found>, DockerError> {
     let labels = [(LABEL_CLUSTER, &maker.cluster), (LABEL_WORKER, &maker.worker)];
     let labels: Vec<String> = labels.iter().map(|(name, value)| format!("{name}={value}")).collect();
@@ -84,7 +85,7 @@ fn found(summary: ContainerSummary, maker: &Maker) -> Found {
     }
 }
 
-/// Does with the containers of earlier boots as the policy says.
+/// Applies the policy's `on_orphans` action to the containers of earlier boots.
 pub(super) async fn reconcile(api: &Api, maker: &Maker, on_orphans: OnOrphans) -> Result<(), DockerError> {
     for Found { orphan, is_of_this_boot, .. } in find(api, maker).await? {
         let (container, task) = (&orphan.container, &orphan.task);
@@ -92,13 +93,13 @@ pub(super) async fn reconcile(api: &Api, maker: &Maker, on_orphans: OnOrphans) -
             continue;
         }
         match on_orphans {
-            OnOrphans::Report => tracing::info!(container, task, "a container of an earlier boot is there"),
+            OnOrphans::Report => tracing::info!(container, task, "found a container from an earlier boot"),
             OnOrphans::Remove => match remove(api, container).await {
-                Ok(()) => tracing::info!(container, task, "a container of an earlier boot was removed"),
+                Ok(()) => tracing::info!(container, task, "removed a container from an earlier boot"),
                 Err(error @ DockerError::DaemonAbsent(_)) => return Err(error),
-                // One that cannot be removed does not keep others from running.
+                // A container that cannot be removed must not prevent others from running.
                 Err(error) => {
-                    tracing::warn!(container, task, %error, "a container of an earlier boot stays: remove it by hand");
+                    tracing::warn!(container, task, %error, "cannot remove a container from an earlier boot; remove it manually");
                 }
             },
         }
@@ -106,7 +107,8 @@ pub(super) async fn reconcile(api: &Api, maker: &Maker, on_orphans: OnOrphans) -
     Ok(())
 }
 
-/// Those that belong to no task that runs; the oldest first. `running` has the names of those that do.
+/// Lists the containers that belong to no running task, oldest first. `running` holds the container names of
+/// running tasks.
 pub(super) async fn list(
     api: &Api,
     maker: &Maker,
@@ -120,7 +122,7 @@ pub(super) async fn list(
     Ok(orphans)
 }
 
-/// All containers of this worker, the oldest first. `running` has the names of those whose tasks run.
+/// Lists all containers of this worker, oldest first. `running` holds the container names of running tasks.
 pub(super) async fn list_all(
     api: &Api,
     maker: &Maker,
@@ -139,7 +141,7 @@ fn age(orphan: &Orphan) -> (u64, &str) {
     (orphan.created_s, &orphan.container)
 }
 
-/// Removes a container, killed first where it runs. One that is gone is as good.
+/// Removes a container, killing it first if it is running. Succeeds if it is already gone.
 pub(super) async fn remove(api: &Api, container: &str) -> Result<(), DockerError> {
     match api.remove_container(container, Some(with_all())).await {
         Err(error) if !is_absent(&error) => Err(failed(error)),

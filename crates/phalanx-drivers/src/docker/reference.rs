@@ -1,31 +1,32 @@
-//! References of images, and patterns of them.
+//! Image references and patterns that match them.
 //!
-//! A reference has many spellings: `busybox` is `docker.io/library/busybox:latest`. A policy is checked against the full one,
-//! and the daemon is given the full one too: given a short one, it might take it for the beginning of an image's id.
+//! A reference has many spellings: `busybox` means `docker.io/library/busybox:latest`. The policy is checked
+//! against the full form. The daemon also gets the full form, because it might interpret a short one as the
+//! prefix of an image ID.
 
 use std::fmt;
 
 use super::glob::matches;
 
-/// The registry of references that name none.
+/// The default registry for references that do not name one.
 const DOMAIN: &str = "docker.io";
 
-/// The longest name of an image: the registries' own cap.
+/// The maximum length of an image name, as enforced by registries.
 const NAME_BYTES_MAX: usize = 255;
 
-/// The longest tag: the registries' own cap.
+/// The maximum length of a tag, as enforced by registries.
 const TAG_BYTES_MAX: usize = 128;
 
-/// A reference in full.
+/// A fully qualified image reference.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Reference {
-    /// With the registry.
+    /// The image name, including the registry.
     pub(super) name: String,
-    /// Either a tag or a digest, and the digest where both were given: the daemon looks at nothing else then.
+    /// The tag or digest. If both were given, this is the digest, because the daemon then ignores the tag.
     pub(super) version: Version,
 }
 
-/// Which one of a name.
+/// The tag or digest that selects one version of an image.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Version {
     Tag(String),
@@ -42,7 +43,7 @@ impl fmt::Display for Reference {
 }
 
 impl Reference {
-    /// Reads any spelling. `None` where it is none.
+    /// Parses and normalizes an image reference. Returns `None` if it is invalid.
     pub(super) fn parse(text: &str) -> Option<Self> {
         let (text, digest) = split_digest(text);
         let (name, tag) = split_tag(text);
@@ -58,7 +59,7 @@ impl Reference {
     }
 }
 
-/// Which images are meant. `*` stands for any characters, of the name behind the registry and of the tag.
+/// A pattern for image references. `*` matches any characters in the tag or in the name after the registry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Pattern {
     All,
@@ -66,7 +67,7 @@ pub(super) enum Pattern {
 }
 
 impl Pattern {
-    /// Reads a pattern. `None` where it is none.
+    /// Parses an image pattern. Returns `None` if it is invalid.
     pub(super) fn parse(text: &str) -> Option<Self> {
         if text == "*" {
             return Some(Self::All);
@@ -82,7 +83,8 @@ impl Pattern {
         (is_name && is_tag && is_digest).then_some(Self::Some { name, version })
     }
 
-    /// Whether an image is meant. A pattern with a tag means no digests: what is behind one may have had any tag.
+    /// Returns whether the pattern matches `reference`. A pattern with a tag matches no digest, because the
+    /// image behind a digest may have had any tag.
     pub(super) fn matches(&self, reference: &Reference) -> bool {
         let Self::Some { name, version } = self else { return true };
         let is_version = match (version, &reference.version) {
@@ -99,7 +101,7 @@ fn split_digest(text: &str) -> (&str, Option<&str>) {
     text.split_once('@').map_or((text, None), |(text, digest)| (text, Some(digest)))
 }
 
-/// A colon before the last slash is that of a port.
+/// Splits off the tag. A colon before the last slash belongs to the registry's port.
 fn split_tag(text: &str) -> (&str, Option<&str>) {
     match text.rsplit_once(':') {
         Some((name, tag)) if !tag.contains('/') => (name, Some(tag)),
@@ -117,7 +119,8 @@ fn full_name(name: &str) -> String {
     if is_official { format!("{domain}/library/{path}") } else { format!("{domain}/{path}") }
 }
 
-/// A full name; its path may have stars, its registry never: `*.example` would be everybody's.
+/// Returns whether `name` is a valid full image name. Wildcards may appear in the path but never in the
+/// registry, because anyone could register a match for `*.example`.
 fn is_name(name: &str, with_stars: bool) -> bool {
     let Some((domain, path)) = name.split_once('/') else { return false };
     let (host, port) = domain.split_once(':').unwrap_or((domain, "1"));
@@ -232,7 +235,7 @@ mod tests {
     }
 
     proptest! {
-        /// Whatever is sent: what passes goes to the daemon as a part of a path, and means the same when read again.
+        /// An accepted reference is safe to use in a URL path sent to the daemon, and parses back to itself.
         #[test]
         fn a_full_reference_is_harmless_and_stays_as_it_is(text in "[a-zA-Z0-9./:@*?#% _-]{0,40}") {
             if let Some(reference) = full(&text) {

@@ -1,4 +1,4 @@
-//! A container is removed when its task is over, however that comes.
+//! Removes a container when its task ends for any reason.
 
 use std::time::Duration;
 
@@ -12,42 +12,45 @@ use tokio::time::sleep;
 
 use super::daemon::{is_absent, is_not_running};
 
-/// How often the removal of a container is tried, a second apart: a daemon that is restarted is back by then. What is left
-/// is found at the worker's next start.
+/// The number of attempts to remove a container, one second apart: enough for a daemon restart. A container
+/// that remains is found when the worker next starts.
 const TRIES: u32 = 30;
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// How often the daemon may say that there is no such container, where it may still be making it: to fill its volumes takes a while.
+/// How many "not found" responses are retried. The daemon may still be creating the container, because
+/// populating volumes takes time.
 const ABSENT_TRIES: u32 = 25;
 
-/// Sees to it that nothing runs on. Dropped before [`Removal::now`] it does so in the background.
+/// A guard that ensures a container does not outlive its task. If dropped before
+/// [`RemovalGuard::remove_exited`], it cleans up in the background.
 #[derive(Debug)]
 pub(super) struct Removal {
     api: Api,
     name: String,
     keeps: bool,
     is_due: bool,
-    /// Of the worker's program: the threads of tasks end with the worker.
+    /// The application's runtime, used because the task threads stop with the worker.
     runtime: Handle,
 }
 
 impl Removal {
-    /// To be made before the container is, since the worker cannot know when the daemon makes it.
+    /// Creates the guard. Call this before creating the container, because the worker cannot know when the
+    /// daemon creates it.
     pub(super) fn new(api: &Api, name: &str, keeps: bool, runtime: &Handle) -> Self {
         Self { api: api.clone(), name: name.to_owned(), keeps, is_due: true, runtime: runtime.clone() }
     }
 
-    /// A container whose end was seen is removed, or stays where it is kept. Where that fails, it goes on in the background.
+    /// Removes a container that has exited, unless it is to be kept. On failure, retries in the background.
     pub(super) async fn now(mut self) {
         if self.keeps || remove(&self.api, &self.name).await.is_ok() {
             self.is_due = false;
         }
     }
 
-    /// One that never ran is removed, even where it was to be kept.
+    /// Removes a container that never ran, even if it was to be kept.
     pub(super) async fn of_failed(mut self) {
         self.keeps = false;
-        // One that is absent may still be made: it is looked for in the background.
+        // A missing container may still be in creation, so keep looking for it in the background.
         self.is_due = !matches!(remove(&self.api, &self.name).await, Ok(Was::There));
     }
 }
@@ -57,7 +60,7 @@ impl Drop for Removal {
         if !self.is_due {
             return;
         }
-        // Where the process ends too, what is left is found at its next start.
+        // If the process exits too, the container is found when the worker next starts.
         let (api, name, keeps) = (self.api.clone(), std::mem::take(&mut self.name), self.keeps);
         self.runtime.spawn(async move { persist(&api, &name, keeps).await });
     }
@@ -70,17 +73,17 @@ async fn persist(api: &Api, name: &str, keeps: bool) {
             Ok(Was::There) => return,
             Ok(Was::Absent) if absent == ABSENT_TRIES => return,
             Ok(Was::Absent) => absent += 1,
-            Err(error) => tracing::warn!(container = name, %error, "a container is not removed yet"),
+            Err(error) => tracing::warn!(container = name, %error, "cannot remove a container; retrying"),
         }
         sleep(PAUSE).await;
     }
     tracing::warn!(
         container = name,
-        "a container is left behind: it is looked at when this worker starts again"
+        "giving up on removing a container; it is handled when this worker next starts"
     );
 }
 
-/// What was removed.
+/// Whether a container existed when it was killed or removed.
 enum Was {
     There,
     Absent,
@@ -98,14 +101,14 @@ async fn kill(api: &Api, name: &str) -> Result<Was, Error> {
 
 async fn remove(api: &Api, name: &str) -> Result<Was, Error> {
     match api.remove_container(name, Some(with_all())).await {
-        // In the second case the daemon is removing it already.
+        // Status 409 means that the daemon is already removing the container.
         Ok(()) | Err(Error::DockerResponseServerError { status_code: 409, .. }) => Ok(Was::There),
         Err(error) if is_absent(&error) => Ok(Was::Absent),
         Err(error) => Err(error),
     }
 }
 
-/// Killed first where it runs, and with the volumes that have no name.
+/// Returns removal options that kill a running container and remove its anonymous volumes.
 pub(super) fn with_all() -> RemoveContainerOptions {
     RemoveContainerOptionsBuilder::new().force(true).v(true).build()
 }

@@ -1,8 +1,8 @@
-//! Goes on with a container's output where its streams broke off, by the daemon's own log: what a container writes while its daemon
-//! restarts goes there alone.
+//! Resumes a container's output from the daemon's log after its streams were interrupted. Output written
+//! while the daemon restarts goes only to that log.
 //!
-//! The log begins with what was read already. That is skipped, and compared: a log that has dropped its oldest lines, or lacks some,
-//! does not go on from there.
+//! The log starts with the output that was already read. That prefix is skipped and compared by hash, because
+//! a log that was rotated or lacks lines cannot be used to resume.
 
 use std::time::Duration;
 
@@ -13,17 +13,18 @@ use tokio::time::timeout;
 use super::class::Stream;
 use super::orders::Output;
 
-/// How long a piece of the log that must be there may take.
+/// How long to wait for a log entry that is expected to exist.
 const PIECE_MAX: Duration = Duration::from_secs(2);
 
-/// How much of one stream may come while the other one is not yet where it was left.
+/// How many new bytes of one stream are buffered while the other stream catches up to its resume position.
 const AHEAD_BYTES_MAX: usize = 1 << 20;
 
-/// A hash of bytes, however they are cut (FNV-1a, 64 bits): it tells a log from another one, and is no proof against an enemy.
+/// The offset basis of 64-bit FNV-1a, a hash that is independent of chunking. It detects a different log but
+/// does not resist an attacker.
 const HASH_BEGIN: u64 = 0xcbf2_9ce4_8422_2325;
 const HASH_FACTOR: u64 = 0x0100_0000_01b3;
 
-/// What was read of one stream.
+/// The length and hash of the bytes read from one stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Part {
     bytes: u64,
@@ -36,11 +37,11 @@ impl Default for Part {
     }
 }
 
-/// What was read of both streams.
+/// The length and hash of the output read so far, for stdout and stderr.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Known([Part; 2]);
 
-/// The stream that a piece is of.
+/// Returns the stream that a piece of output belongs to.
 pub(super) fn stream_of(output: &LogOutput) -> Stream {
     match output {
         LogOutput::StdErr { .. } => Stream::Stderr,
@@ -56,12 +57,13 @@ impl Known {
             bytes.iter().fold(part.hash, |hash, byte| (hash ^ u64::from(*byte)).wrapping_mul(HASH_FACTOR));
     }
 
-    /// How many bytes of both.
+    /// Returns the number of bytes read from `stream`.
     pub(super) fn bytes(&self, stream: Stream) -> u64 {
         self.0[stream as usize].bytes
     }
 
-    /// What a log has behind all this. `None` where it does not begin with it.
+    /// Skips the already read output in `log` and returns the rest. Returns `None` if the log does not start
+    /// with that output.
     pub(super) async fn go_on(&self, mut log: Output) -> Option<Output> {
         let (mut seen, mut ahead, mut ahead_bytes) = (Self::default(), Vec::new(), 0);
         let is_there =
@@ -111,7 +113,8 @@ mod tests {
     }
 
     proptest! {
-        /// Wherever the streams broke off, and however the log is cut: what was read and what comes is the whole, each stream in order.
+        /// For any interruption point and chunking, the output read before and after resuming adds up to the
+        /// full output, with each stream in order.
         #[test]
         fn nothing_is_missing_and_nothing_comes_twice(
             pieces in prop::collection::vec((any::<bool>(), prop::collection::vec(any::<u8>(), 1..9)), 0..20),
@@ -131,7 +134,7 @@ mod tests {
                 got.iter_mut().zip(rest).for_each(|(got, rest)| got.extend(rest));
                 assert_eq!(got, whole);
                 if dropped > 0 && read > dropped && pieces[..read] != pieces[dropped..(read + dropped).min(pieces.len())] {
-                    // The same bytes by chance would go on as well as the true ones.
+                    // A rotated log that happens to start with the same bytes can also be resumed.
                     let later = known.go_on(log(&pieces[dropped..])).await;
                     let begins_alike = both(log(&pieces[dropped..])).await;
                     let is_known = |at: usize| begins_alike[at].starts_with(&both_read(&pieces[..read])[at]);

@@ -1,4 +1,4 @@
-//! A container to run, as a caller describes it.
+//! The specification of a container to run.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -7,54 +7,55 @@ use serde::{Deserialize, Serialize};
 
 use super::limits::Limits;
 
-/// How many arguments a container gets, and how many variables, at most: as any program of this crate.
+/// The maximum combined number of a container's arguments and environment variables. The same as for the
+/// process driver.
 pub const ARGUMENTS_MAX: usize = 4_096;
 
-/// The bytes of all texts of one run together, at most: what fits a message beside the rest.
+/// The maximum total size of a run's strings in bytes, so that the run fits in one message.
 pub const TEXT_BYTES_MAX: usize = 512 << 10;
 
-/// The bytes of the output of one container that its worker keeps for callers, the newest: what a person scrolls back
-/// through, and two pages on their way to the caller that is attached.
+/// How many bytes of a container's most recent output the worker buffers for callers. Enough for scrollback,
+/// and for two pages in flight to an attached caller.
 pub const BACKLOG_BYTES_MAX: usize = 1 << 20;
 
-/// How many mounts and how many ports one container has, at most: more than any image describes.
+/// The maximum number of mounts, and of ports, per container. More than any image declares.
 pub const PARTS_MAX: usize = 64;
 
-/// When the image is pulled.
+/// When to pull a container's image.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Pull {
-    /// Never: it must be there.
+    /// Never pull. The image must already be present.
     Never,
-    /// When it is not there.
+    /// Pull only if the image is not present.
     #[default]
     IfNotPresent,
-    /// Each time.
+    /// Pull before every run.
     Always,
 }
 
-/// What is mounted.
+/// The source of a container mount.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MountSource {
-    /// A folder or file of the worker's machine, by its absolute path; it must be there.
+    /// An existing directory or file on the worker's host, given by absolute path.
     Host(String),
-    /// A volume of the daemon, by its name; made where it is not there.
+    /// A named Docker volume, created if it does not exist.
     Volume(String),
-    /// Memory, so many bytes; they count as the container's memory.
+    /// A tmpfs of this size in bytes, which counts toward the container's memory.
     Memory(u64),
 }
 
-/// Something to mount.
+/// A file system mount in a container.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Mount {
-    /// What.
+    /// The host path, volume or tmpfs to mount.
     pub source: MountSource,
-    /// Where in the container: an absolute path.
+    /// The absolute path of the mount point in the container.
     pub target: String,
-    /// Whether it cannot be written there.
+    /// Whether the mount is read-only.
     pub read_only: bool,
 }
 
-/// What a port speaks.
+/// The transport protocol of a published port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Protocol {
     /// TCP.
@@ -63,63 +64,67 @@ pub enum Protocol {
     Udp,
 }
 
-/// A port to publish at the address that the policy names.
+/// A container port to publish on the host address that the policy specifies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Port {
-    /// In the container.
+    /// The port number in the container.
     pub container_port: u16,
-    /// At the machine.
+    /// The port number on the host.
     pub host_port: u16,
-    /// What it speaks.
+    /// The port's transport protocol.
     pub protocol: Protocol,
 }
 
-/// A container to run. Nothing in it is expanded by a shell.
+/// The specification of a container to run. No shell expansion is applied to any field.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Run {
-    /// The image, by its reference: `alpine:3.22`, `registry.example/team/app@sha256:…`.
+    /// The image reference, such as `alpine:3.22` or `registry.example/team/app@sha256:…`.
     pub image: String,
-    /// When the image is pulled.
+    /// When to pull the image.
     pub pull: Pull,
-    /// The program and its first arguments; `None` is what the image says, and an empty list is none at all.
+    /// The program and its leading arguments. `None` uses the image's entry point, and an empty list clears
+    /// it.
     pub entrypoint: Option<Vec<String>>,
-    /// The arguments; `None` is what the image says.
+    /// The arguments, or `None` for the image's default command.
     pub command: Option<Vec<String>>,
-    /// Variables beside those of the image.
+    /// Environment variables to set in addition to the image's.
     pub environment: BTreeMap<String, String>,
-    /// Where it works; `None` is what the image says.
+    /// The working directory, or `None` for the image's default.
     pub folder: Option<String>,
-    /// As whom, `user` or `user:group`, by names of the image or by numbers; `None` is what the image says.
+    /// The user to run as: `user` or `user:group`, as numbers or names defined in the image. `None` uses the
+    /// image's default.
     pub user: Option<String>,
-    /// What it may use, where that is less than the policy says.
+    /// The requested resource limits. The policy's limits apply if they are lower.
     pub limits: Limits,
-    /// Its network: `none`, or one that the policy allows.
+    /// The container's network: `none`, or one that the policy allows.
     pub network: String,
-    /// What is published.
+    /// The ports to publish.
     pub ports: Vec<Port>,
-    /// What is mounted.
+    /// The file systems to mount.
     pub mounts: Vec<Mount>,
-    /// Whether its own file system cannot be written.
+    /// Whether the container's root file system is read-only.
     pub read_only: bool,
-    /// Whether a small init is its first process, which passes signals on and reaps; else its program is. The kernel keeps
-    /// signals away from a first process that does not handle them, so that many programs only stop with it.
+    /// Whether to run a small init as PID 1, which forwards signals and reaps zombies. The kernel does not
+    /// deliver unhandled signals to PID 1, so many programs stop properly only with an init.
     pub init: bool,
-    /// Whether it has all rights over the machine.
+    /// Whether the container has full privileges on the host.
     pub privileged: bool,
-    /// Whether the container is kept when it has ended.
+    /// Whether the container is kept after it exits.
     pub keep: bool,
-    /// Whether its output is told as events; else only the last lines are.
+    /// Whether the output is emitted as events. If not, only the last lines are reported.
     pub output_events: bool,
-    /// Whether it waits for the caller that [follows](super::follow) it, so that no output is lost: when
-    /// [`BACKLOG_BYTES_MAX`] of it are unread it cannot write more, until no caller has asked for half a minute.
+    /// Whether the container waits for the caller that [follows](super::follow) its output, so that none is
+    /// lost. Writes block once [`BACKLOG_BYTES_MAX`] bytes are unread, until the caller reads them or has not
+    /// polled for 30 seconds.
     pub attached: bool,
-    /// Whether any exit code of its own but 0 is a failure of its task, as
-    /// [`DockerError::ExitedBadly`](super::DockerError::ExitedBadly).
+    /// Whether a nonzero exit code fails the task with
+    /// [`DockerError::ExitedBadly`](super::DockerError::ExitedBadly), unless the container was asked to stop.
     pub must_succeed: bool,
 }
 
 impl Run {
-    /// A container of this image, as the image says, without network, whose output is told and which is removed at its end.
+    /// Creates a run of `image` with the image's defaults and no network. Output is emitted as events, and
+    /// the container is removed when it exits.
     #[must_use]
     pub fn new(image: impl Into<String>) -> Self {
         Self {
@@ -144,63 +149,64 @@ impl Run {
         }
     }
 
-    /// The image, then the program and its arguments as far as they are not the image's own: what lists show of it.
+    /// Returns the command line shown in task lists: the image, followed by any entry point and command
+    /// overrides.
     #[must_use]
     pub fn words(&self) -> Vec<String> {
         let program = self.entrypoint.iter().chain(&self.command).flatten();
         [&self.image].into_iter().chain(program).cloned().collect()
     }
 
-    /// When the image is pulled.
+    /// Sets when to pull the image.
     #[must_use]
     pub fn pull(mut self, pull: Pull) -> Self {
         self.pull = pull;
         self
     }
 
-    /// The arguments, or with an image that has no entry point the program too.
+    /// Sets the arguments. If the image has no entry point, the first one is the program.
     #[must_use]
     pub fn command<A: Into<String>>(mut self, command: impl IntoIterator<Item = A>) -> Self {
         self.command = Some(command.into_iter().map(Into::into).collect());
         self
     }
 
-    /// The program, whatever the image says.
+    /// Overrides the image's entry point.
     #[must_use]
     pub fn entrypoint<A: Into<String>>(mut self, entrypoint: impl IntoIterator<Item = A>) -> Self {
         self.entrypoint = Some(entrypoint.into_iter().map(Into::into).collect());
         self
     }
 
-    /// Adds a variable.
+    /// Adds an environment variable.
     #[must_use]
     pub fn environment(mut self, name: impl Into<String>, value: impl Into<String>) -> Self {
         self.environment.insert(name.into(), value.into());
         self
     }
 
-    /// Where it works.
+    /// Sets the working directory.
     #[must_use]
     pub fn folder(mut self, folder: impl Into<String>) -> Self {
         self.folder = Some(folder.into());
         self
     }
 
-    /// As whom.
+    /// Sets the user to run as.
     #[must_use]
     pub fn user(mut self, user: impl Into<String>) -> Self {
         self.user = Some(user.into());
         self
     }
 
-    /// What it may use at most.
+    /// Sets the resource limits.
     #[must_use]
     pub fn limits(mut self, limits: Limits) -> Self {
         self.limits = limits;
         self
     }
 
-    /// Its network.
+    /// Sets the container's network.
     #[must_use]
     pub fn network(mut self, network: impl Into<String>) -> Self {
         self.network = network.into();
@@ -214,64 +220,66 @@ impl Run {
         self
     }
 
-    /// Mounts something to be read and written.
+    /// Adds a read-write mount.
     #[must_use]
     pub fn mount(mut self, source: MountSource, target: impl Into<String>) -> Self {
         self.mounts.push(Mount { source, target: target.into(), read_only: false });
         self
     }
 
-    /// Mounts something to be read.
+    /// Adds a read-only mount.
     #[must_use]
     pub fn mount_read_only(mut self, source: MountSource, target: impl Into<String>) -> Self {
         self.mounts.push(Mount { source, target: target.into(), read_only: true });
         self
     }
 
-    /// Its own file system cannot be written.
+    /// Makes the container's root file system read-only.
     #[must_use]
     pub fn read_only(mut self) -> Self {
         self.read_only = true;
         self
     }
 
-    /// A small init is its first process.
+    /// Runs a small init as PID 1.
     #[must_use]
     pub fn init(mut self) -> Self {
         self.init = true;
         self
     }
 
-    /// It has all rights over the machine, where the policy allows that.
+    /// Gives the container full privileges on the host. The policy must allow this.
     #[must_use]
     pub fn privileged(mut self) -> Self {
         self.privileged = true;
         self
     }
 
-    /// The container is kept when it has ended, where the policy allows that.
+    /// Keeps the container after it exits. The policy must allow this.
     #[must_use]
     pub fn keep(mut self) -> Self {
         self.keep = true;
         self
     }
 
-    /// Tells no output as events.
+    /// Disables output events.
     #[must_use]
     pub fn without_output_events(mut self) -> Self {
         self.output_events = false;
         self
     }
 
-    /// Lets it wait for the caller that [follows](super::follow) it, so that no output is lost.
+    /// Makes the container wait for the caller that [follows](super::follow) its output, so that none is
+    /// lost.
     #[must_use]
     pub fn attached(mut self) -> Self {
         self.attached = true;
         self
     }
 
-    /// Makes an end with another exit code than 0 a failure of its task, such as for a job that restarts what has failed. Not
-    /// when it was told to stop. Its last lines and its exit code are in the task's own log then.
+    /// Makes a nonzero exit code fail the task, for example so that a job restarts it. Does not apply if the
+    /// container was asked to stop. On failure, the last output lines and the exit code are written to the
+    /// task's log.
     #[must_use]
     pub fn must_succeed(mut self) -> Self {
         self.must_succeed = true;

@@ -1,8 +1,9 @@
-//! A task while its container runs: what it writes becomes events, what the task is told becomes orders to the daemon.
+//! The event loop of a running container's task: turns output into events and commands into daemon requests.
 //!
-//! Output comes from the container's own streams and not from the daemon's log, so that it is exact byte for byte; who
-//! writes more than is taken has to wait. When the daemon goes away the task looks for it: a daemon that leaves containers
-//! alone while it restarts is attached to again, and of another one the task learns how its container ended.
+//! Output is read from the container's streams rather than the daemon's log, so it is byte-exact. A container
+//! that writes faster than its output is consumed blocks. If the daemon becomes unreachable, the task
+//! reconnects. It reattaches if the container survived the daemon's restart, and otherwise learns how the
+//! container exited.
 
 use std::future::pending;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -24,57 +25,57 @@ use super::resuming::{Known, stream_of};
 use crate::output::{Budget, TICKS_PER_SECOND, Tail};
 use crate::timeout::DEFAULT_GRACE;
 
-/// How long before the deadline of a task that is to stop its container is killed: the daemon needs a moment to clear it
-/// away, and the task shall have an output.
+/// How long before a task's stop deadline its container is killed. Leaves the daemon time to clean up, so
+/// that the task still has an output.
 const STOP_MARGIN: Duration = Duration::from_secs(2);
 
-/// How often a container is killed that does not end, and how often a lost daemon is looked for.
+/// The interval between repeated kills of a container, and between attempts to reach a lost daemon.
 const AGAIN: Duration = Duration::from_millis(500);
 
-/// How long each piece of the last output may take after the end.
+/// How long to wait for each remaining piece of output after the container exits.
 const DRAIN_MAX: Duration = Duration::from_secs(5);
 
-/// The exit code of who was killed.
+/// The exit code of a container killed by SIGKILL.
 const KILLED: i64 = 128 + 9;
 
-/// How often the daemon is asked whether that was for lack of memory.
+/// How many times to ask the daemon whether a kill was caused by running out of memory.
 const OOM_TRIES: u32 = 4;
 const OOM_PAUSE: Duration = Duration::from_millis(100);
 
-/// The greatest number of a signal.
+/// The highest valid signal number.
 const SIGNAL_MAX: i32 = 64;
 
-/// Whether the daemon is there.
+/// The state of the connection to the daemon.
 enum Daemon {
     There { output: Option<Output>, exit: Exit },
     Lost { again_at: Instant, until: Instant, at_s: i32 },
 }
 
-/// How much was written.
+/// A record of the output that a container has written.
 #[derive(Default)]
 struct Written {
     known: Known,
-    /// Bytes that no caller has seen, and which count in offsets.
+    /// The number of lost bytes, which still count toward offsets.
     missing: u64,
     tail: Tail,
 }
 
 impl Written {
-    /// The next offset.
+    /// Returns the offset of the next output byte.
     fn end(&self) -> u64 {
         self.known.bytes(Stream::Stdout) + self.known.bytes(Stream::Stderr) + self.missing
     }
 }
 
-/// How it has ended.
+/// The outcome of running a container.
 pub(super) struct Ended {
     pub(super) finished: Finished,
-    /// Whether that was asked for.
+    /// Whether the container was asked to stop.
     pub(super) was_told_to_stop: bool,
     pub(super) has_timed_out: bool,
 }
 
-/// A container that runs, as its task sees it.
+/// The state of a task while its container runs.
 pub(super) struct Running<'a> {
     cx: &'a TaskContext<Docker>,
     orders: Orders,
@@ -91,7 +92,7 @@ pub(super) struct Running<'a> {
     backlog: &'a Backlog,
 }
 
-/// What woke the task.
+/// The event that woke the task's loop.
 enum Woken {
     Signal(Option<TaskSignal<Docker>>),
     Kill,
@@ -102,18 +103,20 @@ enum Woken {
     Again,
 }
 
-/// What the container writes next; with a reader, once he has room for it. Cancellation safe.
+/// Returns the container's next output, after waiting for an attached reader to free backlog space.
+/// Cancellation safe.
 async fn next(backlog: &Backlog, output: &mut Output) -> Option<Result<LogOutput, Error>> {
     backlog.room().await;
     output.next().await
 }
 
-/// The instant at which such a sleep would end; it never sleeps.
+/// Returns the instant `duration` from now on the runtime's clock, without sleeping.
 fn after(duration: Duration) -> Instant {
     sleep(duration).deadline()
 }
 
-/// Seconds since 1970, by the clock of the machine that the daemon is on too: its log is asked for what came since.
+/// Returns the Unix time in seconds by the host's clock, which the daemon shares. Used to query the daemon's
+/// log.
 #[expect(
     clippy::disallowed_methods,
     reason = "the daemon's log has the times of this clock, and of no other one"
@@ -148,14 +151,14 @@ impl<'a> Running<'a> {
         }
     }
 
-    /// Tells so much of the output as events.
+    /// Enables output events, limited to the given bytes per second.
     pub(super) fn telling(mut self, event_bytes_per_second_max: u64) -> Self {
         self.tells_output = true;
         self.budget = Budget::new(event_bytes_per_second_max);
         self
     }
 
-    /// How long the daemon may be away.
+    /// Sets how long the daemon may be unreachable.
     pub(super) fn away_max(mut self, away_max: Duration) -> Self {
         self.away_max = away_max;
         self
@@ -167,7 +170,7 @@ impl<'a> Running<'a> {
         self
     }
 
-    /// Goes on until the container has ended. Dropping the future leaves it alone.
+    /// Runs until the container exits. Dropping the future leaves the container running.
     pub(super) async fn run(mut self) -> Result<Ended, DockerError> {
         loop {
             match self.woken().await {
@@ -181,7 +184,7 @@ impl<'a> Running<'a> {
                 }
                 Woken::Signal(Some(TaskSignal::Status(_))) => {}
                 Woken::Kill => {
-                    // Until it is dead: the daemon may have been away.
+                    // Repeat the kill until the container exits, in case the daemon was unreachable.
                     self.kill_at = Some(after(AGAIN));
                     let _ = self.orders.kill("SIGKILL").await;
                 }
@@ -197,7 +200,7 @@ impl<'a> Running<'a> {
                     return self.finish(code).await;
                 }
                 Woken::Exit(Some(Err(error))) => self.lose(&failed(error).to_string()).await?,
-                Woken::Exit(None) => self.lose("its answer ended").await?,
+                Woken::Exit(None) => self.lose("the response stream ended").await?,
                 Woken::Again => {
                     if let Some(state) = self.look().await? {
                         return self.finish(state.exit_code.unwrap_or_default()).await;
@@ -214,7 +217,7 @@ impl<'a> Running<'a> {
                 None => pending().await,
             }
         };
-        // While the daemon is away, the container may already have ended in time.
+        // While the daemon is unreachable, the container may already have exited in time.
         let timeout_at = self.timeout_at.filter(|_| matches!(self.daemon, Daemon::There { .. }));
         let (kill, timed_out) = (at(self.kill_at), at(timeout_at));
         let daemon = async {
@@ -261,7 +264,7 @@ impl<'a> Running<'a> {
         self.emit(Said::DaemonLost(why.to_owned())).await
     }
 
-    /// Looks for a lost daemon. Says the state of a container that has ended meanwhile.
+    /// Tries to reconnect to a lost daemon. Returns the container's state if it exited in the meantime.
     async fn look(&mut self) -> Result<Option<ContainerState>, DockerError> {
         let Daemon::Lost { until, at_s, .. } = self.daemon else { return Ok(None) };
         match timeout(ORDER_MAX, self.orders.attach_again(&self.written.known, at_s)).await {
@@ -279,7 +282,7 @@ impl<'a> Running<'a> {
                 return Err(DockerError::DaemonLost(failed(error).to_string()));
             }
             Err(_) if after(Duration::ZERO) >= until => {
-                return Err(DockerError::DaemonLost("no answer".to_owned()));
+                return Err(DockerError::DaemonLost("no response".to_owned()));
             }
             Ok(Err(_)) | Err(_) => {}
         }
@@ -287,7 +290,7 @@ impl<'a> Running<'a> {
         Ok(None)
     }
 
-    /// Tells a gap in the output.
+    /// Records and reports a gap in the output.
     async fn miss(&mut self, bytes: u64) -> Result<(), DockerError> {
         if bytes == 0 {
             return Ok(());
@@ -345,7 +348,8 @@ impl<'a> Running<'a> {
         reply.send(answer).await;
     }
 
-    /// What does not get the signal now is killed later all the same.
+    /// Sends the stop signal and schedules a kill for `kill_at`, which happens even if the signal is not
+    /// delivered.
     async fn stop(&mut self, kill_at: Instant) {
         self.timeout_at = None;
         self.kill_at = Some(self.kill_at.map_or(kill_at, |at| at.min(kill_at)));
@@ -355,7 +359,7 @@ impl<'a> Running<'a> {
     async fn finish(mut self, exit_code: i64) -> Result<Ended, DockerError> {
         if let Daemon::There { output: Some(output), .. } = &mut self.daemon {
             let mut rest = std::mem::replace(output, Box::pin(futures_util::stream::empty()));
-            // Its reader may need longer, and is waited for as before.
+            // An attached reader may take longer than the timeout and is still waited for.
             while let Ok(Some(Ok(piece))) = timeout(DRAIN_MAX, rest.next()).await {
                 self.backlog.room().await;
                 self.tell_output(piece).await?;
@@ -370,8 +374,9 @@ impl<'a> Running<'a> {
         Ok(Ended { finished, was_told_to_stop: self.kill_at.is_some(), has_timed_out: self.has_timed_out })
     }
 
-    /// What the daemon says. It learns of a lack of memory beside the exit: where something was killed, and not from here, it
-    /// is asked again. One that is gone by now says nothing.
+    /// Returns whether the daemon reports an out-of-memory kill. The daemon learns this separately from the
+    /// exit, so an unexplained SIGKILL is queried several times. Returns `false` if the container is already
+    /// gone.
     async fn was_oom_killed(&mut self, exit_code: i64) -> bool {
         let is_unexplained = exit_code == KILLED && self.kill_at.is_none();
         for _ in 0..if is_unexplained { OOM_TRIES } else { 1 } {

@@ -1,4 +1,4 @@
-//! The containers of this worker's tasks: those that run, and for a while the output of those that have ended.
+//! Tracks the containers of this worker's running tasks and briefly retains the output of finished ones.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -8,12 +8,12 @@ use phalanx_jobs::wire::TaskId;
 use super::backlog::Backlog;
 use super::class::OutputState;
 
-/// The output of how many ended tasks is kept, and how much it takes in all: the oldest end goes first. A caller may be reading
-/// the end of it, or come to look why.
+/// The number of finished tasks whose output is retained, for callers that are still reading it or
+/// investigating a failure. The oldest is evicted first, also when the total exceeds `ENDED_BYTES_MAX`.
 const ENDED_MAX: usize = 256;
 const ENDED_BYTES_MAX: usize = 16 << 20;
 
-/// A task that has a container, or is about to.
+/// A running task's container name and output backlog.
 #[derive(Debug, Clone)]
 struct Task {
     container: String,
@@ -23,16 +23,16 @@ struct Task {
 #[derive(Debug, Default)]
 struct State {
     running: BTreeMap<TaskId, Task>,
-    /// Each with what it took at its end.
+    /// The backlogs of finished tasks, each with its size in bytes when the task ended.
     ended: VecDeque<(TaskId, Arc<Backlog>, usize)>,
     ended_bytes: usize,
 }
 
-/// See the module's page.
+/// The registry of running and recently finished container tasks.
 #[derive(Debug, Default)]
 pub(super) struct Tasks(Mutex<State>);
 
-/// A task among those that run, until it is dropped.
+/// A guard that keeps a task registered as running until it is dropped.
 pub(super) struct Registered {
     tasks: Arc<Tasks>,
     task: TaskId,
@@ -42,7 +42,7 @@ pub(super) struct Registered {
 
 impl Drop for Registered {
     fn drop(&mut self) {
-        // A caller that reads it waits for no more, however the task has ended.
+        // Wake any waiting reader, however the task ended.
         self.backlog.close(OutputState::Over);
         self.tasks.lock().end(&self.task);
     }
@@ -67,7 +67,7 @@ impl Tasks {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A task with the name of its container. With a reader it waits for him.
+    /// Registers a task and its container name. With `is_attached`, the backlog retains unread output.
     pub(super) fn register(self: &Arc<Self>, task: &TaskId, container: String, waits: bool) -> Registered {
         let backlog = Arc::new(Backlog::new(waits));
         let entry = Task { container: container.clone(), backlog: backlog.clone() };
@@ -75,17 +75,17 @@ impl Tasks {
         Registered { tasks: self.clone(), task: task.clone(), container, backlog }
     }
 
-    /// The container of a task that runs.
+    /// Returns the container name of a running task.
     pub(super) fn container(&self, task: &TaskId) -> Option<String> {
         self.lock().running.get(task).map(|task| task.container.clone())
     }
 
-    /// The containers of all tasks that run.
+    /// Returns the container names of all running tasks.
     pub(super) fn containers(&self) -> BTreeSet<String> {
         self.lock().running.values().map(|task| task.container.clone()).collect()
     }
 
-    /// The output of a task that runs, or has ended not long ago.
+    /// Returns the output backlog of a running or recently finished task.
     pub(super) fn backlog(&self, task: &TaskId) -> Option<Arc<Backlog>> {
         let state = self.lock();
         let running = state.running.get(task).map(|task| &task.backlog);

@@ -1,5 +1,5 @@
-//! What arrives, the same at a worker and at the node that gets: first the bytes, then the hash of each entry, by which they are
-//! compared as a whole.
+//! The receiving side of a copy, shared by workers and clients. The content arrives first, followed by the
+//! hash of each entry for verification.
 
 use super::class::{Place, Receipt};
 use super::error::FilesError;
@@ -9,11 +9,11 @@ use super::stage::Stage;
 
 const DIGEST_BYTES: usize = size_of::<Digest>();
 
-/// What has arrived.
+/// An incoming copy: the staged content and the sender's hashes.
 #[derive(Debug)]
 pub(super) struct Arrival {
     stage: Stage,
-    /// The hashes that came behind the bytes.
+    /// The sender's hashes, received after the content.
     hashes: Vec<u8>,
 }
 
@@ -22,35 +22,36 @@ impl Arrival {
         Self { stage, hashes: Vec::new() }
     }
 
-    /// How far everything has arrived.
+    /// Returns the number of content bytes received.
     pub(super) fn offset(&self) -> u64 {
         self.stage.offset()
     }
 
-    /// How far it is to arrive.
+    /// Returns the total number of content bytes expected.
     pub(super) fn bytes_total(&self) -> u64 {
         self.stage.manifest().bytes()
     }
 
-    /// How far everything has arrived, and what.
+    /// Returns the offset received so far and the hash of the content before it.
     pub(super) fn place(&self) -> Place {
         Place { offset: self.offset(), so_far: self.stage.cursor().so_far(self.stage.manifest()) }
     }
 
-    /// As [`Stage::scan`].
+    /// Hashes previously staged content. See [`Stage::scan`].
     pub(super) fn scan(&mut self, budget: u64) -> Result<bool, FilesError> {
         self.stage.scan(budget)
     }
 
-    /// Forgets what has arrived.
+    /// Discards the content received so far and starts again from offset 0.
     pub(super) fn restart(&mut self) -> Result<(), FilesError> {
         self.stage.restart()
     }
 
-    /// Takes the next bytes.
+    /// Appends the next received bytes, which are content or hashes.
     ///
     /// # Errors
-    /// As [`Stage::write`].
+    ///
+    /// Same as [`Stage::write`].
     pub(super) fn take(&mut self, bytes: &[u8]) -> Result<(), FilesError> {
         let left = usize::try_from(self.bytes_total() - self.offset()).unwrap_or(usize::MAX);
         let (content, hashes) = bytes.split_at(left.min(bytes.len()));
@@ -59,16 +60,18 @@ impl Arrival {
         }
         let hashes_max = self.stage.manifest().entries().len() * DIGEST_BYTES;
         if self.hashes.len() + hashes.len() > hashes_max {
-            return Err(FilesError::List { why: "more bytes came than it has".to_owned() });
+            return Err(FilesError::List { why: "more bytes arrived than it declares".to_owned() });
         }
         self.hashes.extend_from_slice(hashes);
         Ok(())
     }
 
-    /// Compares what has arrived with what was sent, and puts it in its place.
+    /// Verifies the content against the sender's hashes and moves it to its destination.
     ///
     /// # Errors
-    /// [`FilesError::Corrupt`], and as [`Stage::commit`]. Where not everything has come it is kept, else deleted.
+    ///
+    /// [`FilesError::Corrupt`] if a hash differs, and the errors of [`Stage::commit`]. Incomplete content is
+    /// kept. After any other error it is deleted.
     pub(super) fn commit(mut self, path: &RelativePath) -> Result<Receipt, FilesError> {
         if !self.stage.is_whole()? {
             return Err(FilesError::Interrupted);
@@ -87,12 +90,12 @@ impl Arrival {
         self.stage.commit(path).map(|()| receipt)
     }
 
-    /// Deletes what has arrived.
+    /// Deletes the staged content.
     pub(super) fn discard(self) -> Result<(), FilesError> {
         self.stage.discard()
     }
 
-    /// The path of the first file whose hash is another one than was sent, or was not sent.
+    /// Returns the path of the first file whose hash differs from the sender's or was not sent.
     fn first_difference(&self) -> Option<String> {
         let mut sent = self.hashes.chunks_exact(DIGEST_BYTES);
         let entries = self.stage.manifest().entries().iter();

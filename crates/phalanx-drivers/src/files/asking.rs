@@ -1,4 +1,4 @@
-//! What becomes of a question to a running call, and of the call.
+//! Starts file tasks, sends commands to them, and classifies their errors for retrying.
 
 use std::time::Duration;
 
@@ -9,13 +9,13 @@ use super::class::{Files, FilesCommand, FilesReply, FilesTask, Receipt};
 use super::client::{Call, Ended, FilesClientError};
 use super::error::FilesError;
 
-/// How long a call that broke off is asked for its own word about it: a worker that is there says it at once.
+/// How long to wait for an interrupted task's own result. A reachable worker reports it immediately.
 pub(super) const LAST_WORD_MAX: Duration = Duration::from_secs(3);
 
-/// How often a worker hears of a caller that is busy on the other side.
+/// The interval between keepalive commands while the caller is busy with local work.
 const SIGN_OF_LIFE_INTERVAL: Duration = Duration::from_secs(15);
 
-/// Starts a call at the worker. Who was never there is not waited for.
+/// Starts a file task on the worker. On the first attempt, an unreachable worker is a fatal error.
 pub(super) async fn start(call: &Call, task: FilesTask, is_first: bool) -> Result<TaskHandle<Files>, Ended> {
     call.worker.start::<Files>(task).await.map_err(|error| match error.reason() {
         Some(reason) if is_first => Ended::Finally(FilesClientError::Call(reason.clone())),
@@ -30,7 +30,7 @@ pub(super) async fn start(call: &Call, task: FilesTask, is_first: bool) -> Resul
     })
 }
 
-/// Asks something, and where there is no answer, why not.
+/// Sends a command to the task. If the command gets no reply, fetches the task's result to find out why.
 pub(super) async fn ask(task: &TaskHandle<Files>, command: FilesCommand) -> Result<FilesReply, Ended> {
     match task.command(command).await {
         Ok(reply) => Ok(reply),
@@ -39,8 +39,8 @@ pub(super) async fn ask(task: &TaskHandle<Files>, command: FilesCommand) -> Resu
     }
 }
 
-/// Does something that may take long on this side, and lets the worker know meanwhile that the caller is there: it ends a call of
-/// which it hears nothing for a minute. `sign` is a question that it answers at that point.
+/// Runs slow local work while sending keepalives, because the worker ends a task after a minute of silence.
+/// `keepalive` must be a command that the worker accepts at this stage.
 pub(super) async fn meanwhile<T>(
     task: &TaskHandle<Files>,
     sign: FilesCommand,
@@ -61,7 +61,7 @@ pub(super) async fn meanwhile<T>(
     }
 }
 
-/// What the task itself says of its end, if it says something; else what is known without it.
+/// Returns the task's own error if it reports one promptly, and `fallback` otherwise.
 pub(super) async fn last_word(task: &TaskHandle<Files>, known: Ended) -> Ended {
     match timeout(LAST_WORD_MAX, task.output()).await {
         Ok(Err(error)) => of_task(error),
@@ -69,7 +69,7 @@ pub(super) async fn last_word(task: &TaskHandle<Files>, known: Ended) -> Ended {
     }
 }
 
-/// The same of a task that may have ended well; it is asked for so long at most.
+/// Waits up to `limit` for the result of a task that may have succeeded. Returns `fallback` on timeout.
 pub(super) async fn end_of(
     task: &TaskHandle<Files>,
     known: Ended,
@@ -107,7 +107,7 @@ fn of_worker(error: FilesError) -> Ended {
     }
 }
 
-/// Whether another try may go otherwise.
+/// Classifies a call failure as fatal or worth retrying.
 fn of_reason(reason: Reason) -> Ended {
     match reason {
         Reason::NoSuchClass
@@ -120,7 +120,7 @@ fn of_reason(reason: Reason) -> Ended {
     }
 }
 
-/// An answer of the wrong kind.
+/// Returns the error for a reply of the wrong kind.
 pub(super) fn unexpected() -> Ended {
     Ended::Finally(FilesClientError::Worker(FilesError::OutOfTurn))
 }

@@ -1,8 +1,8 @@
-//! One row of pieces for many takers, through queues with a bound.
+//! Broadcasts a sequence of chunks to many consumers through bounded queues.
 //!
-//! The pieces are shared, so that all queues together hold no more bytes than the longest of them. While a queue is full
-//! everybody waits for its taker. But who keeps another one waiting whose queue has run empty has only so much time for that,
-//! all in all; then it is cut off, and has to help itself later.
+//! Chunks are shared, so all queues together hold no more bytes than the longest one. A full queue blocks the
+//! broadcast. Each consumer has a total time budget for blocking others whose queues are empty. Once it is
+//! spent, the consumer is disconnected and must get the rest separately.
 
 use std::time::Duration;
 
@@ -10,48 +10,50 @@ use bytes::Bytes;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout};
 
-/// How many pieces wait for one taker: with 256 KiB each, eight megabytes, so that a pause of some ten milliseconds holds up
-/// no taker.
+/// The queue length per consumer. At 256 KiB per chunk this is 8 MiB, enough to absorb a stall of tens of
+/// milliseconds.
 const PIECES_WAITING_MAX: usize = 32;
 
-/// How often the broadcast looks whether one taker waits for another.
+/// How often the broadcast checks whether a slow consumer is starving another.
 const LOOK_INTERVAL: Duration = Duration::from_millis(50);
 
-/// What a taker gets.
+/// A consumer's end of a broadcast.
 pub(super) struct Taker {
-    /// Pieces, and `None` when they were all. A queue that ends without it was cut off.
+    /// The chunks, followed by `None` at the end. A queue that closes without `None` was disconnected.
     pub(super) pieces: mpsc::Receiver<Option<Bytes>>,
-    /// Closed without a word when the queue is cut off: a taker may wait for something else than the next piece.
+    /// Closed without a value when the consumer is disconnected, so that it notices even while waiting for
+    /// something other than the next chunk.
     pub(super) cut: oneshot::Receiver<()>,
 }
 
 struct Queue {
     pieces: mpsc::Sender<Option<Bytes>>,
     whole: oneshot::Sender<()>,
-    /// How long others have waited for it in vain.
+    /// The total time for which this consumer has starved others.
     held_up: Duration,
 }
 
 impl Queue {
-    /// Whether its taker is there, and has nothing to do.
+    /// Returns whether the consumer is connected and its queue is empty.
     fn waits(&self) -> bool {
         !self.pieces.is_closed() && self.pieces.capacity() == self.pieces.max_capacity()
     }
 }
 
-/// The queues of those who take.
+/// The sending end of a broadcast, with one queue per consumer.
 pub(super) struct Broadcast {
     queues: Vec<Queue>,
     lag_max: Duration,
 }
 
 impl Broadcast {
-    /// No taker has joined yet. `lag_max` is how long one taker may hold up others, all in all.
+    /// Creates a broadcast without consumers. `lag_max` is the total time for which one consumer may delay
+    /// the others.
     pub(super) fn new(lag_max: Duration) -> Self {
         Self { queues: Vec::new(), lag_max }
     }
 
-    /// One more takes, from here on.
+    /// Adds a consumer that receives all chunks sent from now on.
     pub(super) fn add(&mut self) -> Taker {
         let (pieces, receiver) = mpsc::channel(PIECES_WAITING_MAX);
         let (whole, cut) = oneshot::channel();
@@ -59,21 +61,21 @@ impl Broadcast {
         Taker { pieces: receiver, cut }
     }
 
-    /// Whether no taker is left.
+    /// Returns whether all consumers are gone.
     pub(super) fn is_over(&self) -> bool {
         self.queues.iter().all(|queue| queue.pieces.is_closed())
     }
 
-    /// Gives a piece to everybody. Who has gone away is forgotten.
+    /// Sends a chunk to all consumers and removes those that are gone.
     pub(super) async fn send(&mut self, piece: &Bytes) {
         self.give(Some(piece)).await;
     }
 
-    /// Says that these were all.
+    /// Signals the end of the data to all consumers.
     pub(super) async fn finish(mut self) {
         self.give(None).await;
         for queue in self.queues {
-            // Who has gone away needs no word.
+            // A consumer that is gone needs no notification.
             let _ = queue.whole.send(());
         }
     }
@@ -82,7 +84,7 @@ impl Broadcast {
         let mut at = 0;
         while at < self.queues.len() {
             if self.has_room(at).await {
-                // There is room, or the taker is gone.
+                // The queue has capacity, so this fails only if the consumer is gone.
                 let _ = self.queues[at].pieces.try_send(piece.cloned());
                 at += 1;
             } else {
@@ -91,7 +93,8 @@ impl Broadcast {
         }
     }
 
-    /// Waits until a queue has room; `false` when its taker is gone, or has held up the others for too long.
+    /// Waits until a queue has capacity. Returns `false` if its consumer is gone or has delayed the others
+    /// for too long.
     async fn has_room(&mut self, at: usize) -> bool {
         loop {
             if self.queues[at].pieces.is_closed() {
@@ -150,11 +153,11 @@ mod tests {
         assert!(held_up >= LAG_MAX && held_up < 2 * LAG_MAX, "{held_up:?}");
         let mut left = 0;
         while let Some(piece) = stalled.pieces.recv().await {
-            assert!(piece.is_some(), "it is not told that these were all");
+            assert!(piece.is_some(), "a disconnected consumer gets no end marker");
             left += 1;
         }
         assert_eq!(left, PIECES_WAITING_MAX);
-        assert!(stalled.cut.await.is_err(), "it hears of it, whatever it waits for");
+        assert!(stalled.cut.await.is_err(), "the consumer is notified of the disconnection");
     }
 
     #[tokio::test(start_paused = true)]

@@ -1,6 +1,7 @@
-//! Who is at what: a later call that sends the same to the same place takes it over from an earlier one.
+//! Exclusive claims on copies: a later call that sends the same content to the same destination takes over
+//! from an earlier one.
 //!
-//! The earlier one is as a rule the same call before its link was lost, which its worker has not noticed yet.
+//! The earlier call is usually a previous attempt whose link was lost without the worker noticing yet.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
@@ -11,22 +12,24 @@ use tokio::time::timeout;
 
 use super::error::FilesError;
 
-/// How long a call may take to let go: the longest that one write to a slow disk lasts.
+/// How long a call may take to release its claim: the longest that one write to a slow disk takes.
 const RELEASE_MAX: Duration = Duration::from_secs(30);
 
-/// What is claimed. There is at most one claim of each running transfer.
+/// The active claims by name, at most one per running transfer.
 #[derive(Debug, Default)]
 pub(super) struct Claims(Mutex<BTreeMap<String, watch::Sender<bool>>>);
 
-/// A claim. It ends when it and all its listeners are dropped.
+/// An exclusive claim on a copy. Released when it and all of its `superseded` futures are dropped.
 #[derive(Debug)]
 pub(super) struct Claim(watch::Receiver<bool>);
 
 impl Claims {
-    /// Claims something for one call, once the one before has let go of it. Dropping the future claims nothing.
+    /// Claims `name`, asking the previous holder to release it and waiting until it has. Dropping the future
+    /// claims nothing.
     ///
     /// # Errors
-    /// [`FilesError::InUse`] when the one before does not let go.
+    ///
+    /// [`FilesError::InUse`] if the previous holder does not release its claim in time.
     pub(super) async fn claim(&self, name: &str) -> Result<Claim, FilesError> {
         loop {
             let before = match self.take(name) {
@@ -51,7 +54,7 @@ impl Claims {
 }
 
 impl Claim {
-    /// Resolves when a later call wants what is claimed.
+    /// Resolves when a later call asks for this claim.
     pub(super) fn wanted(&self) -> impl Future<Output = ()> + Send + use<> {
         let mut wanted = self.0.clone();
         async move {
@@ -86,6 +89,6 @@ mod tests {
         assert!(poll(&mut second).is_pending());
         drop(first);
         let second = second.await.unwrap();
-        assert!(poll(&mut Box::pin(second.wanted())).is_pending(), "nobody wants the new claim");
+        assert!(poll(&mut Box::pin(second.wanted())).is_pending(), "the new claim is not superseded");
     }
 }

@@ -1,7 +1,8 @@
-//! The contract of files: what the two ends tell each other.
+//! The files job class and the messages that its two ends exchange.
 //!
-//! Content travels as transfers, each way in the same form: the bytes of all files, one after the other, from some place on, and
-//! behind them the hash of each entry, so that the source is read once. What the ends agree on is small, and travels as commands.
+//! Content is sent as transfers, in the same format in both directions: the *content stream* (the bytes of
+//! all files, concatenated) from some offset, followed by the hash of each entry. The source is therefore
+//! read only once. The small negotiation messages are sent as commands.
 
 use phalanx_jobs::{JobClass, Nothing};
 use serde::{Deserialize, Serialize};
@@ -9,8 +10,8 @@ use serde::{Deserialize, Serialize};
 use super::error::FilesError;
 use super::manifest::{Digest, Entry};
 
-/// The job class of files. A worker has it once its program has registered a [`FileServer`](super::FileServer). Use it
-/// through [`FilesClient`](super::FilesClient).
+/// The job class for copying files. A worker provides it once its application registers a
+/// [`FileServer`](super::FileServer). Use it through [`FilesClient`](super::FilesClient).
 #[derive(Debug)]
 pub struct Files;
 
@@ -27,110 +28,113 @@ impl JobClass for Files {
     type Error = FilesError;
 }
 
-/// A call, from the worker's side.
+/// The input of a file copy task on a worker.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FilesTask {
-    /// A file or folder is sent to the worker. Its content comes as a transfer.
+    /// Upload a file or directory to the worker. The content follows as a transfer.
     Put {
-        /// Below which root.
+        /// The name of the destination root.
         root: String,
-        /// Where in it.
+        /// The destination path, relative to the root.
         path: String,
-        /// What comes.
+        /// The kind of upload: a file or a directory.
         what: Announced,
     },
-    /// A file or folder is got from the worker. Its list and its content are fetched from the task: see [`Wanted`].
+    /// Download a file or directory from the worker. The caller fetches the manifest and the content from the
+    /// task; see [`Wanted`].
     Get {
-        /// Below which root.
+        /// The name of the source root.
         root: String,
-        /// Where in it.
+        /// The source path, relative to the root.
         path: String,
     },
 }
 
-/// What is going to be sent.
+/// The description of an upload, sent when its task starts.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Announced {
-    /// One file.
+    /// A single file.
     File(Entry),
-    /// A folder. The list of what is in it comes as a transfer of its own, before the content.
+    /// A directory. Its manifest is sent as a separate transfer before the content.
     Folder,
 }
 
-/// What a running call can be told.
+/// A command for a running file copy task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FilesCommand {
-    /// How far has everything arrived that is sent?
+    /// Ask how much of an upload the worker has already received.
     Arrived,
-    /// Forget what has arrived.
+    /// Discard the part of an upload that has been received.
     Restart,
-    /// Hash what is got up to a place: what is there already counts only where the hashes are the same.
+    /// Hash a download's source up to an offset. The caller resumes from its partial copy only if the hashes
+    /// match.
     Hash {
-        /// The place in the row of all bytes.
+        /// The offset in the content stream up to which to hash.
         through: u64,
     },
-    /// Everything was got.
+    /// The caller has finished the download.
     Done,
 }
 
-/// The answers.
+/// The reply to a [`FilesCommand`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FilesReply {
-    /// What is there is still looked at: ask again.
+    /// The worker is still scanning the staged data. Ask again.
     Looking,
-    /// So far has everything arrived.
+    /// The position up to which the upload has been received.
     Arrived(Place),
-    /// So far was everything hashed: no farther than was asked for, and maybe less.
+    /// The position up to which the source has been hashed. May be before the requested offset, but never
+    /// after it.
     Hashed(Place),
-    /// So be it.
+    /// The acknowledgement of [`FilesCommand::Done`].
     Done,
 }
 
-/// What is wanted from a call that gets: the note of a transfer from it.
+/// The data to fetch from a download task, sent as the note of the fetch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Wanted {
-    /// The list of what is got.
+    /// The manifest, which lists the entries of the download.
     List,
-    /// The row of all bytes, and behind it the hash of each entry.
+    /// The content stream (all files concatenated), followed by the hash of each entry.
     Content {
-        /// From which place in the row.
+        /// The offset in the content stream at which to start.
         from: u64,
     },
 }
 
-/// A place in the row of all bytes.
+/// A position in a copy's content stream (all files concatenated), with a hash of the content before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Place {
-    /// How many bytes come before it.
+    /// The number of content bytes before this position.
     pub offset: u64,
-    /// One hash for all that comes before it.
+    /// The combined hash of all content before this position.
     pub so_far: Digest,
 }
 
-/// How far a call is. As an event it is told by the worker each [`PROGRESS_BYTES`].
+/// The progress of a copy. The worker emits it as an event every [`PROGRESS_BYTES`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Progress {
-    /// How many bytes are done.
+    /// The number of bytes copied so far.
     pub bytes: u64,
-    /// Of how many.
+    /// The total number of bytes to copy.
     pub bytes_total: u64,
 }
 
-/// What a call has done.
+/// The summary of a completed copy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Receipt {
-    /// How many files.
+    /// The number of files copied.
     pub files: u64,
-    /// How many bytes they have.
+    /// The total size of the files in bytes.
     pub bytes: u64,
-    /// How many of them were there already, from an earlier call that broke off.
+    /// The number of bytes reused from an earlier, interrupted copy.
     pub resumed_bytes: u64,
-    /// The hash of the file; of a folder, that of its list with the hashes in it.
+    /// The hash of the file or, for a directory, of its manifest including the file hashes.
     pub blake3: Digest,
 }
 
-/// How many bytes are read and sent at a time: a chunk of a transfer.
+/// The number of bytes read and sent in one chunk of a transfer.
 pub const CHUNK_BYTES: u32 = 256 << 10;
 
-/// How often the worker tells how far a call is, in bytes.
+/// The number of bytes copied between the worker's progress events.
 pub const PROGRESS_BYTES: u64 = 8 << 20;

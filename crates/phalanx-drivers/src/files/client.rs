@@ -1,4 +1,4 @@
-//! Sending files to a worker and getting them from it.
+//! The client that uploads files to a worker and downloads them from it.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -12,44 +12,45 @@ use super::class::{Progress, Receipt};
 use super::error::FilesError;
 use super::{local, receiving, sending};
 
-/// How long one question may take: the worker may have to hash 256 MiB on a slow disk before it answers.
+/// The deadline for one command. The worker may have to hash 256 MiB on a slow disk before it replies.
 const QUESTION_MAX: Duration = Duration::from_secs(120);
 
-/// How long a call goes on without getting farther, unless said otherwise.
+/// The default time for which a copy is retried without progress.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// The first pause before another try; doubled up to [`PAUSE_MAX`].
+/// The initial retry backoff, doubled up to [`BACKOFF_MAX`].
 const PAUSE_MIN: Duration = Duration::from_millis(100);
-/// The greatest pause between tries.
+/// The maximum retry backoff.
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 
-/// Why a file or folder was not sent or got.
+/// An error from uploading or downloading a file or directory.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum FilesClientError {
-    /// The worker says so.
-    #[error("at the worker: {0}")]
+    /// The copy failed on the worker.
+    #[error("on the worker: {0}")]
     Worker(FilesError),
-    /// This node says so.
-    #[error("at this node: {0}")]
+    /// The copy failed on the local node.
+    #[error("on this node: {0}")]
     Local(FilesError),
-    /// The call was not taken.
-    #[error("the worker did not take the call: {0}")]
+    /// The worker did not accept the call.
+    #[error("the worker did not accept the call: {0}")]
     Call(Reason),
-    /// It broke off, and got no farther for as long as the patience goes. What has arrived is kept.
-    #[error("no progress for {} s ({why}): call again later to resume", seconds(waited))]
+    /// The copy was interrupted and made no progress within the retry timeout. The received data is kept for
+    /// resuming.
+    #[error("no progress for {} s ({why}): try again later to resume", seconds(waited))]
     GaveUp {
-        /// How long it was tried without getting farther.
+        /// How long the copy was retried without progress.
         waited: Duration,
-        /// What was said last.
+        /// The error of the last attempt.
         why: String,
     },
-    /// A single file was wanted, and there is a folder. Nothing was got.
-    #[error("this is a folder: get it as a folder, or name a file in it")]
+    /// A single file was requested, but the path is a directory. Nothing was downloaded.
+    #[error("the path is a directory: download it as a directory, or specify a file in it")]
     IsFolder,
 }
 
 impl FilesClientError {
-    /// The same with the path at the worker, or that at this node, where it names none.
+    /// Fills in the remote or local path if the error has none.
     fn named(self, there: &str, here: &str) -> Self {
         match self {
             Self::Worker(error) => Self::Worker(error.named(there)),
@@ -59,26 +60,27 @@ impl FilesClientError {
     }
 }
 
-/// With one decimal.
+/// Converts a duration to seconds, rounded to one decimal.
 fn seconds(time: &Duration) -> f64 {
     (time.as_secs_f64() * 10.0).round() / 10.0
 }
 
-/// How one try ended without success.
+/// The failure of one copy attempt, classified for retrying.
 #[derive(Debug)]
 pub(super) enum Ended {
-    /// Another one would end alike.
+    /// A retry would fail in the same way.
     Finally(FilesClientError),
-    /// Another one may get farther.
+    /// The attempt was interrupted, and a retry may make progress.
     Again(String),
-    /// The worker did not take it. Another one may be taken, but the time that this one took counts as waiting.
+    /// The worker did not confirm the task's start. A retry may succeed, but this attempt's duration counts
+    /// toward the retry timeout.
     Away(String),
-    /// The worker was not there at all, or has refused it. Otherwise as [`Away`](Self::Away).
+    /// The worker was unreachable or refused the task. Retried like [`Unconfirmed`](Self::Unconfirmed).
     Absent(String),
 }
 
 impl From<FilesError> for Ended {
-    /// What this node itself says.
+    /// Classifies an error that occurred on the local node.
     fn from(error: FilesError) -> Self {
         if error.may_pass() {
             Self::Again(error.to_string())
@@ -88,36 +90,36 @@ impl From<FilesError> for Ended {
     }
 }
 
-/// Whom to tell how far a call is.
+/// A callback that receives the progress of a copy.
 pub(super) type Tell = Arc<dyn Fn(Progress) + Send + Sync>;
 
-/// Whom to tell what is not copied.
+/// A callback that receives each entry that is skipped.
 pub(super) type LeaveOut = Arc<dyn Fn(&FilesError) + Send + Sync>;
 
-/// What all tries of one call have in common.
+/// The state shared by all attempts of one copy.
 pub(super) struct Call {
     pub(super) worker: WorkerHandle,
     pub(super) root: String,
     pub(super) path: String,
     pub(super) tell: Option<Tell>,
     pub(super) leave_out: Option<LeaveOut>,
-    /// Whether a folder is got too.
+    /// Whether a directory may be downloaded.
     pub(super) takes_folders: bool,
-    /// How far the best try has come.
+    /// The furthest offset that any attempt has reached.
     pub(super) best: u64,
 }
 
 impl Call {
-    /// So many bytes are done.
+    /// Reports progress to the callback, if there is one.
     pub(super) fn tell(&self, bytes: u64, bytes_total: u64) {
-        if let Some(tell) = &self.tell {
-            tell(Progress { bytes, bytes_total });
+        if let Some(callback) = &self.tell {
+            callback(Progress { bytes, bytes_total });
         }
     }
 }
 
-/// The files of one worker. Cheap to clone; making and dropping it does nothing. Use it on a tokio runtime: files of this
-/// node are read and written on the threads it has for blocking work.
+/// A client for copying files to and from one worker. Cheap to clone. Creating or dropping it has no side
+/// effects. Requires a tokio runtime, whose blocking threads perform the local file I/O.
 #[derive(Clone)]
 pub struct FilesClient {
     worker: WorkerHandle,
@@ -128,7 +130,7 @@ pub struct FilesClient {
 }
 
 impl FilesClient {
-    /// Those of this worker.
+    /// Creates a client for the files of `worker`.
     #[must_use]
     pub fn new(worker: WorkerHandle) -> Self {
         let options = CallOptions { deadline: QUESTION_MAX, ..CallOptions::default() };
@@ -141,48 +143,56 @@ impl FilesClient {
         }
     }
 
-    /// How long a call goes on without getting farther, when links are lost or the worker starts again; 60 seconds unless
-    /// said otherwise. A handle that is [cut off](WorkerHandle::is_cut_off) ends it at once: call again with another one.
+    /// Sets how long a copy is retried without progress after a lost link or a worker restart. Default: 60
+    /// seconds. If the worker handle is [cut off](WorkerHandle::is_cut_off), the copy fails immediately;
+    /// retry it with a new handle.
     #[must_use]
     pub fn patience(mut self, patience: Duration) -> Self {
         self.patience = patience;
         self
     }
 
-    /// Gets no folders, only files.
+    /// Makes downloads fail if the path is a directory.
     #[must_use]
     pub fn files_only(mut self) -> Self {
         self.takes_folders = false;
         self
     }
 
-    /// Tells how far a call is, with each chunk. It must return soon.
+    /// Sets a callback that receives the progress after each chunk. The callback must not block.
     #[must_use]
     pub fn progress(mut self, tell: impl Fn(Progress) + Send + Sync + 'static) -> Self {
         self.tell = Some(Arc::new(tell));
         self
     }
 
-    /// Copies folders without what cannot be copied, and tells it of each: pipes, sockets and devices, names that are not UTF-8, and
-    /// symbolic links that lead out of the folder. After a link was lost it may tell the same again. Without this such a folder is refused.
+    /// Skips entries that cannot be copied and passes each to the callback: pipes, sockets, devices, names
+    /// that are not UTF-8, and symbolic links that point outside the directory. An entry may be reported
+    /// again after a lost link. Without this option, a directory with such entries is rejected.
     #[must_use]
     pub fn leave_out(mut self, tell: impl Fn(&FilesError) + Send + Sync + 'static) -> Self {
         self.leave_out = Some(Arc::new(tell));
         self
     }
 
-    /// Sends a file or folder of this node to `path` below a root of the worker. A file takes the place of what is there. A
-    /// folder appears as a whole where nothing was; a folder that is there keeps what else it has. Folders on the way are
-    /// made. Permission bits are kept, owners and times are not. Symbolic links that stay in a folder are kept, and files with holes keep
-    /// them. A file that grows is sent as far as it was at the begin; one that changes otherwise is refused.
+    /// Uploads a local file or directory to `path` under one of the worker's roots.
     ///
-    /// Nothing happens at the destination before everything has arrived and has the right hashes. Where a link is lost, or the
-    /// worker starts again, the call goes on from what has arrived. So does a later call, of this process
-    /// or another one, after this one was dropped or killed: what has arrived is known by the worker, the destination, and the
-    /// list of names, sizes and modes, and counts only where it has the hash of what is sent.
+    /// A file replaces the destination. A new directory appears atomically, and an existing directory keeps
+    /// its other entries. Missing parent directories are created. Permission bits are preserved, but owners
+    /// and times are not. Symbolic links that stay within the directory are preserved, and sparse files stay
+    /// sparse. A file that grows is copied up to its initial size. A file that changes in any other way is
+    /// rejected.
+    ///
+    /// The destination is not touched until all content has arrived and its hashes match. After a lost link
+    /// or a worker restart, the upload resumes from the data already received. A later call, from any
+    /// process, also resumes an upload that was dropped or killed. Partial data is identified by the worker,
+    /// the destination and the list of names, sizes and modes, and is reused only if its hash matches the
+    /// source.
     ///
     /// # Errors
-    /// [`FilesClientError`]; the destination is as it was, but for what [`FilesError::System`] says of folders.
+    ///
+    /// Returns a [`FilesClientError`] if the copy fails. The destination is unchanged, except that a
+    /// directory may be partly copied after [`FilesError::System`].
     pub async fn put(
         &self,
         from: impl AsRef<Path>,
@@ -196,7 +206,8 @@ impl FilesClient {
         Box::pin(self.put_outgoing(self.call(root, path), &outgoing, true)).await
     }
 
-    /// Sends what was opened, in as many tries as it takes. `is_first`: a worker that is not there now was not there before.
+    /// Uploads an opened source, retrying as needed. With `is_first`, the worker has not been reached before,
+    /// so an unreachable worker is a fatal error.
     pub(super) async fn put_outgoing(
         &self,
         mut call: Call,
@@ -217,11 +228,12 @@ impl FilesClient {
         }
     }
 
-    /// Gets what is at `path` below a root of the worker, and puts it at `to` on this node, whose folder must be there. For
-    /// the rest as [`put`](Self::put).
+    /// Downloads `path` under one of the worker's roots to the local path `to`, whose parent directory must
+    /// exist. Otherwise behaves like [`put`](Self::put).
     ///
     /// # Errors
-    /// As [`put`](Self::put).
+    ///
+    /// Same as [`put`](Self::put).
     pub async fn get(
         &self,
         root: &str,
@@ -261,7 +273,7 @@ impl FilesClient {
     }
 }
 
-/// Tells what is not copied, or refuses the first of it where no caller wants to be told.
+/// Passes each skipped entry to the callback or, if there is none, returns the first one as an error.
 pub(super) fn leave_out(
     mut left_out: impl Iterator<Item = FilesError>,
     tell: Option<&LeaveOut>,
@@ -273,7 +285,8 @@ pub(super) fn leave_out(
     Ok(())
 }
 
-/// The tries of one call, with pauses between them, until one succeeds or none gets farther.
+/// The retry state of one copy, which backs off between attempts until one succeeds or the retry timeout
+/// expires.
 struct Tries {
     patience: Duration,
     waited: Duration,
@@ -286,7 +299,8 @@ impl Tries {
         Self { patience, waited: Duration::ZERO, pause: PAUSE_MIN, is_first: true }
     }
 
-    /// Waits until it is time for another try after one that has ended so, if there is to be one.
+    /// Waits for the backoff before the next attempt, or returns the final error if the copy should not be
+    /// retried.
     async fn again(
         &mut self,
         call: &Call,
@@ -306,14 +320,14 @@ impl Tries {
             (self.waited, self.pause) = (Duration::ZERO, PAUSE_MIN);
         }
         if call.worker.is_cut_off() {
-            // No further try gets anywhere.
-            let (waited, why) = (begun.elapsed(), "the control node is gone that it goes through".to_owned());
+            // Retrying with this handle cannot succeed.
+            let (waited, why) = (begun.elapsed(), "the connection to the control node was lost".to_owned());
             return Err(FilesClientError::GaveUp { waited, why });
         }
         if self.waited >= self.patience {
             return Err(FilesClientError::GaveUp { waited: self.waited, why });
         }
-        tracing::debug!(why, "a transfer broke off: trying again");
+        tracing::debug!(why, "file transfer interrupted; retrying");
         sleep(self.pause).await;
         self.waited += self.pause;
         self.pause = (self.pause * 2).min(PAUSE_MAX);

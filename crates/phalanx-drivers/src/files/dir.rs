@@ -1,8 +1,9 @@
-//! Folders by handles: the holder of one can go down from it, name by name, and nowhere else.
+//! Directory handles that can only be descended, one path component at a time.
 //!
-//! Each step opens one name in a folder that is held already, and follows no symbolic link. So neither `..` nor a link
-//! that is swapped in at the wrong moment leads out: what was checked and what is used are one handle. `openat2` with
-//! `RESOLVE_BENEATH` would do the same in one call, but only on Linux, and is refused in many containers.
+//! Each step opens one name relative to an already open directory and does not follow symbolic links. Neither
+//! `..` nor a link swapped in concurrently can escape, because the handle that was checked is the one that is
+//! used. `openat2` with `RESOLVE_BENEATH` would do this in one call, but it is Linux-only and blocked in many
+//! containers.
 
 use std::fs::File;
 use std::io;
@@ -14,7 +15,7 @@ use rustix::fs::{self, AtFlags, FileType, FlockOperation, Mode, OFlags, RawMode,
 use super::error::{At, FilesError};
 use super::path::{DEPTH_MAX, is_name};
 
-/// What is under a name.
+/// The type of the file system object at a name, if any.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Found {
     Nothing,
@@ -24,33 +25,34 @@ pub(super) enum Found {
     Other,
 }
 
-/// A folder.
+/// An open directory handle.
 #[derive(Debug)]
 pub(super) struct Dir(OwnedFd);
 
 const FOLDER: OFlags = OFlags::DIRECTORY.union(OFlags::CLOEXEC).union(OFlags::NOFOLLOW);
-/// Without blocking, since a name may turn out to be a pipe without a writer.
+/// The flags for opening a file. Non-blocking, because the name may turn out to be a FIFO without a writer.
 const FILE: OFlags = OFlags::CLOEXEC.union(OFlags::NOFOLLOW).union(OFlags::NONBLOCK).union(OFlags::NOCTTY);
 
 impl Dir {
-    /// Opens a folder of this machine's, links on the way followed: the operator who runs the program names it.
+    /// Opens a local directory. Follows symbolic links, because the path comes from the operator who runs the
+    /// application.
     pub(super) fn open(path: &Path) -> io::Result<Self> {
         let flags = OFlags::DIRECTORY | OFlags::CLOEXEC;
         Ok(Self(fs::openat(fs::CWD, path, flags, Mode::empty())?))
     }
 
-    /// The same folder once more.
+    /// Duplicates the directory handle.
     pub(super) fn again(&self) -> Result<Self, FilesError> {
         Ok(Self(self.0.try_clone().at("")?))
     }
 
-    /// The folder of that name.
+    /// Opens the subdirectory `name`.
     pub(super) fn folder(&self, name: &str) -> Result<Self, FilesError> {
         let opened = fs::openat(&self.0, name, FOLDER, Mode::empty());
         self.explained(opened, name).map(Self)
     }
 
-    /// The folder of that name, made if it is not there.
+    /// Opens the subdirectory `name`, creating it if it does not exist.
     pub(super) fn make_folder(&self, name: &str, mode: u32) -> Result<Self, FilesError> {
         match fs::mkdirat(&self.0, name, mode_of(mode)) {
             Ok(()) => self.sync(name)?,
@@ -60,27 +62,27 @@ impl Dir {
         self.folder(name)
     }
 
-    /// The folder at the end of a way.
+    /// Opens the directory at the given path components.
     pub(super) fn walk(&self, names: &[String]) -> Result<Self, FilesError> {
         names.iter().try_fold(self.again()?, |folder, name| folder.folder(name))
     }
 
-    /// The folder at the end of a way, which is made as far as it is not there.
+    /// Opens the directory at the given path components, creating any that are missing.
     pub(super) fn make_way(&self, names: &[String]) -> Result<Self, FilesError> {
         names.iter().try_fold(self.again()?, |folder, name| folder.make_folder(name, 0o755))
     }
 
-    /// Opens a file to read it.
+    /// Opens a file for reading.
     pub(super) fn file(&self, name: &str) -> Result<File, FilesError> {
         self.open_file(name, OFlags::RDONLY)
     }
 
-    /// Opens a file to write it, from what is there; it is made if it is not there, for its owner only.
+    /// Opens a file for writing without truncating it. A missing file is created with mode 0600.
     pub(super) fn make_file(&self, name: &str) -> Result<File, FilesError> {
         self.open_file(name, OFlags::RDWR | OFlags::CREATE)
     }
 
-    /// Opens a file to write it, if it is there.
+    /// Opens an existing file for writing.
     pub(super) fn file_to_write(&self, name: &str) -> Result<File, FilesError> {
         self.open_file(name, OFlags::RDWR)
     }
@@ -96,12 +98,13 @@ impl Dir {
         }
     }
 
-    /// Lets the owner of a file write it again.
+    /// Makes a file writable by its owner (mode 0600).
     pub(super) fn make_writable(&self, name: &str) -> Result<(), FilesError> {
         fs::chmodat(&self.0, name, mode_of(0o600), AtFlags::empty()).at(name)
     }
 
-    /// Says of a name that does not open what it is: errors alone do not tell a link from a file.
+    /// Refines an open error by checking the type of `name`, because the error code alone does not
+    /// distinguish a link from a file.
     fn explained(&self, opened: rustix::io::Result<OwnedFd>, name: &str) -> Result<OwnedFd, FilesError> {
         let path = || name.to_owned();
         opened.at(name).map_err(|error| match self.find(name) {
@@ -119,7 +122,7 @@ impl Dir {
         }
     }
 
-    /// What is under a name now.
+    /// Returns the type of the object at `name`, without following links.
     pub(super) fn find(&self, name: &str) -> Result<Found, FilesError> {
         let Some(stat) = self.stat(name)? else { return Ok(Found::Nothing) };
         Ok(match FileType::from_raw_mode(stat.st_mode) {
@@ -130,28 +133,28 @@ impl Dir {
         })
     }
 
-    /// What the symbolic link of that name points to; `None` where that is no text.
+    /// Returns the target of the symbolic link `name`, or `None` if the target is not UTF-8.
     pub(super) fn read_link(&self, name: &str) -> Result<Option<String>, FilesError> {
         Ok(fs::readlinkat(&self.0, name, Vec::new()).at(name)?.into_string().ok())
     }
 
-    /// Makes a symbolic link.
+    /// Creates a symbolic link.
     pub(super) fn make_link(&self, name: &str, target: &str) -> Result<(), FilesError> {
         fs::symlinkat(target, &self.0, name).at(name)
     }
 
-    /// Its own mode.
+    /// Returns the directory's permission bits.
     pub(super) fn mode(&self) -> Result<u32, FilesError> {
         let mode: RawMode = fs::fstat(&self.0).at("")?.st_mode;
         Ok(mode & 0o777)
     }
 
-    /// Sets its mode.
+    /// Sets the directory's permission bits.
     pub(super) fn set_mode(&self, mode: u32) -> Result<(), FilesError> {
         fs::fchmod(&self.0, mode_of(mode)).at("")
     }
 
-    /// Lets its owner put names into it and take them out.
+    /// Grants the owner full access to the directory, so that entries can be added and removed.
     pub(super) fn let_owner_write(&self) -> Result<(), FilesError> {
         match self.mode()? {
             mode if mode & 0o700 == 0o700 => Ok(()),
@@ -159,10 +162,11 @@ impl Dir {
         }
     }
 
-    /// The names in it, in order, without `.` and `..`.
+    /// Returns the sorted names in the directory, without `.` and `..`.
     ///
     /// # Errors
-    /// [`FilesError::TooMany`] beyond `names_max`.
+    ///
+    /// [`FilesError::TooMany`] if there are more than `names_max` names.
     pub(super) fn names(&self, names_max: usize) -> Result<Vec<Name>, FilesError> {
         let mut names = Vec::new();
         for entry in fs::Dir::read_from(&self.0).at("")? {
@@ -182,12 +186,13 @@ impl Dir {
         Ok(names)
     }
 
-    /// Moves what is under a name to a name in another folder of the same file system, over what is there.
+    /// Moves `name` to `to_name` in the directory `to`, replacing any existing entry. Both must be on the
+    /// same file system.
     pub(super) fn rename(&self, name: &str, to: &Self, to_name: &str) -> Result<(), FilesError> {
         fs::renameat(&self.0, name, &to.0, to_name).at(to_name)
     }
 
-    /// Removes a file, if it is there.
+    /// Removes a file if it exists.
     pub(super) fn remove_file(&self, name: &str) -> Result<(), FilesError> {
         match fs::unlinkat(&self.0, name, AtFlags::empty()) {
             Ok(()) | Err(rustix::io::Errno::NOENT) => Ok(()),
@@ -195,7 +200,7 @@ impl Dir {
         }
     }
 
-    /// Removes a folder, if it is there and empty.
+    /// Removes an empty directory if it exists.
     pub(super) fn remove_folder(&self, name: &str) -> Result<(), FilesError> {
         match fs::unlinkat(&self.0, name, AtFlags::REMOVEDIR) {
             Ok(()) | Err(rustix::io::Errno::NOENT) => Ok(()),
@@ -203,7 +208,7 @@ impl Dir {
         }
     }
 
-    /// Removes what is under a name with all in it. Links are removed, not followed.
+    /// Removes `name` recursively. Links are removed, not followed.
     pub(super) fn remove_all(&self, name: &str) -> Result<(), FilesError> {
         self.remove_below(name, 2 * DEPTH_MAX)
     }
@@ -216,7 +221,7 @@ impl Dir {
             return Err(FilesError::TooMany { entries_max: 2 * DEPTH_MAX as u64 });
         }
         let folder = self.folder(name)?;
-        // Else nothing can be taken out of it.
+        // Entries cannot be removed from a read-only directory.
         folder.let_owner_write()?;
         for inner in folder.names(usize::MAX)? {
             if inner.is_plain {
@@ -226,34 +231,35 @@ impl Dir {
         self.remove_folder(name)
     }
 
-    /// Locks this folder against every other handle while this one lives.
+    /// Locks the directory exclusively for the lifetime of this handle.
     ///
     /// # Errors
-    /// [`FilesError::InUse`] when another handle has it.
+    ///
+    /// [`FilesError::InUse`] if another handle holds the lock.
     pub(super) fn lock(&self) -> Result<(), FilesError> {
         fs::flock(&self.0, FlockOperation::NonBlockingLockExclusive).at("")
     }
 
-    /// When it was last changed, in seconds of the file system's clock.
+    /// Returns the directory's modification time in seconds, by the file system's clock.
     pub(super) fn changed_at(&self) -> Result<i64, FilesError> {
         Ok(fs::fstat(&self.0).at("")?.st_mtime as i64)
     }
 
-    /// Waits until its names are on the disk.
+    /// Flushes the directory's entries to disk.
     pub(super) fn sync(&self, name: &str) -> Result<(), FilesError> {
         fs::fsync(self.0.as_fd()).at(name)
     }
 }
 
-/// A name in a folder.
+/// The name of a directory entry.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Name {
     pub(super) text: String,
-    /// Whether it can be sent: it is UTF-8, and not kept for this crate.
+    /// Whether the name can be copied: it is UTF-8 and not reserved by this crate.
     pub(super) is_plain: bool,
 }
 
-/// A mode without what gives a program more rights than its caller's.
+/// Converts permission bits to a `Mode`, dropping the setuid, setgid and sticky bits.
 pub(super) fn mode_of(mode: u32) -> Mode {
     Mode::from_raw_mode((mode & 0o777) as RawMode)
 }

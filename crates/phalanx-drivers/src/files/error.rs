@@ -1,4 +1,4 @@
-//! What can go wrong with files, in words that say what to do.
+//! The errors of the files driver.
 
 use std::io;
 
@@ -7,145 +7,147 @@ use serde::{Deserialize, Serialize};
 
 use super::path::shown;
 
-/// Why a file or folder was not sent or got. Unless a variant says otherwise, the destination is as it was.
+/// An error from copying a file or directory. Unless a variant says otherwise, the destination is unchanged.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum FilesError {
-    /// The worker has no root of that name.
-    #[error("the worker has no root {root:?}: name one of its policy, or add it there")]
+    /// The worker has no root with this name.
+    #[error("the worker has no root {root:?}: use a root from its policy, or add this one to it")]
     NoSuchRoot {
-        /// The name.
+        /// The requested root name.
         root: String,
     },
-    /// The worker's policy does not allow that in this root.
-    #[error("the worker's policy does not allow to {access} in root {root:?}")]
+    /// The worker's policy does not allow this kind of access to the root.
+    #[error("the worker's policy does not allow {access} access to root {root:?}")]
     NotAllowed {
-        /// The root.
+        /// The root's name.
         root: String,
-        /// What was asked for: `read` or `write`.
+        /// The requested access: `read` or `write`.
         access: String,
     },
-    /// The path leads out of its root, or is no path at all.
-    #[error("the path {path:?} is refused: {why}")]
+    /// The path is malformed or leads outside its root.
+    #[error("invalid path {path:?}: {why}")]
     Path {
-        /// The path (shortened).
+        /// The rejected path, possibly truncated.
         path: String,
-        /// Why.
+        /// The reason why the path is invalid.
         why: String,
     },
-    /// There is no such file or folder.
+    /// The file or directory does not exist.
     #[error("{path:?} does not exist")]
     NotFound {
-        /// The path.
+        /// The missing path.
         path: String,
     },
-    /// A part of the path is a symbolic link, which is never followed.
-    #[error("{path:?} is a symbolic link, which is not followed: name what it points to")]
+    /// A component of the path is a symbolic link, which is never followed.
+    #[error("{path:?} is a symbolic link, which is not followed: specify its target instead")]
     SymbolicLink {
-        /// The path.
+        /// The path of the link.
         path: String,
     },
-    /// It is neither a file nor a folder.
-    #[error("{path:?} is neither a file nor a folder: leave it out")]
+    /// The path is neither a regular file nor a directory.
+    #[error("{path:?} is neither a file nor a directory: exclude it")]
     NotAFile {
-        /// The path.
+        /// The path of the special file.
         path: String,
     },
-    /// A folder is wanted where a file is.
-    #[error("{path:?} is not a folder: choose another name, or move it away")]
+    /// A directory was expected, but the path is a file.
+    #[error("{path:?} is not a directory: choose another name, or move it away")]
     NotAFolder {
-        /// The path.
+        /// The path of the file.
         path: String,
     },
-    /// A file is wanted where a folder is.
-    #[error("{path:?} is a folder: choose another name, or move it away")]
+    /// A file was expected, but the path is a directory.
+    #[error("{path:?} is a directory: choose another name, or move it away")]
     IsAFolder {
-        /// The path.
+        /// The path of the directory.
         path: String,
     },
-    /// The operating system does not allow it.
-    #[error("the operating system does not allow {path:?}: look at its owner and mode")]
+    /// The operating system denied access.
+    #[error("permission denied for {path:?}: check its owner and mode")]
     Denied {
-        /// The path.
+        /// The inaccessible path.
         path: String,
     },
-    /// It is larger than the worker's policy allows.
+    /// A file or the whole copy is larger than the worker's policy allows.
     #[error(
-        "{path:?} has {bytes} bytes, where {bytes_max} are allowed: send less, or raise the cap at the worker"
+        "{path:?} exceeds the size limit ({bytes} bytes, limit {bytes_max}): send less, or raise the \
+         limit on the worker"
     )]
     TooLarge {
-        /// The path.
+        /// The path at which the limit was exceeded.
         path: String,
-        /// Its size in bytes.
+        /// The size of the file, or of the copy up to it, in bytes.
         bytes: u64,
-        /// The cap.
+        /// The size limit in bytes.
         bytes_max: u64,
     },
-    /// A folder has too much in it.
-    #[error("the folder has more than {entries_max} files and folders: send its parts one by one")]
+    /// A directory has too many entries.
+    #[error("the directory has more than {entries_max} entries: copy it in smaller parts")]
     TooMany {
-        /// The cap.
+        /// The maximum number of entries.
         entries_max: u64,
     },
-    /// There is no room on the disk. What had arrived is deleted again.
-    #[error("the disk is full at {path:?}: make room, then send it again")]
+    /// The disk is full. The data received so far has been deleted.
+    #[error("the disk is full at {path:?}: free some space and try again")]
     DiskFull {
-        /// The path.
+        /// The path that could not be written.
         path: String,
     },
-    /// The destination is on another file system than its root, so that nothing can be renamed into it.
-    #[error("{path:?} is on another file system than its root: make it a root of its own")]
+    /// The destination is on a different file system than its root, so staged files cannot be renamed into
+    /// it.
+    #[error("{path:?} is on a different file system than its root: configure it as a separate root")]
     OtherFileSystem {
-        /// The path.
+        /// The destination path.
         path: String,
     },
-    /// The file has changed while it was read.
-    #[error("{path:?} changed during the copy: try again when no program writes it")]
+    /// The file changed while it was being read.
+    #[error("{path:?} changed during the copy: try again when nothing is writing to it")]
     Changed {
-        /// The path.
+        /// The path of the changed file.
         path: String,
     },
-    /// What arrived has another hash than what was announced; it is deleted.
-    #[error("{path:?} arrived with another hash than it was sent with: send it again")]
+    /// The hash of a received file differs from the sender's. The received data has been deleted.
+    #[error("{path:?} does not match the sender's hash: copy it again")]
     Corrupt {
-        /// The path.
+        /// The path of the corrupt file.
         path: String,
     },
-    /// The list of what is to come does not hold together.
-    #[error("the list of files is refused: {why}")]
+    /// The manifest of the copy is invalid.
+    #[error("invalid file list: {why}")]
     List {
-        /// Why.
+        /// The reason why the manifest is invalid.
         why: String,
     },
-    /// It broke off. What has arrived is kept, and the next try goes on from there.
-    #[error("the transfer broke off: try again to resume it")]
+    /// The transfer was interrupted. The received data is kept, and the next attempt resumes from it.
+    #[error("the transfer was interrupted: try again to resume it")]
     Interrupted,
-    /// The same content is sent to the same place by a later call.
-    #[error("a later call sends the same to the same place")]
+    /// A later call took over sending the same content to the same destination.
+    #[error("superseded by a later copy of the same content to the same destination")]
     Superseded,
-    /// Another process, or a call that does not let go, has it.
+    /// Another process, or a call that has not released its claim, holds the lock.
     #[error("busy with another operation: try again later")]
     InUse,
-    /// As many transfers run as the worker's policy allows.
-    #[error("the worker runs {transfers_max} transfers, its limit: try again later")]
+    /// The worker already runs the maximum number of transfers.
+    #[error("the worker has reached its limit of concurrent transfers ({transfers_max}): try again later")]
     Busy {
-        /// The cap.
+        /// The maximum number of concurrent transfers.
         transfers_max: u64,
     },
-    /// A command came that does not fit.
-    #[error("the two ends disagree on what comes next: give both the same version")]
+    /// A command or reply arrived that is not valid at this stage of the copy.
+    #[error("unexpected message in the file transfer protocol: run the same version on both ends")]
     OutOfTurn,
-    /// The operating system says something else. A folder may be there in part.
+    /// Any other operating system error. A directory may have been partly copied.
     #[error("{path:?}: {text}")]
     System {
-        /// The path.
+        /// The path on which the operation failed.
         path: String,
-        /// Its words.
+        /// The operating system's error message.
         text: String,
     },
 }
 
 impl FilesError {
-    /// What the operating system says about a path.
+    /// Converts an I/O error on `path`.
     pub(super) fn of(path: &str, error: &io::Error) -> Self {
         let path = shown(path);
         let errno = error.raw_os_error().map(Errno::from_raw_os_error);
@@ -162,7 +164,8 @@ impl FilesError {
         }
     }
 
-    /// The same about this path, where it says none: what is copied may have no name but the one that it was asked for by.
+    /// Sets the error's path if it is empty. The top entry of a copy has no name other than the one it was
+    /// requested by.
     #[must_use]
     pub(super) fn named(mut self, name: &str) -> Self {
         if let Some(path) = self.path_mut()
@@ -173,7 +176,7 @@ impl FilesError {
         self
     }
 
-    /// The same about this path, instead of the one under which it arrives.
+    /// Replaces the error's path, to report the entry's real name instead of its staging name.
     #[must_use]
     pub(super) fn about(mut self, name: &str) -> Self {
         if let Some(path) = self.path_mut() {
@@ -201,13 +204,13 @@ impl FilesError {
         }
     }
 
-    /// Whether the same may well go on later, with what has arrived.
+    /// Returns whether a later attempt may succeed by resuming from the received data.
     pub(super) fn may_pass(&self) -> bool {
         matches!(self, Self::Interrupted | Self::InUse | Self::Busy { .. })
     }
 }
 
-/// Adds a path to what the operating system says.
+/// An extension that converts an I/O error into a [`FilesError`] for a path.
 pub(super) trait At<T> {
     fn at(self, path: &str) -> Result<T, FilesError>;
 }

@@ -1,4 +1,4 @@
-//! One file or folder to many workers: the source is read and hashed once for all of them.
+//! Uploads one file or directory to many workers, reading and hashing the source once.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -20,29 +20,31 @@ use super::error::FilesError;
 use super::local;
 use super::sending::{self, Outgoing};
 
-/// How many workers one pass through the source is for: each has a stream and a queue. Beyond them there is another pass.
+/// The maximum number of workers served by one pass over the source. Each needs a stream and a queue.
+/// Additional workers get another pass.
 const WORKERS_MAX: usize = 256;
 
-/// How long a worker may take to say what it has already before the others begin: a pass does not wait for one that is gone, or
-/// that has much to look through. It may still join when the pass comes to its place.
+/// How long a pass waits for workers to report their resume position. A worker that is down or has much to
+/// scan does not delay the others, and can still join before the pass reaches its position.
 const READY_MAX: Duration = Duration::from_secs(3);
 
-/// How long one worker may hold up others, all in all, unless said otherwise.
+/// The default total time for which one worker may delay the others.
 const LAG_MAX: Duration = Duration::from_secs(2);
 
-/// Why a worker is sent the rest for itself.
-const TOO_SLOW: &str = "it was too slow for the others";
+/// The reason given when a worker is dropped from the shared pass and gets the rest separately.
+const TOO_SLOW: &str = "the worker could not keep up with the others";
 
-/// Whom to tell how far each worker is.
+/// A callback that receives each worker's progress.
 type TellOf = Arc<dyn Fn(&NodeId, Progress) + Send + Sync>;
 
-/// Sends one file or folder to many workers. It is read and hashed once: its bytes go to all of them side by side, to each from
-/// the place up to which it has them.
+/// An upload of one file or directory to many workers. The source is read and hashed once and sent to all
+/// workers concurrently, each from its own resume position.
 ///
-/// The fast ones wait for a slow one, but no longer than [`lag_max`](Self::lag_max) each, all in all. Who is slower than that, who
-/// is lost on the way, and who was not ready in time, is sent the rest for itself once the others have everything; for
-/// that the rest is read again. So a worker that is lost stops no other, and only the answer as a whole waits for it, for the
-/// [`patience`](Self::patience). One that was not there at the begin, and is not then either, is not waited for.
+/// Fast workers wait for a slow one for a total of at most [`lag_max`](Self::lag_max). A worker that is
+/// slower, disconnects or is not ready in time gets the rest separately after the others finish, which reads
+/// that part again. A disconnected worker therefore blocks no other worker. Only the overall result waits for
+/// it, up to the [retry timeout](Self::patience). A worker that is unreachable both at the start and
+/// afterwards is not waited for.
 #[derive(Clone)]
 pub struct FanOut {
     workers: BTreeMap<NodeId, WorkerHandle>,
@@ -52,19 +54,20 @@ pub struct FanOut {
     leave_out: Option<LeaveOut>,
 }
 
-/// What became of a file or folder that was sent to many workers.
+/// The result of uploading a file or directory to many workers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FannedOut {
-    /// For each worker.
+    /// The result for each worker.
     pub results: BTreeMap<NodeId, Result<Receipt, FilesClientError>>,
-    /// How many bytes of the source were read. Where everybody has kept up these are as many as it has.
+    /// The number of bytes read from the source. Equals the source's size if all workers kept up.
     pub bytes_read: u64,
 }
 
-/// Sends one file or folder of this node to many workers, as [`FanOut`] does when nothing else is said.
+/// Uploads a local file or directory to many workers, using the defaults of [`FanOut`].
 ///
 /// # Errors
-/// As [`FanOut::put`].
+///
+/// Same as [`FanOut::put`].
 pub async fn put_many(
     workers: &[WorkerHandle],
     from: impl AsRef<Path>,
@@ -75,46 +78,49 @@ pub async fn put_many(
 }
 
 impl FanOut {
-    /// To these workers; one that is named twice is sent to once.
+    /// Creates an upload to these workers. Duplicates are ignored.
     #[must_use]
     pub fn new(workers: impl IntoIterator<Item = WorkerHandle>) -> Self {
         let workers = workers.into_iter().map(|worker| (worker.id().clone(), worker)).collect();
         Self { workers, patience: None, lag_max: LAG_MAX, tell: None, leave_out: None }
     }
 
-    /// As [`FilesClient::patience`], for each worker.
+    /// Sets the retry timeout for each worker. See [`FilesClient::patience`].
     #[must_use]
     pub fn patience(mut self, patience: Duration) -> Self {
         self.patience = Some(patience);
         self
     }
 
-    /// How long one worker may hold up others, all in all; two seconds unless said otherwise.
+    /// Sets the total time for which one worker may delay the others. Default: 2 seconds.
     #[must_use]
     pub fn lag_max(mut self, lag_max: Duration) -> Self {
         self.lag_max = lag_max;
         self
     }
 
-    /// Tells how far each worker is. It must return soon.
+    /// Sets a callback that receives each worker's progress. The callback must not block.
     #[must_use]
     pub fn progress(mut self, tell: impl Fn(&NodeId, Progress) + Send + Sync + 'static) -> Self {
         self.tell = Some(Arc::new(tell));
         self
     }
 
-    /// As [`FilesClient::leave_out`], once for all workers.
+    /// Skips entries that cannot be copied, like [`FilesClient::leave_out`]. Each is reported once, not per
+    /// worker.
     #[must_use]
     pub fn leave_out(mut self, tell: impl Fn(&FilesError) + Send + Sync + 'static) -> Self {
         self.leave_out = Some(Arc::new(tell));
         self
     }
 
-    /// Sends a file or folder of this node to `path` below a root of each worker, as [`FilesClient::put`] does. Dropping the
-    /// future leaves at each worker what has arrived.
+    /// Uploads a local file or directory to `path` under a root of each worker, like [`FilesClient::put`]. If
+    /// the future is dropped, each worker keeps the data that it has received.
     ///
     /// # Errors
-    /// [`FilesClientError::Local`] when the source cannot be read at all; what becomes of each worker is in the answer.
+    ///
+    /// [`FilesClientError::Local`] if the source cannot be opened. Errors of individual workers are in the
+    /// result.
     pub async fn put(
         &self,
         from: impl AsRef<Path>,
@@ -137,8 +143,8 @@ impl FanOut {
                         Ok(receipt) => Ok(receipt),
                         Err(Ended::Finally(error)) => Err(error),
                         Err(ended) => {
-                            tracing::debug!(worker = %call.worker.id(), ?ended, "sending the rest for itself");
-                            // One that was lost on the way is waited for, and one that was never there is not.
+                            tracing::debug!(worker = %call.worker.id(), ?ended, "sending the rest to this worker separately");
+                            // Retry a worker that disconnected midway, but not one that was never reachable.
                             client.put_outgoing(call, outgoing, matches!(ended, Ended::Absent(_))).await
                         }
                     };
@@ -162,7 +168,7 @@ impl FanOut {
         client
     }
 
-    /// One pass through the source, for the workers that are ready.
+    /// Makes one pass over the source for the workers that are ready.
     async fn pass(
         &self,
         clients: &[FilesClient],
@@ -179,12 +185,12 @@ impl FanOut {
                 let begun = tokio::select! {
                     biased;
                     begun = sending::begin(call, outgoing, false) => begun,
-                    // Nothing is ever said: it resolves when the pass is over.
+                    // No value is ever sent. This resolves when the pass ends and drops the sender.
                     _ = is_over.changed() => Err(late()),
                 };
                 let (task, place) = begun?;
                 let (join, joined) = oneshot::channel();
-                // A pass that is over takes no worker.
+                // This fails if the pass has already ended.
                 let _ = ready.send((place, join)).await;
                 drop(ready);
                 take(&task, &place, joined, outgoing.bytes(), call).await
@@ -202,13 +208,13 @@ impl FanOut {
 }
 
 fn late() -> Ended {
-    Ended::Again("it was not ready in time, or has something else".to_owned())
+    Ended::Again("the worker was not ready in time, or its partial copy differs".to_owned())
 }
 
-/// Who joins a pass, and where.
+/// A worker's request to join a pass at its resume position.
 type Joining = (Place, oneshot::Sender<Taker>);
 
-/// Those who are ready at the begin: everybody who does not take too long, and one at least, if there is one.
+/// Collects the workers that are ready within the timeout, waiting longer if necessary for at least one.
 async fn ready(joining: &mut mpsc::Receiver<Joining>) -> Vec<Joining> {
     let (mut ready, until) = (Vec::new(), Instant::now() + READY_MAX);
     loop {
@@ -221,13 +227,13 @@ async fn ready(joining: &mut mpsc::Receiver<Joining>) -> Vec<Joining> {
     }
 }
 
-/// Reads the source once, and gives it to each worker that has joined by the time when it comes to the place up to which that one
-/// has it. When it cannot be read no worker gets the end.
+/// Reads the source once and broadcasts it. A worker is included if it joins before the pass reaches its
+/// resume position. After a read error, no worker gets the end marker.
 async fn feed(mut broadcast: Broadcast, outgoing: &Outgoing, mut joining: mpsc::Receiver<Joining>) {
     let (mut waiting, mut at) = (ready(&mut joining).await, 0);
     loop {
         waiting.extend(std::iter::from_fn(|| joining.try_recv().ok()));
-        // Who comes too late, or has something else, is sent it for itself.
+        // A worker that joins too late, or whose partial copy differs, gets the content separately.
         waiting.retain(|(place, _)| place.offset >= at);
         waiting.sort_by_key(|(place, _)| std::cmp::Reverse(place.offset));
         while let Some((place, join)) = waiting.pop_if(|(place, _)| place.offset == at) {
@@ -239,7 +245,7 @@ async fn feed(mut broadcast: Broadcast, outgoing: &Outgoing, mut joining: mpsc::
         if next.is_none() && broadcast.is_over() {
             return;
         }
-        // The next one joins at its place, and not in the middle of a piece.
+        // End the chunk at the next worker's resume position, so that it can join there.
         let room = next.map_or(u64::MAX, |next| next - at).min(u64::from(CHUNK_BYTES));
         let Ok(piece) = outgoing.piece(at, room as usize).await else { return };
         if piece.is_empty() {
@@ -250,7 +256,7 @@ async fn feed(mut broadcast: Broadcast, outgoing: &Outgoing, mut joining: mpsc::
     }
 }
 
-/// Sends one worker what comes through its queue.
+/// Sends the chunks from a worker's broadcast queue to that worker.
 async fn take(
     task: &TaskHandle<Files>,
     place: &Place,
@@ -278,7 +284,7 @@ async fn take(
     let sent = tokio::select! {
         biased;
         sent = task.send(content) => sent,
-        // One that takes nothing waits for its worker, and does not look at its queue.
+        // A stalled send does not poll its queue, so watch for the disconnection separately.
         Err(_) = cut => Err(TransferError::Source(TOO_SLOW.to_owned())),
     };
     match sent {

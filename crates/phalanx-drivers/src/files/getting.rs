@@ -1,4 +1,4 @@
-//! A file or folder that is got from this worker.
+//! The worker's side of a download.
 
 use bytes::Bytes;
 use phalanx_jobs::{CommandReply, OutgoingTransfer, TaskContext};
@@ -10,10 +10,11 @@ use super::policy::Access;
 use super::server::{FileServer, Telling, next_command, panicked, waiting_for, with};
 use super::source::Source;
 
-/// How many bytes are hashed before a question is answered: within its time on the slowest disk.
+/// The maximum number of bytes hashed per command, so that the slowest disk still replies before the
+/// deadline.
 const HASH_BYTES: u64 = 256 << 20;
 
-/// Gives a file or folder until the caller has all of it.
+/// Serves a file or directory until the caller has all of it.
 pub(super) async fn get(
     server: &FileServer,
     cx: &TaskContext<Files>,
@@ -65,11 +66,11 @@ fn handle(source: &mut Source, command: FilesCommand) -> Result<FilesReply, File
     }
 }
 
-/// A command that is still to be answered.
+/// A received command that has not been replied to yet.
 type Asked = (FilesCommand, CommandReply<Files>);
 
-/// Gives what is wanted. Who lets go of it has ended the call; who asks on has all of it, though the word that says so may be
-/// overtaken by what is asked.
+/// Serves one fetch. If the caller abandons it, the task ends. A further command implies that the caller has
+/// received everything, because the command can overtake the transfer's receipt.
 async fn give(
     cx: &TaskContext<Files>,
     mut source: Source,
@@ -115,7 +116,7 @@ async fn give_content(
     }
 }
 
-/// A reader that takes nothing for too long has broken off.
+/// Sends a chunk. A reader that stalls for too long counts as an interruption.
 async fn send(
     cx: &TaskContext<Files>,
     transfer: &mut OutgoingTransfer,
@@ -124,7 +125,7 @@ async fn send(
     waiting_for(cx, transfer.send(bytes)).await?.map_err(|_| FilesError::Interrupted)
 }
 
-/// What was got, as far as this end can say: how much was there before only the other one knows.
+/// Builds the worker's receipt for a download. `resumed_bytes` is 0, because only the caller knows it.
 fn receipt(source: &Source) -> Receipt {
     let manifest = source.manifest();
     let blake3 = manifest.clone().with_digests(source.cursor().digests()).digest();

@@ -1,4 +1,4 @@
-//! The files of this node, which the operator who runs the program may name freely.
+//! Access to the client's local files, whose paths the operator may choose freely.
 
 use std::path::Path;
 
@@ -9,14 +9,14 @@ use super::path::RelativePath;
 use super::server::panicked;
 use super::source::Source;
 
-/// Runs work that blocks on the threads that tokio has for it.
+/// Runs blocking work on tokio's blocking threads.
 pub(super) async fn run<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, FilesError> + Send + 'static,
 ) -> Result<T, FilesError> {
     tokio::task::spawn_blocking(work).await.map_err(|_| panicked())?
 }
 
-/// Opens what is to be sent.
+/// Opens the local source of an upload.
 pub(super) fn source(path: &Path) -> Result<Source, FilesError> {
     let said = path.to_string_lossy();
     open(path).map_err(|error| error.named(&said))
@@ -24,7 +24,7 @@ pub(super) fn source(path: &Path) -> Result<Source, FilesError> {
 
 fn open(path: &Path) -> Result<Source, FilesError> {
     let said = path.to_string_lossy();
-    // Links to it are followed; links in it are not.
+    // Links in the path to the source are followed. Links inside the source are not.
     let path = path.canonicalize().at(&said)?;
     match (path.parent(), path.file_name()) {
         (Some(folder), Some(name)) => {
@@ -35,10 +35,10 @@ fn open(path: &Path) -> Result<Source, FilesError> {
     }
 }
 
-/// Opens the folder where something is to come, and says its name there.
+/// Opens the parent directory of a download's destination and returns it with the destination's name.
 pub(super) fn place(path: &Path) -> Result<(Dir, RelativePath), FilesError> {
     let said = path.to_string_lossy();
-    let why = || FilesError::Path { path: said.clone().into_owned(), why: "it has no name".to_owned() };
+    let why = || FilesError::Path { path: said.clone().into_owned(), why: "it has no file name".to_owned() };
     let name = RelativePath::parse(path.file_name().and_then(|name| name.to_str()).ok_or_else(why)?)?;
     let folder = match path.parent() {
         Some(folder) if !folder.as_os_str().is_empty() => folder,

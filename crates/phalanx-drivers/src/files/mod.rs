@@ -1,8 +1,9 @@
-//! Files and folders of any size, to a worker and from it.
+//! Copies files and directories of any size to and from a worker.
 //!
-//! What arrives is staged beside its destination, verified file by file with BLAKE3, and renamed into place when all of it
-//! is there; what broke off goes on from what has arrived. Nothing outside of the roots of the worker's policy can be
-//! reached: names are steps down from a handle, and no symbolic link is followed.
+//! Incoming data is staged next to its destination, verified per file with BLAKE3, and renamed into place
+//! once it is complete. An interrupted copy resumes from the staged data. Nothing outside the roots in the
+//! worker's policy is reachable: paths are resolved one component at a time from a directory handle, and
+//! symbolic links are never followed.
 
 mod arrival;
 mod asking;

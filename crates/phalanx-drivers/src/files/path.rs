@@ -1,30 +1,31 @@
-//! Names of files inside a root: relative, without a way out.
+//! Relative paths that cannot escape their root.
 
 use std::fmt;
 
 use super::error::FilesError;
 
-/// The longest path, in bytes: what Linux takes.
+/// The maximum length of a path in bytes, as on Linux.
 pub const PATH_BYTES_MAX: usize = 4_096;
 
-/// The longest name of a file or folder, in bytes: what the usual file systems take.
+/// The maximum length of a file or directory name in bytes, as on common file systems.
 pub const NAME_BYTES_MAX: usize = 255;
 
-/// How deep a path goes: each folder of it is a handle for a moment.
+/// The maximum number of components in a path. Each directory on the path is briefly held open.
 pub const DEPTH_MAX: usize = 64;
 
-/// The folder, in a root, of what has not arrived as a whole yet. No caller can name it.
+/// The directory in each root that holds incomplete copies. Callers cannot access it.
 pub(super) const PARTIALS: &str = ".phalanx-partials";
 
-/// A path of names, each of which is one step down. The empty one is the root itself.
+/// A path whose components each descend one level. The empty path is the root itself.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub(super) struct RelativePath(Vec<String>);
 
 impl RelativePath {
-    /// Names joined by `/`. The empty text is the root itself.
+    /// Parses a `/`-separated path. The empty string is the root itself.
     ///
     /// # Errors
-    /// [`FilesError::Path`].
+    ///
+    /// [`FilesError::Path`] if the path is malformed or could leave the root.
     pub(super) fn parse(text: &str) -> Result<Self, FilesError> {
         let refuse = |why: &str| FilesError::Path { path: shown(text), why: why.to_owned() };
         if text.len() > PATH_BYTES_MAX {
@@ -34,7 +35,7 @@ impl RelativePath {
             return Ok(Self::default());
         }
         if text.starts_with('/') {
-            return Err(refuse("it is absolute: name it from its root"));
+            return Err(refuse("it is absolute: use a path relative to the root"));
         }
         let names: Vec<String> = text.split('/').map(str::to_owned).collect();
         if names.len() > DEPTH_MAX {
@@ -50,7 +51,8 @@ impl RelativePath {
         &self.0
     }
 
-    /// The folders on the way, and the last name; `None` of the root itself.
+    /// Splits the path into its parent directories and its last component. Returns `None` for the root
+    /// itself.
     pub(super) fn split(&self) -> Option<(&[String], &str)> {
         let (last, folders) = self.0.split_last()?;
         Some((folders, last))
@@ -63,25 +65,26 @@ impl fmt::Display for RelativePath {
     }
 }
 
-/// What is wrong with a name.
+/// Returns the reason why a path component is invalid, if it is.
 fn fault(name: &str) -> Option<&'static str> {
     match name {
-        "" => Some("it has an empty name in it"),
-        "." | ".." => Some("it has `.` or `..` in it: name it from its root"),
-        PARTIALS => Some("its folder is kept for what has not arrived yet"),
-        _ if name.contains('\0') => Some("it has a zero byte in it"),
-        _ if name.len() > NAME_BYTES_MAX => Some("it has a name in it that is too long"),
+        "" => Some("it contains an empty component"),
+        "." | ".." => Some("it contains `.` or `..`: use a direct path from the root"),
+        PARTIALS => Some("it contains a directory that is reserved for incomplete copies"),
+        _ if name.contains('\0') => Some("it contains a NUL byte"),
+        _ if name.len() > NAME_BYTES_MAX => Some("one of its components is too long"),
         _ => None,
     }
 }
 
-/// Whether a name of a listing can be sent.
+/// Returns whether `name` is a valid path component.
 pub(super) fn is_name(name: &str) -> bool {
     !name.contains('/') && fault(name).is_none()
 }
 
-/// Whether the target of a symbolic link, so many folders below the top of what is copied, stays below that top. It may go up only at its
-/// begin, where the folders are real: behind a name that is a link itself, `..` leads anywhere.
+/// Returns whether the target of a symbolic link, located `depth` directories below the top of the copy,
+/// stays within the copy. `..` is allowed only at the start, where the directories are real. After a
+/// component that is itself a link, `..` could lead anywhere.
 pub(super) fn stays_inside(target: &str, depth: usize) -> bool {
     let mut names = target.split('/').filter(|name| !matches!(*name, "" | ".")).peekable();
     let mut ups = 0;
@@ -91,10 +94,10 @@ pub(super) fn stays_inside(target: &str, depth: usize) -> bool {
     !target.is_empty() && !target.starts_with('/') && ups <= depth && names.all(is_name)
 }
 
-/// How much of a path of unknown origin is said in an error, in bytes.
+/// The maximum number of bytes of an untrusted path to include in an error.
 const SHOWN_BYTES_MAX: usize = 256;
 
-/// A path as errors say it.
+/// Truncates and escapes a path for an error message.
 pub(super) fn shown(text: &str) -> String {
     let mut end = text.len().min(SHOWN_BYTES_MAX);
     while !text.is_char_boundary(end) {

@@ -1,4 +1,4 @@
-//! What a worker's program allows with its files.
+//! The policy that limits callers' access to a worker's files.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -8,17 +8,17 @@ use super::error::FilesError;
 use super::manifest::{ENTRIES_MAX, Limits};
 use super::path::shown;
 
-/// How many transfers run at one time, unless the policy says otherwise: each has a file open, and some chunks in memory.
+/// The default limit on concurrent transfers. Each holds an open file and a few chunks in memory.
 const TRANSFERS_MAX: usize = 16;
 
-/// What may be done in a root.
+/// The access that callers have to a root.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Access {
-    /// Files and folders may be got.
+    /// Files and directories may be downloaded.
     Read,
-    /// Files and folders may be sent, over what is there.
+    /// Files and directories may be uploaded, replacing existing ones.
     Write,
-    /// Both.
+    /// Both downloads and uploads are allowed.
     ReadWrite,
 }
 
@@ -36,7 +36,8 @@ impl Access {
     }
 }
 
-/// What a worker's program allows: some folders under names, and caps. Without a root nothing is allowed.
+/// The named root directories that callers may access on a worker, and the limits on copies. Without a root,
+/// nothing is allowed.
 #[derive(Debug, Clone)]
 pub struct FilesPolicy {
     roots: BTreeMap<String, (PathBuf, Access)>,
@@ -51,42 +52,42 @@ impl Default for FilesPolicy {
 }
 
 impl FilesPolicy {
-    /// No root, no cap on sizes.
+    /// Creates a policy with no roots and no size limits.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Adds a folder of this machine under a name, or changes what is under that name. Nothing outside of the folder can be
-    /// reached through it.
+    /// Adds a local directory as the root `name`, replacing any root with that name. Nothing outside the
+    /// directory is reachable through it.
     #[must_use]
     pub fn root(mut self, name: &str, folder: impl Into<PathBuf>, access: Access) -> Self {
         self.roots.insert(name.to_owned(), (folder.into(), access));
         self
     }
 
-    /// How many bytes one file may have.
+    /// Sets the maximum size of one file in bytes.
     #[must_use]
     pub fn file_bytes_max(mut self, bytes: u64) -> Self {
         self.limits.file_bytes_max = bytes;
         self
     }
 
-    /// How many bytes all files of one call may have.
+    /// Sets the maximum total size of one copy in bytes.
     #[must_use]
     pub fn call_bytes_max(mut self, bytes: u64) -> Self {
         self.limits.bytes_max = bytes;
         self
     }
 
-    /// How many files and folders one call may have; never more than [`ENTRIES_MAX`].
+    /// Sets the maximum number of files and directories in one copy, capped at [`ENTRIES_MAX`].
     #[must_use]
     pub fn entries_max(mut self, entries: usize) -> Self {
         self.limits.entries_max = entries.min(ENTRIES_MAX);
         self
     }
 
-    /// How many transfers run at one time; the default is 16.
+    /// Sets the maximum number of concurrent transfers. Default: 16.
     #[must_use]
     pub fn transfers_max(mut self, transfers: usize) -> Self {
         self.transfers_max = transfers;
@@ -105,15 +106,15 @@ impl FilesPolicy {
     }
 }
 
-/// Why a policy cannot be put into force.
+/// An error from opening a root of a [`FilesPolicy`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("the root {name:?} does not open at {path:?}: {text}")]
+#[error("cannot open the root {name:?} at {path:?}: {text}")]
 pub struct FilesPolicyError {
     /// The root's name.
     pub name: String,
-    /// Its folder.
+    /// The root's directory.
     pub path: PathBuf,
-    /// The words of the operating system.
+    /// The operating system's error message.
     pub text: String,
 }
 
@@ -123,7 +124,7 @@ impl FilesPolicyError {
     }
 }
 
-/// A policy in force.
+/// A files policy whose roots have been opened.
 #[derive(Debug)]
 pub(super) struct Opened {
     roots: BTreeMap<String, (Dir, Access)>,
@@ -132,7 +133,7 @@ pub(super) struct Opened {
 }
 
 impl Opened {
-    /// The root of that name, for one use.
+    /// Returns a new handle to the root `name` if the policy allows the `wanted` access.
     pub(super) fn root(&self, name: &str, wanted: Access) -> Result<Dir, FilesError> {
         let root = shown(name);
         let Some((dir, access)) = self.roots.get(name) else { return Err(FilesError::NoSuchRoot { root }) };

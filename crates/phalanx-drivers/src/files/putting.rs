@@ -1,4 +1,4 @@
-//! A file or folder that is sent to this worker.
+//! The worker's side of an upload.
 
 use bytes::Bytes;
 use phalanx_jobs::{TaskContext, Transfer};
@@ -13,16 +13,18 @@ use super::policy::Access;
 use super::server::{FileServer, Telling, next_command, panicked, waiting_for, with};
 use super::stage::Stage;
 
-/// How many bytes are hashed before a question is answered: within its time on the slowest disk.
+/// The maximum number of bytes hashed per command, so that the slowest disk still replies before the
+/// deadline.
 const SCAN_BYTES: u64 = 256 << 20;
 
-/// What has arrived, and the claim on it. They go together into blocking work.
+/// An incoming copy and the claim on it. They move into blocking work together, so the claim outlives that
+/// work.
 struct Staged {
     arrival: Arrival,
     _claim: Claim,
 }
 
-/// Takes what is sent, as far as it comes, and puts it in its place.
+/// Receives an upload and moves it to its destination once it is complete.
 pub(super) async fn put(
     server: &FileServer,
     cx: &TaskContext<Files>,
@@ -60,13 +62,13 @@ pub(super) async fn put(
     }
 }
 
-/// The bytes of a folder's list.
+/// Receives the encoded manifest of a directory.
 async fn receive_list(cx: &TaskContext<Files>) -> Result<Vec<u8>, FilesError> {
     let mut transfer = next_transfer(cx).await?;
     let mut list = Vec::new();
     while let Some(chunk) = next_chunk(cx, &mut transfer).await? {
         if list.len() + chunk.len() > LIST_BYTES_MAX {
-            return Err(FilesError::List { why: format!("it has more than {LIST_BYTES_MAX} bytes") });
+            return Err(FilesError::List { why: format!("it is larger than {LIST_BYTES_MAX} bytes") });
         }
         list.extend_from_slice(&chunk);
     }
@@ -77,12 +79,12 @@ async fn next_transfer(cx: &TaskContext<Files>) -> Result<Transfer, FilesError> 
     waiting_for(cx, cx.transfer()).await?.ok_or(FilesError::Interrupted)
 }
 
-/// The next chunk; `None` when all have come. A sender that is silent for too long has broken off.
+/// Returns the next chunk, or `None` at the end. A sender that stalls for too long counts as an interruption.
 async fn next_chunk(cx: &TaskContext<Files>, transfer: &mut Transfer) -> Result<Option<Bytes>, FilesError> {
     waiting_for(cx, transfer.next()).await?.transpose().map_err(|_| FilesError::Interrupted)
 }
 
-/// Says how far everything has arrived, until the content begins to come.
+/// Replies to commands about the resume position until the content transfer starts.
 async fn agree(cx: &TaskContext<Files>, mut staged: Staged) -> Result<(Staged, Transfer), FilesError> {
     let mut is_scanned = false;
     loop {
@@ -115,7 +117,7 @@ async fn agree(cx: &TaskContext<Files>, mut staged: Staged) -> Result<(Staged, T
     }
 }
 
-/// Takes the content, and puts it in its place.
+/// Receives the content and moves it to its destination.
 async fn take(
     cx: &TaskContext<Files>,
     mut staged: Staged,
@@ -127,7 +129,7 @@ async fn take(
         let written;
         (staged, written) = with(cx, staged, move |staged| staged.arrival.take(&chunk)).await?;
         if let Err(error) = written {
-            // What does not fit, or is not what was announced, is of no use later.
+            // Content that does not fit on the disk or does not match the manifest cannot be resumed.
             let discarding = cx.blocking(move || staged.arrival.discard());
             let discarded = discarding.await.map_err(|_| panicked())?;
             return discarded.and(Err(error));

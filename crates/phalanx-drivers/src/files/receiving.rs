@@ -1,4 +1,4 @@
-//! One try to get a file or folder from a worker.
+//! One attempt to download a file or directory from a worker.
 
 use std::pin::pin;
 
@@ -16,7 +16,7 @@ use super::manifest::{Entry, LIST_BYTES_MAX, Limits, Manifest};
 use super::path::RelativePath;
 use super::stage::Stage;
 
-/// Gets what this node does not have.
+/// Downloads the content that this node has not received yet.
 pub(super) async fn get(
     call: &mut Call,
     folder: &Dir,
@@ -26,7 +26,7 @@ pub(super) async fn get(
     let task = FilesTask::Get { root: call.root.clone(), path: call.path.clone() };
     let task = start(call, task, is_first).await?;
     let got = get_with(call, &task, folder, name).await;
-    // The worker gives up by itself when it is asked no more; this is only sooner.
+    // The worker would time out by itself. This only ends the task sooner.
     let _ = ask(&task, FilesCommand::Done).await;
     got
 }
@@ -48,7 +48,8 @@ async fn get_with(
         match meanwhile(task, FilesCommand::Hash { through: 0 }, opening.as_mut()).await {
             Ok(arrival) => arrival?,
             Err(ended) => {
-                // It goes on by itself, and what has arrived is in its hands until then: the next try needs it.
+                // The blocking work continues and holds the staging lock. Wait for it, because the next
+                // attempt needs the lock.
                 let _ = opening.await;
                 return Err(ended);
             }
@@ -69,7 +70,7 @@ async fn fetch(task: &TaskHandle<Files>, wanted: Wanted) -> Result<Fetch, Ended>
     }
 }
 
-/// The next chunk; `None` after the last one.
+/// Returns the next chunk of a fetch, or `None` at the end.
 async fn next(task: &TaskHandle<Files>, fetch: &mut Fetch) -> Result<Option<Bytes>, Ended> {
     match fetch.next().await.transpose() {
         Ok(chunk) => Ok(chunk),
@@ -77,31 +78,31 @@ async fn next(task: &TaskHandle<Files>, fetch: &mut Fetch) -> Result<Option<Byte
     }
 }
 
-/// Why a transfer broke off: the task knows best.
+/// Returns the reason for an interrupted transfer, preferring the task's own error.
 async fn broken_off(task: &TaskHandle<Files>, error: &TransferError) -> Ended {
     last_word(task, Ended::Again(error.to_string())).await
 }
 
-/// The list of what is got.
+/// Fetches the manifest of the download.
 async fn list(task: &TaskHandle<Files>) -> Result<Manifest, Ended> {
     let mut fetch = fetch(task, Wanted::List).await?;
-    let mut list = Vec::new();
+    let mut encoded = Vec::new();
     while let Some(chunk) = next(task, &mut fetch).await? {
-        if list.len() + chunk.len() > LIST_BYTES_MAX {
-            let why = format!("it has more than {LIST_BYTES_MAX} bytes");
+        if encoded.len() + chunk.len() > LIST_BYTES_MAX {
+            let why = format!("it is larger than {LIST_BYTES_MAX} bytes");
             return Err(at_worker(FilesError::List { why }));
         }
-        list.extend_from_slice(&chunk);
+        encoded.extend_from_slice(&chunk);
     }
-    Manifest::decode(&list, Limits::NONE).map_err(at_worker)
+    Manifest::decode(&encoded, Limits::NONE).map_err(at_worker)
 }
 
-/// A list that does not hold together is the worker's fault, and so is what leads out of a folder.
+/// Attributes an error to the worker, for an invalid manifest or an entry that cannot be copied.
 fn at_worker(error: FilesError) -> Ended {
     Ended::Finally(FilesClientError::Worker(error))
 }
 
-/// What has arrived before, if anything has.
+/// Opens the staging area and scans any data received by earlier attempts.
 async fn open(call: &Call, folder: &Dir, name: &RelativePath, manifest: Manifest) -> Result<Arrival, Ended> {
     let place = name.to_string();
     let stage_name = manifest.stage_name(&["get", call.worker.id().as_str(), &call.root, &call.path, &place]);
@@ -118,7 +119,7 @@ async fn open(call: &Call, folder: &Dir, name: &RelativePath, manifest: Manifest
     Ok(opened.await?)
 }
 
-/// Begins anew where what is here is not what the worker has, as far as it goes.
+/// Restarts the download if the local partial copy differs from the worker's source.
 async fn agree(task: &TaskHandle<Files>, mut arrival: Arrival) -> Result<Arrival, Ended> {
     let ours = arrival.place();
     if ours.offset > 0 && hash_through(task, ours.offset).await? != ours {
@@ -127,7 +128,7 @@ async fn agree(task: &TaskHandle<Files>, mut arrival: Arrival) -> Result<Arrival
     Ok(arrival)
 }
 
-/// Lets the worker hash up to a place.
+/// Asks the worker to hash its source up to the offset `through`.
 async fn hash_through(task: &TaskHandle<Files>, through: u64) -> Result<Place, Ended> {
     let mut before = None;
     loop {
@@ -141,7 +142,7 @@ async fn hash_through(task: &TaskHandle<Files>, through: u64) -> Result<Place, E
     }
 }
 
-/// Reads the rest, and writes each chunk as it comes.
+/// Fetches the remaining content and writes each chunk as it arrives.
 async fn read(call: &mut Call, task: &TaskHandle<Files>, mut arrival: Arrival) -> Result<Arrival, Ended> {
     let (from, bytes_total) = (arrival.offset(), arrival.bytes_total());
     call.tell(from, bytes_total);
@@ -160,7 +161,7 @@ async fn read(call: &mut Call, task: &TaskHandle<Files>, mut arrival: Arrival) -
 async fn write(mut arrival: Arrival, chunk: Bytes) -> Result<Arrival, Ended> {
     let written = local::run(move || match arrival.take(&chunk) {
         Ok(()) => Ok(arrival),
-        // What does not fit is of no use later.
+        // Content that could not be written cannot be resumed.
         Err(error) => arrival.discard().and(Err(error)),
     });
     Ok(written.await?)

@@ -1,4 +1,4 @@
-//! One try to send a file or folder to a worker.
+//! One attempt to upload a file or directory to a worker.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -19,17 +19,19 @@ use super::local;
 use super::manifest::{Digest, Manifest};
 use super::source::{Hashed, Prefix, Source};
 
-/// How much is hashed at one time: a quarter of a second or more, for which no other transfer can read.
+/// The number of bytes hashed in one step. A step takes 250 ms or more, during which no other transfer can
+/// read the source.
 const PART_BYTES: u64 = 256 << 20;
 
-/// How long a task that was sent everything is asked for its end: it may be syncing all of that to a slow disk.
+/// How long to wait for the task's result after sending everything. The worker may be syncing it all to a
+/// slow disk.
 const COMMIT_MAX: Duration = Duration::from_secs(30);
 
-/// What is sent. Its clones are the same.
+/// The source of an upload. Clones share the same source.
 #[derive(Clone)]
 pub(super) struct Outgoing {
     manifest: Arc<Manifest>,
-    /// Held by blocking work only, one at a time.
+    /// The open source, locked by one blocking operation at a time.
     source: Arc<Mutex<Source>>,
 }
 
@@ -39,17 +41,17 @@ impl Outgoing {
         Self { manifest: Arc::new(manifest), source: Arc::new(Mutex::new(source)) }
     }
 
-    /// How many bytes all files have.
+    /// Returns the total size of all files in bytes.
     pub(super) fn bytes(&self) -> u64 {
         self.manifest.bytes()
     }
 
-    /// How many bytes were read as yet.
+    /// Returns the number of bytes read from the source so far.
     pub(super) fn bytes_read(&self) -> u64 {
         lock(&self.source).bytes_read()
     }
 
-    /// As [`Source::piece`].
+    /// Reads up to `bytes_max` bytes at offset `at`. See [`Source::piece`].
     pub(super) async fn piece(&self, at: u64, bytes_max: usize) -> Result<Bytes, FilesError> {
         loop {
             let source = self.source.clone();
@@ -60,7 +62,8 @@ impl Outgoing {
         }
     }
 
-    /// As [`Source::so_far`], part by part: others are sent something from the same source meanwhile.
+    /// Returns the hash of the content before `offset`. Hashes in steps, so that other uploads can read the
+    /// source in between.
     pub(super) async fn so_far(&self, offset: u64) -> Result<Digest, FilesError> {
         let mut prefix = Box::<Prefix>::default();
         loop {
@@ -74,7 +77,7 @@ impl Outgoing {
     }
 }
 
-/// Starts a call that sends: its task, and how far everything has arrived there.
+/// Starts an upload task and returns it with the worker's resume position.
 pub(super) async fn begin(
     call: &Call,
     outgoing: &Outgoing,
@@ -96,10 +99,10 @@ pub(super) async fn begin(
     Ok((task, place))
 }
 
-/// Sends what the worker does not have.
+/// Uploads the content that the worker has not received yet.
 pub(super) async fn put(call: &mut Call, outgoing: &Outgoing, is_first: bool) -> Result<Receipt, Ended> {
     let (task, mut place) = begin(call, outgoing, is_first).await?;
-    // It may have to be read from its begin.
+    // This may have to read the source from the start.
     let so_far = outgoing.so_far(place.offset);
     if meanwhile(&task, FilesCommand::Arrived, so_far).await?? != place.so_far {
         match ask(&task, FilesCommand::Restart).await? {
@@ -115,7 +118,7 @@ pub(super) async fn put(call: &mut Call, outgoing: &Outgoing, is_first: bool) ->
     concluded(&task, sent.map(drop), &all).await
 }
 
-/// Notices when all of it was taken.
+/// Wraps a stream with a flag that is set once the stream is exhausted.
 pub(super) fn noticed<T>(
     content: impl Stream<Item = T> + Send,
 ) -> (impl Stream<Item = T> + Send, Arc<AtomicBool>) {
@@ -128,8 +131,8 @@ pub(super) fn noticed<T>(
     (content.chain(end), all)
 }
 
-/// What came of a task that was sent its content. The word that everything has arrived may be lost with the control node that carried it;
-/// then the task has it all the same, and nothing is sent again.
+/// Returns the result of a task after its content was sent. The transfer's receipt can be lost with the
+/// control node that carried it. The task then still has all the content, and nothing is sent again.
 pub(super) async fn concluded(
     task: &TaskHandle<Files>,
     sent: Result<(), TransferError>,
@@ -143,7 +146,7 @@ pub(super) async fn concluded(
     end_of(task, known, limit).await
 }
 
-/// How far everything has arrived.
+/// Asks the worker for its resume position until it has finished scanning.
 async fn arrived(task: &TaskHandle<Files>) -> Result<Place, Ended> {
     loop {
         match ask(task, FilesCommand::Arrived).await? {
@@ -154,7 +157,7 @@ async fn arrived(task: &TaskHandle<Files>) -> Result<Place, Ended> {
     }
 }
 
-/// Why a transfer broke off: the task knows best.
+/// Returns the reason for an interrupted transfer, preferring the task's own error.
 async fn broken_off(task: &TaskHandle<Files>, error: TransferError) -> Ended {
     match of_transfer(error) {
         Ok(known) => last_word(task, known).await,
@@ -162,10 +165,11 @@ async fn broken_off(task: &TaskHandle<Files>, error: TransferError) -> Ended {
     }
 }
 
-/// What is known of a transfer that broke off, before its task is asked.
+/// Converts a transfer error into the error to use if the task reports none.
 ///
 /// # Errors
-/// The source names what it could not read: that no worker knows.
+///
+/// Returns a fatal error if the local source could not be read, which the worker cannot know about.
 fn of_transfer(error: TransferError) -> Result<Ended, Ended> {
     match error {
         TransferError::Source(text) => {
@@ -179,7 +183,7 @@ fn lock(source: &Mutex<Source>) -> std::sync::MutexGuard<'_, Source> {
     source.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// What travels from a place on.
+/// Returns the stream of chunks to send, starting at offset `from`.
 fn content(
     outgoing: &Outgoing,
     from: u64,

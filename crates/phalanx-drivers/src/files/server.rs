@@ -1,4 +1,4 @@
-//! The worker's half of files.
+//! The worker-side handler of the files driver.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,11 +14,12 @@ use super::policy::{FilesPolicy, FilesPolicyError, Opened};
 use super::{getting, putting};
 use crate::explain::explained;
 
-/// How long a call waits for the next word of its other end, which asks again after a lost link: longer than a worker
-/// needs to find another owner.
+/// How long a task waits for the caller's next message. Longer than a worker needs to fail over to another
+/// owner, since the caller retries after a lost link.
 const IDLE_MAX: Duration = Duration::from_secs(60);
 
-/// The worker's half: register it with `.job::<Files>(FileServer::open(…)?)`. Nothing is allowed beyond its policy.
+/// The worker-side handler for file copies, which allows only what its policy permits. Register it with
+/// `.job::<Files>(FileServer::open(…)?)`.
 #[derive(Debug)]
 pub struct FileServer {
     pub(super) policy: Opened,
@@ -27,10 +28,12 @@ pub struct FileServer {
 }
 
 impl FileServer {
-    /// Opens the roots of a policy. They stay the folders that they are now, wherever those are moved.
+    /// Opens the roots of `policy`. Each root keeps referring to the same directory even if that directory is
+    /// moved.
     ///
     /// # Errors
-    /// [`FilesPolicyError`] when a root is no folder, or may not be opened.
+    ///
+    /// [`FilesPolicyError`] if a root is not a directory or cannot be opened.
     pub fn open(policy: &FilesPolicy) -> Result<Self, FilesPolicyError> {
         let policy = policy.open()?;
         let running = Arc::new(Semaphore::new(policy.transfers_max.min(Semaphore::MAX_PERMITS)));
@@ -50,7 +53,7 @@ impl JobHandler<Files> for FileServer {
         cx.note_program([verb, &format!("{root}:{path}")]).await;
         let ended = match task {
             FilesTask::Put { root, path, what } => putting::put(self, &cx, &root, &path, what).await,
-            // With the buffers of a stream in it.
+            // Boxed because the future contains a stream's buffers.
             FilesTask::Get { root, path } => Box::pin(getting::get(self, &cx, &root, &path)).await,
         };
         let ended = ended.map_err(|error| error.named(&path));
@@ -58,10 +61,11 @@ impl JobHandler<Files> for FileServer {
     }
 }
 
-/// The next command, for as long as one may be waited for.
+/// Waits for the next command, up to the idle timeout.
 ///
 /// # Errors
-/// [`FilesError::Interrupted`] when the other end is silent, or the task is to end.
+///
+/// [`FilesError::Interrupted`] if the timeout expires or the task is stopped.
 pub(super) async fn next_command(
     cx: &TaskContext<Files>,
 ) -> Result<(FilesCommand, CommandReply<Files>), FilesError> {
@@ -74,10 +78,11 @@ pub(super) async fn next_command(
     }
 }
 
-/// Waits for something, and refuses every command meanwhile.
+/// Waits for a future, rejecting any command that arrives in the meantime.
 ///
 /// # Errors
-/// As [`next_command`].
+///
+/// Same as [`next_command`].
 pub(super) async fn waiting_for<T>(
     cx: &TaskContext<Files>,
     what: impl Future<Output = T>,
@@ -92,8 +97,8 @@ pub(super) async fn waiting_for<T>(
     }
 }
 
-/// Lets blocking work have a value, and gives it back. What the value holds, it holds until the work has ended, even when
-/// no caller waits for it any more.
+/// Runs blocking work on `value` and returns the value with the result. The value and its resources live
+/// until the work ends, even if this future is dropped.
 pub(super) async fn with<T: Send + 'static, R: Send + 'static>(
     cx: &TaskContext<Files>,
     mut value: T,
@@ -107,10 +112,10 @@ pub(super) async fn with<T: Send + 'static, R: Send + 'static>(
 }
 
 pub(super) fn panicked() -> FilesError {
-    FilesError::System { path: String::new(), text: "the work on the disk panicked".to_owned() }
+    FilesError::System { path: String::new(), text: "a file operation panicked".to_owned() }
 }
 
-/// Tells the control node how far a call is, every so often.
+/// Emits rate-limited progress events for a copy.
 pub(super) struct Telling<'a> {
     cx: &'a TaskContext<Files>,
     told: Option<u64>,
@@ -125,7 +130,7 @@ impl<'a> Telling<'a> {
         let is_due = |told| progress.bytes >= told + PROGRESS_BYTES || progress.bytes == progress.bytes_total;
         if self.told != Some(progress.bytes) && self.told.is_none_or(is_due) {
             self.told = Some(progress.bytes);
-            // A worker that shuts down tells nothing any more.
+            // This fails only while the worker is shutting down.
             let _ = self.cx.emit(progress).await;
         }
     }

@@ -1,4 +1,4 @@
-//! A file or folder that is read: its list, and its row of bytes from any place.
+//! The source of a copy: a file or directory, its manifest, and random access to its content stream.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -11,54 +11,55 @@ use super::manifest::{Cursor, Digest, Entry, EntryKind, Limits, Manifest, so_far
 use super::path::{RelativePath, shown};
 use super::walk::{Mark, Origin, Walk};
 
-/// How many bytes are read at one time to be hashed only.
+/// The read size used when content is only hashed.
 const HASH_BYTES: u64 = 1 << 20;
 
-/// What is read.
+/// The top-level file or directory of a source.
 #[derive(Debug)]
 enum Top {
-    /// A file, in its folder.
+    /// A file, given by its parent directory and its name.
     File(Dir, String),
     Folder(Dir),
 }
 
-/// A file or folder that is read. Its files may grow until that is over, and are read as far as they were at the begin; other changes
-/// are found.
+/// A file or directory that is being read for a copy. Files may grow during the copy and are read up to their
+/// initial size. Any other change is detected.
 #[derive(Debug)]
 pub(super) struct Source {
     top: Top,
     manifest: Manifest,
     origins: Vec<Origin>,
-    /// What cannot be read, or leads out.
+    /// The entries that are skipped because they cannot be copied or point outside the source.
     left_out: Vec<Entry>,
-    /// What it was asked for by.
+    /// The path by which the source was requested.
     name: String,
-    /// The file that was read last, and its number.
+    /// The most recently read file and its entry index.
     open: Option<(usize, File)>,
-    /// How far everything was hashed, from the begin.
+    /// The position up to which the content stream has been hashed.
     cursor: Cursor,
     bytes_read: u64,
-    /// Files that have grown, and how far the last of them was hashed again.
+    /// The indexes of files that have grown and must be hashed again. `rehash` holds the progress on the last
+    /// of them.
     grown: Vec<usize>,
     again: Box<Prefix>,
 }
 
-/// How far one file was hashed apart from the others.
+/// The hash of a prefix of one file, computed independently of the cursor.
 #[derive(Debug, Default)]
 pub(super) struct Prefix {
     hasher: blake3::Hasher,
     bytes: u64,
 }
 
-/// What has become of a part of the work.
+/// The result of one step of hashing.
 pub(super) enum Hashed {
     Whole(Digest),
-    /// It is to be gone on with.
+    /// More steps are needed, continuing from this state.
     Part(Box<Prefix>),
 }
 
 impl Source {
-    /// Looks at what is at a path.
+    /// Opens the file or directory at `path` and builds its manifest.
     pub(super) fn open(root: &Dir, path: &RelativePath, limits: Limits) -> Result<Self, FilesError> {
         let mut walk = Walk::new(limits.entries_max);
         let top = match path.split() {
@@ -90,12 +91,12 @@ impl Source {
         })
     }
 
-    /// What is not copied with it, and why.
+    /// Returns an error for each skipped entry.
     pub(super) fn left_out(&self) -> impl Iterator<Item = FilesError> + '_ {
         self.left_out.iter().filter_map(Entry::left_out)
     }
 
-    /// The same with what is not copied in its list, for a reader who is to be told of it.
+    /// Adds the skipped entries to the manifest, so that the downloading side can report them.
     pub(super) fn with_left_out(mut self) -> Result<Self, FilesError> {
         if !self.left_out.is_empty() {
             self.origins.extend(self.left_out.iter().map(|_| Origin::Nothing));
@@ -109,18 +110,18 @@ impl Source {
         &self.manifest
     }
 
-    /// How many bytes of files were read, for whatever purpose.
+    /// Returns the number of bytes read from files, including reads for hashing.
     pub(super) fn bytes_read(&self) -> u64 {
         self.bytes_read
     }
 
-    /// How far everything was hashed, from the begin.
+    /// Returns the position up to which the content stream has been hashed.
     pub(super) fn cursor(&self) -> &Cursor {
         &self.cursor
     }
 
-    /// The bytes of the row from `offset`, `bytes_max` of them unless it ends before. What follows on what was hashed is
-    /// hashed too.
+    /// Reads `bytes_max` bytes of the content stream from `offset`, or fewer at its end. Bytes that continue
+    /// the hashed prefix are hashed too.
     pub(super) fn read(&mut self, offset: u64, bytes_max: usize) -> Result<Bytes, FilesError> {
         let left = self.manifest.bytes().saturating_sub(offset);
         let wanted = bytes_max.min(usize::try_from(left).unwrap_or(usize::MAX));
@@ -134,7 +135,7 @@ impl Source {
             let piece = &mut read[done..done + take];
             self.read_file(index, within, piece)?;
             self.settle();
-            // It need not begin where was hashed last: what a worker has after its restart ends anywhere.
+            // The read may start before the cursor, because a restarted worker can resume at any offset.
             let hashed = self.cursor.within();
             if self.cursor.index() == index && (within..within + take as u64).contains(&hashed) {
                 self.cursor.feed(&piece[(hashed - within) as usize..]);
@@ -145,7 +146,7 @@ impl Source {
         Ok(read.freeze())
     }
 
-    /// Hashes on until a place of the row, but no more than `budget` bytes.
+    /// Hashes the content stream up to offset `through`, reading at most `budget` bytes.
     pub(super) fn hash_through(&mut self, through: u64, budget: u64) -> Result<(), FilesError> {
         self.settle();
         let from = self.cursor.offset(&self.manifest);
@@ -159,8 +160,8 @@ impl Source {
         }
     }
 
-    /// What travels from a place on, `bytes_max` of it at most: of the row of bytes, and behind it of the hashes of all entries. Nothing at the
-    /// end. Everything before the place must have been hashed.
+    /// Returns up to `bytes_max` bytes to send from offset `at`: the content stream, followed by the hashes
+    /// of all entries. Returns an empty chunk at the end. Everything before `at` must have been hashed.
     pub(super) fn piece(&mut self, at: u64, bytes_max: usize) -> Result<Bytes, FilesError> {
         let bytes = self.manifest.bytes();
         if at < bytes {
@@ -172,8 +173,8 @@ impl Source {
         Ok(Bytes::copy_from_slice(&hashes[from..hashes.len().min(from.saturating_add(bytes_max))]))
     }
 
-    /// As [`piece`](Self::piece), once what was read still holds; `None` while that is looked at, for which no more than `budget` bytes are
-    /// read.
+    /// Like [`piece`](Self::piece), but verifies grown files before returning any hashes. Returns `None`
+    /// while that verification, which reads at most `budget` bytes per call, is incomplete.
     pub(super) fn sure_piece(
         &mut self,
         at: u64,
@@ -184,7 +185,7 @@ impl Source {
         is_sure.then(|| self.piece(at, bytes_max)).transpose()
     }
 
-    /// One hash for everything before a place of the row.
+    /// Returns the combined hash of the content before `offset`.
     #[cfg(test)]
     pub(super) fn so_far(&mut self, offset: u64) -> Result<Digest, FilesError> {
         let mut prefix = Box::<Prefix>::default();
@@ -196,7 +197,8 @@ impl Source {
         }
     }
 
-    /// One hash for everything before a place of the row; or a part of the way there, for which no more than `budget` bytes are read.
+    /// Performs one step of computing the combined hash of the content before `offset`, reading at most
+    /// `budget` bytes.
     pub(super) fn so_far_on(
         &mut self,
         offset: u64,
@@ -220,7 +222,7 @@ impl Source {
         Ok(Hashed::Whole(so_far(&self.manifest, &self.cursor.digests()[..index], prefix)))
     }
 
-    /// Hashes a file on, up to a place in it.
+    /// Extends `prefix` by hashing the file at `index` up to offset `through`.
     fn hash_file(&mut self, index: usize, through: u64, prefix: &mut Prefix) -> Result<(), FilesError> {
         let mut buffer = vec![0; HASH_BYTES as usize];
         while prefix.bytes < through {
@@ -232,8 +234,8 @@ impl Source {
         Ok(())
     }
 
-    /// Reads the files again that have grown meanwhile, but no more than `budget` bytes: what was read of them must still be there. Says
-    /// whether that is done.
+    /// Hashes files that have grown again, to verify that the bytes already read are unchanged. Reads at most
+    /// `budget` bytes and returns whether the verification is complete.
     pub(super) fn confirm(&mut self, budget: u64) -> Result<bool, FilesError> {
         let mut left = budget;
         self.settle();
@@ -274,7 +276,7 @@ impl Source {
             self.check(index, &file)?;
             self.open = Some((index, file));
         }
-        // Taken out for as long as it is read.
+        // Take the file out of `self` for the duration of the read.
         let Some((_, file)) = self.open.take() else { return Err(FilesError::Changed { path }) };
         match file.read_exact_at(piece, within) {
             Ok(()) => {}
@@ -283,7 +285,7 @@ impl Source {
             }
             Err(error) => return Err(error).at(&path),
         }
-        // What was read is from before any change that is seen now.
+        // Check after the read, so that a change during the read is detected.
         self.check(index, &file)?;
         self.open = Some((index, file));
         Ok(())
@@ -315,7 +317,7 @@ impl Source {
         }
     }
 
-    /// Goes on to the next entry that has bytes left.
+    /// Advances the cursor to the next entry that has unhashed bytes.
     fn settle(&mut self) {
         while let Some(entry) = self.cursor.present(&self.manifest) {
             if self.cursor.within() < entry.bytes() {

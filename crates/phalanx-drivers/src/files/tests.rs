@@ -1,4 +1,4 @@
-//! Folders as they are on machines that work: logs grow, links point to the present version, disk images have holes.
+//! Tests copying realistic directories: growing logs, symbolic links and sparse files.
 
 use std::fs;
 use std::io::Write;
@@ -15,7 +15,7 @@ use super::path::RelativePath;
 use super::source::Source;
 use super::stage::Stage;
 
-/// A folder to copy from, and one to copy to.
+/// A test's temporary source and destination directories.
 struct Copy(TempDir);
 
 impl Copy {
@@ -39,15 +39,15 @@ impl Copy {
         Source::open(&from, &RelativePath::parse(path)?, Limits::NONE)
     }
 
-    /// Takes all that comes, with something done after the first piece.
+    /// Copies `source` to `path`, calling `then` after the first chunk.
     fn take(&self, source: &mut Source, path: &str, then: impl FnOnce()) -> Result<(), FilesError> {
         let to = Dir::open(&self.to("")).unwrap();
         let mut stage = Stage::open(&to, "stage", source.manifest().clone())?;
-        // What an earlier copy has left is no part of this one.
+        // Discard anything left by an earlier copy.
         stage.restart()?;
         let (mut arrival, mut at, mut then) = (Arrival::new(stage), 0, Some(then));
         loop {
-            // A little at a time, so that it takes several turns.
+            // Use a small budget, so that verification takes several steps.
             while at >= source.manifest().bytes() && !source.confirm(3_000)? {}
             let piece = source.piece(at, 3 * 4_096)?;
             if piece.is_empty() {
@@ -116,9 +116,9 @@ fn links_stay_links_within_the_folder_and_the_rest_is_named() {
     assert_eq!(fs::read_link(copy.to("site/index")).unwrap(), PathBuf::from("page"));
     assert_eq!(fs::read_to_string(copy.to("site/old/present")).unwrap(), "1");
     assert_eq!(fs::read_dir(copy.to("site")).unwrap().count(), 3);
-    // A second copy takes the place of the first one's links.
+    // A second copy replaces the links of the first.
     copy.take(&mut copy.open("site").unwrap(), "site", || {}).unwrap();
-    // A worker tells who gets it what is not in it.
+    // The worker lists the skipped entries for the downloading side.
     let listed = copy.open("site").unwrap().with_left_out().unwrap();
     let told = listed.manifest().entries().iter().filter_map(super::manifest::Entry::left_out);
     assert_eq!((told.count(), listed.manifest().files()), (3, 3));

@@ -1,4 +1,4 @@
-//! What is in a folder when its list is made: files, folders, links that stay in it, and what is left out.
+//! Walks a directory to build its manifest: files, directories, internal links and skipped entries.
 
 use std::fs::File;
 use std::os::unix::fs::MetadataExt;
@@ -8,7 +8,7 @@ use super::error::{At, FilesError};
 use super::manifest::{Entry, EntryKind, Unfit};
 use super::path::{DEPTH_MAX, PARTIALS, shown, stays_inside};
 
-/// How a file was when the list was made: what differs later has changed.
+/// A file's metadata when the manifest was built, used to detect changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Mark {
     inode: u64,
@@ -23,24 +23,24 @@ impl Mark {
         Ok(Self { inode: metadata.ino(), bytes: metadata.len(), modified })
     }
 
-    /// Whether only more has come since, as far as can be seen: a log is written all the time.
+    /// Returns whether the file appears only to have grown, as a log does.
     pub(super) fn has_grown_to(&self, now: &Self) -> bool {
         self.inode == now.inode && self.bytes < now.bytes
     }
 }
 
-/// What an entry of the list is read from.
+/// The source of a manifest entry's content.
 #[derive(Debug)]
 pub(super) enum Origin {
-    /// A file, as it was then.
+    /// A file, with its metadata at the time of the walk.
     File(Mark),
-    /// What a link pointed to.
+    /// The target of a symbolic link.
     Link(String),
-    /// It has no bytes.
+    /// An entry without content.
     Nothing,
 }
 
-/// What a walk through a folder has found.
+/// The entries found by walking a directory.
 pub(super) struct Walk {
     pub(super) entries: Vec<Entry>,
     pub(super) origins: Vec<Origin>,
@@ -104,7 +104,7 @@ impl Walk {
                 Found::File => self.add_file(&below, &folder.file(&name.text)?)?,
                 Found::Folder => self.add_folder(&below, &folder.folder(&name.text)?, depth + 1)?,
                 Found::SymbolicLink => self.add_link(&below, folder.read_link(&name.text)?, depth)?,
-                // It has gone since the names were read, as a log does that is rotated.
+                // The entry was removed after the listing, for example by log rotation.
                 Found::Nothing => {}
                 Found::Other => self.leave_out(&below, Unfit::Other)?,
             }

@@ -1,4 +1,4 @@
-//! The contract of named functions.
+//! The job class for named functions and its messages.
 
 use bytes::Bytes;
 use phalanx_jobs::{JobClass, Nothing};
@@ -6,7 +6,8 @@ use serde::{Deserialize, Serialize};
 
 use super::signature::Signature;
 
-/// The job class of named functions. A worker has it once its program has registered [`Functions`](super::Functions).
+/// The job class for named functions. A worker provides it once its application registers
+/// [`Functions`](super::Functions).
 #[derive(Debug)]
 pub struct FunctionCalls;
 
@@ -23,63 +24,64 @@ impl JobClass for FunctionCalls {
     type Error = Refused;
 }
 
-/// A call of a function.
+/// A call to a named function.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FunctionCall {
     /// The function's name.
     pub name: String,
-    /// The types as the caller sees them.
+    /// The types that the caller expects the function to have.
     pub signature: Signature,
-    /// The argument, in postcard.
+    /// The argument, encoded with postcard.
     pub argument: Bytes,
 }
 
-/// What a worker can be asked.
+/// A request to a worker's function registry.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FunctionRequest {
     /// Call a function and wait for its result.
     Call(FunctionCall),
-    /// Which functions there are.
+    /// List the registered functions.
     List,
 }
 
-/// What a worker answers.
+/// The response to a [`FunctionRequest`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FunctionReply {
-    /// The function's result, in postcard.
+    /// The function's result, encoded with postcard.
     Returned(Bytes),
-    /// The functions, in the order of their names.
+    /// The registered functions, sorted by name.
     Functions(Vec<Function>),
 }
 
-/// A function that a worker has.
+/// A function registered on a worker.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Function {
-    /// Its name.
+    /// The function's name.
     pub name: String,
-    /// Its types.
+    /// The function's argument, result and error types.
     pub signature: Signature,
 }
 
-/// Why a call has no result. Only with [`Refused::Failed`] and [`Refused::ResultTooLarge`] has the function run.
+/// The worker's reason for returning no result. The function has run only for [`Refused::Failed`] and
+/// [`Refused::ResultTooLarge`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Refused {
-    /// There is no function of that name.
+    /// No function is registered with this name.
     NoSuchFunction,
-    /// The function has other types.
+    /// The function's types differ from the caller's.
     OtherSignature {
-        /// Those that it has.
+        /// The signature of the worker's function.
         theirs: Signature,
     },
-    /// The argument does not decode as the type it should have.
+    /// The argument cannot be decoded as the function's argument type.
     Argument,
-    /// The function has ended with an error: this one, in postcard.
+    /// The function returned this error, encoded with postcard.
     Failed(Bytes),
-    /// The result is larger than a message may be, or refuses to be serialised.
+    /// The result is too large for a message or cannot be serialized.
     ResultTooLarge {
-        /// Its size in bytes; zero where it refused.
+        /// The result's size in bytes, or 0 if serialization failed.
         bytes: u64,
-        /// The cap.
+        /// The size limit in bytes.
         bytes_max: u64,
     },
 }

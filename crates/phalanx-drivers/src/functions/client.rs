@@ -1,4 +1,4 @@
-//! Calling the functions of a worker.
+//! The client for calling a worker's functions.
 
 use std::marker::PhantomData;
 use std::time::Duration;
@@ -11,73 +11,79 @@ use serde::Serialize;
 use super::class::{Function, FunctionCall, FunctionCalls, FunctionReply, FunctionRequest, Refused};
 use super::signature::Signature;
 
-/// Why a call has no result.
+/// An error from calling a named function.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum FunctionError<E> {
-    /// The function has ended with its own error.
+    /// The function returned an error.
     #[error("the function failed")]
     Failed(E),
-    /// The worker has no function of that name. Nothing has run.
-    #[error("the worker has no function of that name: list its functions, or register it there")]
+    /// The worker has no function with this name. Nothing has run.
+    #[error("the worker has no function with that name: list its functions, or register this one")]
     NoSuchFunction,
-    /// The function has other types than the caller. Nothing has run.
-    #[error("the function is {theirs}, the caller has {ours}: give both the same types")]
+    /// The function's types differ from the caller's. Nothing has run.
+    #[error(
+        "the function's signature is {theirs}, but the caller expects {ours}: use the same types on \
+         both ends"
+    )]
     OtherSignature {
         /// The caller's types.
         ours: Box<Signature>,
         /// The function's types.
         theirs: Box<Signature>,
     },
-    /// The argument does not decode at the worker, which has another type of that name. Nothing has run.
-    #[error("the argument does not decode at the worker: the two programs have different types of that name")]
+    /// The worker cannot decode the argument, because its type of the same name differs. Nothing has run.
+    #[error("the worker cannot decode the argument: caller and worker define its type differently")]
     Argument,
-    /// The function has panicked, with this text (shortened).
+    /// The function panicked with this message, possibly truncated.
     #[error("the function panicked: {0}")]
     Panicked(String),
-    /// The function has run; its result does not fit a message, or does not serialise.
+    /// The function ran, but its result is too large for a message or cannot be serialized.
     #[error(
-        "the result of {bytes} bytes does not fit the {bytes_max} of a message: write it to a file, and get that"
+        "the result ({bytes} bytes) exceeds the message limit of {bytes_max} bytes: write it to a file \
+         and download that"
     )]
     ResultTooLarge {
-        /// Its size in bytes; zero where it does not serialise.
+        /// The result's size in bytes, or 0 if serialization failed.
         bytes: u64,
-        /// The cap.
+        /// The size limit in bytes.
         bytes_max: u64,
     },
-    /// The function has run; its result does not decode here, where another type has that name.
-    #[error("the result does not decode here: the two programs have different types of that name")]
+    /// The function ran, but the caller cannot decode the result, because its type of the same name differs.
+    #[error("cannot decode the result: caller and worker define its type differently")]
     Result,
-    /// The task was told to stop, and has not ended by itself.
+    /// The task was stopped before the function returned.
     #[error("the task was stopped")]
     Stopped,
-    /// It began, and was ended at the worker.
-    #[error("the call was ended on the worker: {0}")]
+    /// The call started and was aborted on the worker.
+    #[error("the call was aborted on the worker: {0}")]
     Aborted(Reason),
-    /// It never began: calling again is safe.
+    /// The call never started. It is safe to retry.
     #[error("the function was not called: {0}")]
     NotExecuted(Reason),
-    /// It may have begun: call again only if running it twice is right.
+    /// The call may have started. Retry only if running the function twice is acceptable.
     #[error("the outcome of the function is unknown: {0}")]
     Unknown(Reason),
 }
 
-/// The functions of one worker. Cheap to clone; making and dropping it does nothing.
+/// A client for the functions of one worker. Cheap to clone. Creating or dropping it has no side effects.
 #[derive(Clone)]
 pub struct FunctionsClient {
     worker: WorkerHandle,
 }
 
 impl FunctionsClient {
-    /// Those of this worker. How long a call may take is the handle's option; the default is 30 seconds.
+    /// Creates a client for `worker`. Calls use the handle's deadline, which defaults to 30 seconds.
     #[must_use]
     pub fn new(worker: WorkerHandle) -> Self {
         Self { worker }
     }
 
-    /// Calls a function and waits for its result. It runs at most once; dropping the future cancels it.
+    /// Calls a function and waits for its result. The function runs at most once. Dropping the future cancels
+    /// it.
     ///
     /// # Errors
-    /// [`FunctionError`] says whether it ran, and what to do.
+    ///
+    /// The [`FunctionError`] indicates whether the function ran.
     pub async fn call<A, R, E>(&self, name: &str, argument: &A) -> Result<R, FunctionError<E>>
     where
         A: Serialize + ?Sized,
@@ -92,11 +98,13 @@ impl FunctionsClient {
         }
     }
 
-    /// Starts a function in the background, as a task of the worker: it goes on without its caller, and through lost
-    /// links. Dropping the future, or what it returns, does not stop it.
+    /// Starts a function as a background task on the worker. The task survives the loss of its caller or of a
+    /// link. Dropping the future or the returned handle does not stop it.
     ///
     /// # Errors
-    /// [`FunctionError`]; what concerns the function itself is said by [`FunctionTask::output`].
+    ///
+    /// [`FunctionError`] if the task cannot be started. Errors of the function itself are returned by
+    /// [`FunctionTask::output`].
     pub async fn start<A, R, E>(
         &self,
         name: &str,
@@ -114,10 +122,11 @@ impl FunctionsClient {
         }
     }
 
-    /// Which functions the worker has, in the order of their names. Dropping the future cancels the question.
+    /// Lists the worker's functions, sorted by name. Dropping the future cancels the request.
     ///
     /// # Errors
-    /// [`CallError`] says why there is no answer.
+    ///
+    /// [`CallError`] if the request fails.
     pub async fn list(&self) -> Result<Vec<Function>, CallError<Refused>> {
         let options = CallOptions { idempotent: true, ..CallOptions::default() };
         let worker = self.worker.clone().with(options);
@@ -128,7 +137,8 @@ impl FunctionsClient {
     }
 }
 
-/// A function that runs in the background. Cheap to clone; dropping it leaves the function alone.
+/// A handle to a function that runs as a background task. Cheap to clone. Dropping it does not stop the
+/// function.
 pub struct FunctionTask<R, E> {
     task: TaskHandle<FunctionCalls>,
     signature: Signature,
@@ -142,16 +152,18 @@ impl<R, E> Clone for FunctionTask<R, E> {
 }
 
 impl<R: Payload, E: Payload> FunctionTask<R, E> {
-    /// The task's name in the cluster.
+    /// Returns the task's cluster-wide ID.
     #[must_use]
     pub fn id(&self) -> &TaskId {
         self.task.id()
     }
 
-    /// Waits for the result, however long that takes. Cancellation safe: it can be asked again while the worker keeps it.
+    /// Waits for the function's result without a timeout. Cancellation safe: it can be called again for as
+    /// long as the worker retains the result.
     ///
     /// # Errors
-    /// [`FunctionError`].
+    ///
+    /// [`FunctionError`] if the function fails or its result is unavailable.
     pub async fn output(&self) -> Result<R, FunctionError<E>> {
         match self.task.output().await {
             Ok(bytes) => decode(&bytes).ok_or(FunctionError::Result),
@@ -163,11 +175,12 @@ impl<R: Payload, E: Payload> FunctionTask<R, E> {
         }
     }
 
-    /// Ends the function after `grace`, if it has not ended by itself; it learns nothing of it. Returns when the worker
-    /// has taken that over.
+    /// Cancels the function after `grace` unless it has returned by then. The function is not notified.
+    /// Returns once the worker has accepted the stop.
     ///
     /// # Errors
-    /// [`CallError`] says whether the worker knows.
+    ///
+    /// The [`CallError`] indicates whether the worker may have received the stop.
     pub async fn stop(&self, grace: Duration) -> Result<(), CallError<Refused>> {
         self.task.stop(grace).await
     }

@@ -1,7 +1,7 @@
-//! Named functions of the worker's program, called with typed arguments.
+//! Calls named functions on a worker with typed arguments.
 //!
-//! For users who want a remote call and no job class of their own: the worker's program registers functions under
-//! names, a control node calls them. Both ends write down the types, and they are compared before anything runs.
+//! Provides remote calls without a custom job class. The worker's application registers functions by name,
+//! and a control node calls them. Both ends state the types, which are compared before anything runs.
 
 mod class;
 mod client;

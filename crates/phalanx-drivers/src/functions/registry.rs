@@ -1,4 +1,4 @@
-//! The worker's half: which functions there are, and how one is run.
+//! The worker-side registry and handler for named functions.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -13,27 +13,28 @@ use super::class::{Function, FunctionCall, FunctionCalls, FunctionReply, Functio
 use super::signature::Signature;
 use crate::explain::explained;
 
-/// The longest name of a function, in bytes: it travels with each call.
+/// The maximum length of a function name in bytes. The name is sent with each call.
 pub const FUNCTION_NAME_BYTES_MAX: usize = 128;
 
-/// How many functions a worker has: all their names and types must fit one message.
+/// The maximum number of functions on a worker, so that all names and signatures fit in one message.
 pub const FUNCTIONS_MAX: usize = 512;
 
-/// The largest result, in bytes: what a message holds, without what is around it.
+/// The maximum size of a result in bytes: the message payload limit minus the envelope.
 const RESULT_BYTES_MAX: usize = PAYLOAD_BYTES_MAX - 64;
 
-/// Why a function cannot be registered.
+/// An error from registering a function.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RegisterFunctionError {
     /// The name is empty or longer than [`FUNCTION_NAME_BYTES_MAX`].
     #[error("the function name {0:?} is empty or longer than {FUNCTION_NAME_BYTES_MAX} bytes")]
     Name(String),
-    /// There is a function of that name already.
-    #[error("the function {0:?} exists already: register each name once")]
+    /// A function with this name is already registered.
+    #[error("the function {0:?} is already registered: use each name once")]
     Twice(String),
-    /// There are [`FUNCTIONS_MAX`] functions already.
+    /// [`FUNCTIONS_MAX`] functions are already registered.
     #[error(
-        "the function {0:?} is one more than the {FUNCTIONS_MAX} that a worker can have: write a job class"
+        "cannot register the function {0:?}: a worker can have at most {FUNCTIONS_MAX} functions; \
+         define a job class instead"
     )]
     TooMany(String),
 }
@@ -45,26 +46,31 @@ struct Registered {
     run: Box<dyn Fn(Bytes) -> Running + Send + Sync>,
 }
 
-/// The functions of a worker: register it with `.job::<FunctionCalls>(Functions::new().register(…)?)`. Each caller that may
-/// ask the worker may call all of them.
+/// A worker's registry of named functions. Install it with
+/// `.job::<FunctionCalls>(Functions::new().register(…)?)`. Any caller that may send requests to the worker
+/// can call every function.
 #[derive(Default)]
 pub struct Functions {
     functions: BTreeMap<String, Registered>,
 }
 
 impl Functions {
-    /// No function yet.
+    /// Creates an empty registry.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Adds a function: `async |argument: A| -> Result<R, E> { … }`, or, where it shares something with other calls,
-    /// `move |argument: A| { let shared = shared.clone(); async move { … } }`. It runs on threads that are kept for user
-    /// code. A panic ends its call only. It is dropped where it waits when its caller goes away or its time is over.
+    /// Registers a function under `name`. Write it as `async |argument: A| -> Result<R, E> { … }` or, if it
+    /// shares state between calls, as `move |argument: A| { let shared = shared.clone(); async move { … } }`.
+    ///
+    /// The function runs on the threads reserved for user code. A panic fails only that call. The future is
+    /// dropped at its current await point if the caller goes away or the deadline passes.
     ///
     /// # Errors
-    /// [`RegisterFunctionError`]; what was registered before is gone then too.
+    ///
+    /// [`RegisterFunctionError`] if the name is invalid or taken, or the registry is full. The registry is
+    /// consumed in that case.
     pub fn register<A, R, E, F>(
         mut self,
         name: &str,
@@ -88,7 +94,7 @@ impl Functions {
         let run = move |argument: Bytes| -> Running {
             let argument = match postcard::take_from_bytes::<A>(&argument) {
                 Ok((argument, [])) => argument,
-                // What is left over is of another type too.
+                // Trailing bytes also indicate a different type.
                 Ok(_) | Err(_) => return Box::pin(async { Err(Refused::Argument) }),
             };
             let running = function(argument);
@@ -104,7 +110,7 @@ impl Functions {
         Ok(self)
     }
 
-    /// The functions, in the order of their names.
+    /// Returns the registered functions, sorted by name.
     #[must_use]
     pub fn list(&self) -> Vec<Function> {
         let functions = self.functions.iter();
@@ -113,7 +119,7 @@ impl Functions {
             .collect()
     }
 
-    /// Finds and runs a function.
+    /// Looks up a function, checks its signature, and runs it.
     async fn run(&self, call: FunctionCall) -> Result<Bytes, Refused> {
         let function = self.functions.get(&call.name).ok_or(Refused::NoSuchFunction)?;
         if function.signature != call.signature {
@@ -147,16 +153,18 @@ impl JobHandler<FunctionCalls> for Functions {
     }
 }
 
-/// What operators are told of a call without a result.
+/// Returns the reason shown to operators for a call that has no result.
 fn words(refused: &Refused) -> String {
     match refused {
-        Refused::NoSuchFunction => "the worker has no function of that name".to_owned(),
-        Refused::OtherSignature { .. } => "the worker's function has other types than its caller".to_owned(),
-        Refused::Argument => "the argument does not decode as the type of the function".to_owned(),
-        // Its type is known to the caller.
-        Refused::Failed(_) => "the function has returned an error".to_owned(),
+        Refused::NoSuchFunction => "the worker has no function with that name".to_owned(),
+        Refused::OtherSignature { .. } => {
+            "the function's types differ between the worker and the caller".to_owned()
+        }
+        Refused::Argument => "cannot decode the argument as the function's argument type".to_owned(),
+        // Only the caller knows the error's type and can decode it.
+        Refused::Failed(_) => "the function returned an error".to_owned(),
         Refused::ResultTooLarge { bytes, bytes_max } => {
-            format!("the result has {bytes} bytes, where {bytes_max} are allowed")
+            format!("the result ({bytes} bytes) exceeds the limit of {bytes_max} bytes")
         }
     }
 }
@@ -169,11 +177,11 @@ mod tests {
 
     use super::*;
 
-    /// The functions below never wait.
+    /// Polls a future once. The test functions never wait.
     fn now<T>(future: impl Future<Output = T>) -> T {
         match pin!(future).poll(&mut Context::from_waker(Waker::noop())) {
             Poll::Ready(value) => value,
-            Poll::Pending => panic!("the function waits"),
+            Poll::Pending => panic!("the function is unexpectedly pending"),
         }
     }
 

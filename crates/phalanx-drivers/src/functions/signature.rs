@@ -1,15 +1,16 @@
-//! The types of a function by their names, so that two programs can find out that they disagree before anything runs.
+//! Function signatures as type names, so that caller and worker can detect a mismatch before anything runs.
 
 use std::any::type_name;
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// The longest name of a type that is kept, in bytes; the rest is cut off at both ends alike.
+/// The maximum length of a type name in bytes. Caller and worker truncate longer names in the same way.
 pub const TYPE_NAME_BYTES_MAX: usize = 256;
 
-/// What a function takes and gives, by the names of the types without their paths: two programs may keep the same type in
-/// different places. Types that are written alike and are not the same are told apart only as far as their encodings are.
+/// A function's argument, result and error types, by name. Module paths are omitted, because two programs may
+/// define the same type in different modules. Different types with the same name are detected only if their
+/// encodings are incompatible.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Signature {
     /// The type of the argument.
@@ -21,7 +22,7 @@ pub struct Signature {
 }
 
 impl Signature {
-    /// That of a function from `A` to `Result<R, E>`.
+    /// Returns the signature of a function from `A` to `Result<R, E>`.
     #[must_use]
     pub fn of<A: ?Sized, R, E>() -> Self {
         Self { argument: short_name::<A>(), result: short_name::<R>(), error: short_name::<E>() }
@@ -34,8 +35,8 @@ impl fmt::Display for Signature {
     }
 }
 
-/// The name of a type as people write it: without paths, and of a borrowed text that of an owned one, since both travel
-/// alike.
+/// Returns a type's name without module paths or references. `str` becomes `String`, because both serialize
+/// identically.
 fn short_name<T: ?Sized>() -> String {
     shorten(type_name::<T>())
 }
@@ -50,7 +51,7 @@ fn shorten(full: &str) -> String {
     for character in full.chars() {
         match character {
             '&' => {}
-            // What was before a `::` is a path.
+            // Discard the path segment before `::`.
             ':' => word.clear(),
             _ if character.is_alphanumeric() || character == '_' => word.push(character),
             _ => {

@@ -1,20 +1,22 @@
-//! Decides what follows from the answers of checks, without a clock or a network.
+//! Decides from a sequence of check results whether a program is unhealthy. Performs no I/O and reads no
+//! clock.
 
 use std::time::{Duration, Instant};
 
 use super::{HealthCheck, Probe};
 
-/// How often a program is looked at that has not passed yet, while failures do not count: who waits for it hears soon.
+/// The check interval during the start period, until the first success. Short, so that readiness is noticed
+/// quickly.
 const STARTING_EVERY: Duration = Duration::from_secs(1);
 
-/// How many letters of an answer are told.
+/// The maximum number of characters of a failure message to report.
 const ANSWER_MAX: usize = 100;
 
-/// How it has gone with the checks of one program so far.
+/// The state of one program's health checks.
 #[derive(Debug)]
 pub(crate) struct Course {
     check: HealthCheck,
-    /// Until then failures do not count, unless one has passed.
+    /// The end of the start period. Earlier failures do not count unless a check has passed.
     lenient_until: Instant,
     has_passed: bool,
     failures: u32,
@@ -25,22 +27,22 @@ impl Course {
         Self { lenient_until: now + check.start_period, check, has_passed: false, failures: 0 }
     }
 
-    /// What is tried.
+    /// Returns the probe to run.
     pub(crate) fn probe(&self) -> &Probe {
         &self.check.probe
     }
 
-    /// How long one check may take.
+    /// Returns the timeout of one check.
     pub(crate) fn timeout(&self) -> Duration {
         self.check.timeout
     }
 
-    /// How long to wait before the next check.
+    /// Returns the delay before the next check.
     pub(crate) fn pause(&self, now: Instant) -> Duration {
         if self.is_lenient(now) { self.check.every.min(STARTING_EVERY) } else { self.check.every }
     }
 
-    /// A check has ended. Says why the task has failed, if it has.
+    /// Records the result of a check. Returns the reason if the task must now fail.
     pub(crate) fn handle(&mut self, now: Instant, answer: Result<(), String>) -> Option<String> {
         let Err(answer) = answer else {
             (self.has_passed, self.failures) = (true, 0);
@@ -82,7 +84,7 @@ mod tests {
         for _ in 0..3 {
             assert_eq!(course.handle(start, refused()), None);
             assert_eq!(course.handle(start, refused()), None);
-            assert_eq!(course.handle(start, Ok(())), None, "they begin anew");
+            assert_eq!(course.handle(start, Ok(())), None, "a success resets the count");
         }
         assert_eq!(course.handle(start, refused()), None);
         assert_eq!(course.handle(start, refused()), None);

@@ -1,4 +1,5 @@
-//! Finds the local addresses on which a TCP port is listened on, in the kernel's socket tables (proc_net(5)).
+//! Finds the local addresses that have a listener on a TCP port, using the kernel's socket tables
+//! (proc_net(5)).
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, ErrorKind};
@@ -6,10 +7,11 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 const TABLES: [&str; 2] = ["/proc/net/tcp", "/proc/net/tcp6"];
 
-/// The state of a listening socket in those tables.
+/// The state code of a listening socket in `/proc/net/tcp`.
 const LISTEN: &str = "0A";
 
-/// The addresses of this machine with a listener on `port`. Empty on a system that has no such tables, or hides them.
+/// Returns the local addresses with a listener on `port`. Empty if the system lacks or hides the socket
+/// tables.
 pub(super) fn addresses(port: u16) -> io::Result<Vec<IpAddr>> {
     let mut found = Vec::new();
     for path in TABLES {

@@ -1,7 +1,8 @@
-//! Health checks: how a worker finds out whether what it runs does its work.
+//! Health checks, with which a worker tests whether a program or container is working.
 //!
-//! The driver that runs the program makes the checks, since it is beside it. Each answer goes to the worker, whom supervisors ask
-//! (`TaskContext::note_health`). A program that fails too many in a row is stopped, and its task has failed.
+//! The driver that runs the program also runs the checks. It records each result with the worker
+//! (`TaskContext::note_health`), where job supervisors query it. After too many consecutive failures, the
+//! program is stopped and its task fails.
 
 mod course;
 mod listeners;
@@ -15,82 +16,87 @@ pub(crate) use course::Course;
 pub(crate) use reach::{late, reach};
 pub(crate) use text::{NAME, read};
 
-/// The longest time between two checks, and for one of them.
+/// The maximum interval, timeout and start period of a check.
 const TIME_MAX: Duration = Duration::from_secs(24 * 3_600);
 
-/// The shortest time between two checks: what makes more of them keeps the machine busy.
+/// The minimum interval between checks. More frequent checks would keep the machine busy.
 const EVERY_MIN: Duration = Duration::from_millis(100);
 
-/// How many letters of a command are shown.
+/// The maximum number of characters of a command to display.
 const SHOWN_MAX: usize = 60;
 
-/// A way to find out whether a program does its work, and what follows.
+/// The configuration of a health check: its probe, timing and failure threshold.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct HealthCheck {
-    /// What is tried.
+    /// The test that each check performs.
     pub probe: Probe,
-    /// The time from the end of a check to the next one.
+    /// The interval from the end of one check to the start of the next.
     pub every: Duration,
-    /// How long one may take; then it has failed.
+    /// How long one check may take before it counts as failed.
     pub timeout: Duration,
-    /// How many failures in a row end the task as failed.
+    /// The number of consecutive failures that fails the task.
     pub failures_max: u32,
-    /// For how long failures do not count, until the first success.
+    /// The initial period during which failures do not count. It ends early at the first success.
     pub start_period: Duration,
 }
 
-/// What is tried.
+/// The test that a health check performs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Probe {
-    /// A program with its arguments, beside the one that is checked and as that runs: it is well with exit code 0.
+    /// Run a program with these arguments in the same context as the checked program. Passes on exit code 0.
     Command(Vec<String>),
-    /// Something listens at this TCP port of the worker's machine, on any of its addresses.
+    /// Connect to this TCP port on the worker's host. Passes if it is listening on any of the host's
+    /// addresses.
     Port(u16),
-    /// A GET at this port and path of the worker's machine is answered with a status from 200 to 399.
+    /// Send an HTTP GET request to the worker's host. Passes on a status from 200 to 399.
     Http {
-        /// The port.
+        /// The TCP port on the worker's host.
         port: u16,
-        /// The path, from the `/` on.
+        /// The request path, starting with `/`.
         path: String,
     },
 }
 
-/// Why a check cannot be.
+/// An error in the configuration of a health check.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum HealthError {
-    /// The command has no program.
-    #[error("the command names no program: give its name, then its arguments")]
+    /// The command is empty.
+    #[error("the command is empty: give a program, followed by its arguments")]
     NoProgram,
-    /// No program can have such an argument.
-    #[error("an argument of the command has a NUL: no program can have that")]
+    /// An argument of the command contains a NUL byte.
+    #[error("an argument of the command contains a NUL byte")]
     Nul,
-    /// The path of the question by HTTP is none.
-    #[error("{0:?} is no path: begin it with a / and write what is not ASCII as %20")]
+    /// The HTTP path is invalid.
+    #[error("invalid path {0:?}: start it with / and percent-encode spaces and non-ASCII characters")]
     Path(String),
-    /// There is no such port.
-    #[error("0 is no port: use one from 1 to 65535")]
+    /// The port is 0.
+    #[error("invalid port 0: use a port from 1 to 65535")]
     Port,
-    /// The worker does not reach this port of a container.
+    /// The probed port is not published by the container.
     #[error(
-        "the worker does not reach port {0} of the container: publish it by `ports`, and name the port of the host; or use a command"
+        "the worker cannot reach port {0} of the container: publish it with `ports` and check the host \
+         port, or use a command"
     )]
     Unpublished(u16),
-    /// The times do not make sense.
-    #[error("a check needs 100ms or more between two, and a timeout: at most a day each")]
+    /// The interval, timeout or start period is out of range.
+    #[error(
+        "the interval must be at least 100ms and the timeout above 0, and no duration may exceed one day"
+    )]
     Times,
-    /// No failure at all may happen.
-    #[error("0 failures end every task: use 1 or more")]
+    /// The failure threshold is 0.
+    #[error("the failure threshold must be at least 1")]
     Failures,
-    /// Another version of the program has written it.
-    #[error("the health check is of a version that this worker does not know: upgrade the worker")]
+    /// The check is encoded in a format that this version does not know.
+    #[error("this worker does not support the health check's format: upgrade the worker")]
     Unknown,
 }
 
 impl HealthCheck {
-    /// A check each ten seconds that may take two. Three failures in a row end the task; those of the first thirty seconds do not count.
+    /// Creates a check that runs every 10 seconds with a 2-second timeout. Three consecutive failures fail
+    /// the task. Failures in the first 30 seconds do not count.
     #[must_use]
     pub fn new(probe: Probe) -> Self {
         Self {
@@ -102,10 +108,11 @@ impl HealthCheck {
         }
     }
 
-    /// Whether it can be.
+    /// Validates the health check.
     ///
     /// # Errors
-    /// The first [`HealthError`].
+    ///
+    /// Returns the first [`HealthError`] found.
     pub fn check(&self) -> Result<(), HealthError> {
         match &self.probe {
             Probe::Command(words) if words.first().is_none_or(String::is_empty) => {

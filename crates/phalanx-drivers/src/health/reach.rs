@@ -1,4 +1,5 @@
-//! Tries a port of this machine, or asks at it by HTTP. What answers may send without an end: one line is read.
+//! TCP and HTTP probes of a local port. Only the first line of a response is read, because a server may send
+//! without end.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -11,19 +12,22 @@ use tokio::time::timeout;
 
 use super::{Probe, listeners};
 
-/// The longest first line of an answer.
+/// The maximum length of an HTTP status line in bytes.
 const LINE_BYTES_MAX: u64 = 1_024;
 
-/// Makes a port or HTTP check at an address of this machine, or at any of them if `at` is unspecified. The inner result is the verdict.
+/// Runs a TCP or HTTP probe against the local address `at`, or against any local address if `at` is
+/// unspecified. The inner result is the verdict.
 ///
 /// # Errors
-/// The worker lacks the resources for the check, such as a file descriptor. That says nothing about the program.
+///
+/// Fails if the worker lacks a resource for the probe, such as a file descriptor. This does not mean that the
+/// program is unhealthy.
 pub(crate) async fn reach(probe: &Probe, at: IpAddr, longest: Duration) -> io::Result<Result<(), String>> {
     let trying = async {
         match probe {
             Probe::Port(port) => connect(at, *port).await.map(|_| Ok(())),
             Probe::Http { port, path } => first_line(at, *port, path).await.map(|line| judge(&line)),
-            Probe::Command(_) => Ok(Err("a command is not reached over the network".to_owned())),
+            Probe::Command(_) => Ok(Err("a command probe cannot run over the network".to_owned())),
         }
     };
     match timeout(longest, trying).await {
@@ -39,9 +43,9 @@ fn is_exhaustion(error: &io::Error) -> bool {
     matches!(errno, Some(Errno::MFILE | Errno::NFILE | Errno::NOMEM | Errno::NOBUFS | Errno::ADDRNOTAVAIL))
 }
 
-/// What is said of a check that took too long.
+/// Returns the failure message for a check that timed out.
 pub(crate) fn late(longest: Duration) -> String {
-    format!("no answer within {longest:?}")
+    format!("no response within {longest:?}")
 }
 
 /// For an unspecified address, tries the IPv4 loopback, then each address with a listener on the port, then the IPv6 loopback.
@@ -56,7 +60,7 @@ async fn connect(at: IpAddr, port: u16) -> io::Result<TcpStream> {
     let listened = listeners::addresses(port)?.into_iter().filter(|address| !address.is_unspecified());
     for address in listened.chain([Ipv6Addr::LOCALHOST.into()]) {
         match TcpStream::connect((address, port)).await {
-            // Here this error means that the machine lacks the address, as where IPv6 is disabled.
+            // Here this error means that the machine lacks the address, for example because IPv6 is disabled.
             Err(error) if error.kind() == io::ErrorKind::AddrNotAvailable || !is_exhaustion(&error) => {}
             result => return result,
         }
@@ -64,14 +68,14 @@ async fn connect(at: IpAddr, port: u16) -> io::Result<TcpStream> {
     Err(refusal)
 }
 
-/// Judges the status line of an HTTP response.
+/// Checks the status line of an HTTP response.
 fn judge(line: &str) -> Result<(), String> {
     let mut words = line.split_ascii_whitespace();
     let is_http = words.next().is_some_and(|word| word.starts_with("HTTP/1."));
     match words.next().and_then(|status| status.parse::<u16>().ok()).filter(|_| is_http) {
         Some(200..=399) => Ok(()),
         Some(_) => Err(line.trim_end().to_owned()),
-        None => Err("what answers does not speak HTTP".to_owned()),
+        None => Err("the response is not HTTP".to_owned()),
     }
 }
 
@@ -95,13 +99,13 @@ mod tests {
     const LONG: Duration = Duration::from_secs(60);
     const HERE: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
 
-    /// Answers one connection with these bytes, and then holds it open.
+    /// Starts a server that sends these bytes on one connection and keeps it open. Returns its port.
     async fn server(answer: Vec<u8>) -> u16 {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
         tokio::spawn(async move {
             let (mut stream, _) = listener.accept().await.unwrap();
-            // The one who asked may go before all is written.
+            // The client may disconnect before everything is written.
             let _ = stream.write_all(&answer).await;
             std::future::pending::<()>().await;
         });
@@ -119,8 +123,8 @@ mod tests {
         assert_eq!(asked("HTTP/1.0 302 Found\r\n").await, Ok(()));
         let down = asked("HTTP/1.1 503 Service Unavailable\r\n").await;
         assert_eq!(down, Err("HTTP/1.1 503 Service Unavailable".to_owned()));
-        assert!(asked("SSH-2.0-x\r\n").await.unwrap_err().contains("does not speak HTTP"));
-        assert!(asked(vec![b'x'; 1 << 20]).await.is_err(), "a flood without a line");
+        assert!(asked("SSH-2.0-x\r\n").await.unwrap_err().contains("is not HTTP"));
+        assert!(asked(vec![b'x'; 1 << 20]).await.is_err(), "a flood without a line break");
     }
 
     #[tokio::test]
@@ -129,7 +133,7 @@ mod tests {
         let probe = Probe::Http { port, path: "/".into() };
         assert_eq!(
             reach(&probe, HERE, Duration::from_millis(50)).await.unwrap(),
-            Err("no answer within 50ms".to_owned())
+            Err("no response within 50ms".to_owned())
         );
     }
 
@@ -146,7 +150,8 @@ mod tests {
         }
     }
 
-    /// Runs again in a child process with a low limit, so that the other tests keep their file descriptors.
+    /// Reruns itself in a child process with a low limit, so that the other tests keep their file
+    /// descriptors.
     #[tokio::test]
     async fn a_check_without_a_file_descriptor_has_no_verdict() {
         const IN_CHILD: &str = "PHALANX_TEST_FEW_FILES";

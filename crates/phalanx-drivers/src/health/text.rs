@@ -1,23 +1,23 @@
-//! A check as one text, which travels among the variables of what is run.
+//! Encodes a health check as one string, which is sent among a run's environment variables.
 //!
-//! What is run is the same in all versions. No program can have a variable of this name, so a worker that knows no checks refuses it as
-//! invalid, and runs nothing.
+//! The serialized form of a run is the same in all versions. No real environment variable can have this name,
+//! so a worker without health check support rejects the run as invalid.
 
 use std::time::Duration;
 
 use super::{HealthCheck, HealthError, Probe};
 
-/// The name of the variable.
+/// The name of the pseudo environment variable that holds an encoded health check.
 pub(crate) const NAME: &str = "=health";
 
-/// The first part: what another version writes in another way begins with another one.
+/// The format version, which is the first field of an encoded check.
 const VERSION: &str = "1";
 
-/// Between the parts: no argument of a program has it.
+/// The field separator. It cannot occur in a program's arguments.
 const BETWEEN: char = '\0';
 
 impl HealthCheck {
-    /// The text that [`read`] reads.
+    /// Encodes the check as the string that [`decode`] parses.
     pub(crate) fn written(&self) -> String {
         let milliseconds = |time: Duration| time.as_millis().to_string();
         let mut parts = vec![
@@ -41,10 +41,11 @@ impl HealthCheck {
     }
 }
 
-/// The check that a text says.
+/// Decodes and validates a health check.
 ///
 /// # Errors
-/// It says none that this version knows, or one that cannot be.
+///
+/// Fails if the format is unknown to this version or the check is invalid.
 pub(crate) fn read(text: &str) -> Result<HealthCheck, HealthError> {
     let check = parts(text).ok_or(HealthError::Unknown)?;
     check.check()?;
@@ -52,14 +53,14 @@ pub(crate) fn read(text: &str) -> Result<HealthCheck, HealthError> {
 }
 
 fn parts(text: &str) -> Option<HealthCheck> {
-    let mut parts = text.split(BETWEEN);
-    if parts.next()? != VERSION {
+    let mut fields = text.split(BETWEEN);
+    if fields.next()? != VERSION {
         return None;
     }
-    let mut number = || parts.next()?.parse::<u64>().ok();
+    let mut number = || fields.next()?.parse::<u64>().ok();
     let (every, timeout, failures, start) = (number()?, number()?, number()?, number()?);
-    let kind = parts.next()?;
-    let rest: Vec<String> = parts.map(str::to_owned).collect();
+    let kind = fields.next()?;
+    let rest: Vec<String> = fields.map(str::to_owned).collect();
     let probe = match (kind, rest.as_slice()) {
         ("command", _) => Probe::Command(rest),
         ("port", [port]) => Probe::Port(port.parse().ok()?),
@@ -81,7 +82,7 @@ mod tests {
 
     use super::*;
 
-    /// Jobs are stored so, and workers of neighbouring versions read it.
+    /// Jobs are stored in this format, and workers of adjacent versions read it.
     #[test]
     fn the_text_is_pinned() {
         for (probe, text) in [

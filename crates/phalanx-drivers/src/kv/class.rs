@@ -1,4 +1,4 @@
-//! The contract of small data: what a worker can be asked, and what it answers.
+//! The key-value job class and its requests and replies.
 
 use std::fmt;
 
@@ -6,7 +6,8 @@ use bytes::Bytes;
 use phalanx_jobs::{JobClass, Nothing};
 use serde::{Deserialize, Serialize};
 
-/// The job class of small data. A worker has it once its program has registered a [`KvStore`](super::KvStore).
+/// The job class of the key-value store. A worker provides it once its application registers a
+/// [`KvStore`](super::KvStore).
 #[derive(Debug)]
 pub struct Kv;
 
@@ -23,13 +24,14 @@ impl JobClass for Kv {
     type Error = KvError;
 }
 
-/// The version of a value. It grows with each change of the store, so that a key which was deleted and set again never
-/// has a version of before; and it names the life of the store, so that none of a former process fits a later one.
+/// The version of a value. Versions increase across the whole store, so a key that is deleted and set again
+/// never repeats one. A version also identifies the store instance, so none from before a restart matches
+/// afterwards.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Version {
-    /// Which life of the store: another one after each start of the worker.
+    /// The identifier of the store instance, which changes each time the worker starts.
     pub life: u64,
-    /// The number of the change, from 1, which grows within one life.
+    /// The sequence number of the change within the store instance, starting at 1.
     pub number: u64,
 }
 
@@ -39,10 +41,10 @@ impl fmt::Display for Version {
     }
 }
 
-/// When a change is made.
+/// The precondition of a put or delete.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Condition {
-    /// Whatever is there.
+    /// Unconditionally.
     Always,
     /// Only if the key is absent.
     Absent,
@@ -50,137 +52,144 @@ pub enum Condition {
     Is(Version),
 }
 
-/// What a worker can be asked.
+/// A request to a worker's key-value store.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum KvRequest {
-    /// The value of a key.
+    /// Get the value of a key.
     Get {
-        /// Which key.
+        /// The key to read.
         key: String,
     },
     /// Set the value of a key.
     Put {
-        /// Which key.
+        /// The key to set.
         key: String,
-        /// To what.
+        /// The new value.
         value: Bytes,
-        /// When.
+        /// The precondition for setting the value.
         condition: Condition,
     },
     /// Remove a key.
     Delete {
-        /// Which key.
+        /// The key to remove.
         key: String,
-        /// When.
+        /// The precondition for removing the key.
         condition: Condition,
     },
-    /// A page of keys.
+    /// List a page of keys.
     List {
-        /// How they begin.
+        /// The prefix that listed keys must have.
         prefix: String,
-        /// After which key; `None` for the first page.
+        /// The key after which the page starts, or `None` for the first page.
         after: Option<String>,
-        /// How many at most; never more than [`PAGE_KEYS_MAX`](super::PAGE_KEYS_MAX).
+        /// The maximum number of keys to list, capped at [`PAGE_KEYS_MAX`](super::PAGE_KEYS_MAX).
         keys_max: u32,
     },
-    /// How much is kept.
+    /// Get the store's usage and limits.
     Usage,
 }
 
-/// What a worker answers.
+/// The response to a [`KvRequest`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum KvReply {
-    /// The value, if the key is there.
+    /// The key's value, or `None` if the key does not exist.
     Value(Option<Versioned>),
-    /// The value is set, and has this version.
+    /// The value was set and has this version.
     Put(Version),
-    /// Whether there was something to remove.
+    /// Whether the key existed before the delete.
     Deleted(bool),
     /// A page of keys.
     Page(Page),
-    /// How much is kept.
+    /// The store's usage and limits.
     Usage(KvUsage),
 }
 
 /// A value and its version.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Versioned {
-    /// Which version.
+    /// The version of the value.
     pub version: Version,
-    /// The value.
+    /// The stored bytes.
     pub value: Bytes,
 }
 
-/// A page of keys, in their order.
+/// A page of keys in sorted order.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Page {
-    /// The keys.
+    /// The keys in this page.
     pub keys: Vec<Listed>,
-    /// Whether more follow: ask for those after the last one.
+    /// Whether more keys follow. To get them, list again after the last key.
     pub more: bool,
 }
 
-/// A key in a page.
+/// An entry in a page of keys.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Listed {
-    /// The key.
+    /// The listed key.
     pub key: String,
-    /// The version of its value.
+    /// The version of the key's value.
     pub version: Version,
-    /// The length of its value, in bytes.
+    /// The length of the key's value in bytes.
     pub value_bytes: u64,
 }
 
-/// How much a worker keeps.
+/// The usage and limits of a worker's key-value store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KvUsage {
-    /// How many keys.
+    /// The number of stored keys.
     pub keys: u64,
-    /// Of how many.
+    /// The maximum number of keys.
     pub keys_max: u64,
-    /// How many bytes of keys and values.
+    /// The total size of all keys and values in bytes.
     pub bytes: u64,
-    /// Of how many.
+    /// The maximum total size of keys and values in bytes.
     pub bytes_max: u64,
 }
 
-/// Why a change was not made. Nothing has changed with any of them.
+/// The reason why the key-value store rejected a change. The store is unchanged.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum KvError {
-    /// The condition does not hold.
-    #[error("the key is at {}: read it again, and decide anew", .present.map_or("no version".to_owned(), |version| format!("version {version}")))]
+    /// The change's precondition does not hold.
+    #[error("the condition does not hold, because the key has {}: read it again and retry", .present.map_or("no version".to_owned(), |version| format!("version {version}")))]
     Conflict {
-        /// The version of the key, if it is there.
+        /// The key's current version, or `None` if the key does not exist.
         present: Option<Version>,
     },
     /// The key is empty or too long.
-    #[error("a key of {bytes} bytes, where 1 to {bytes_max} are allowed: choose another one")]
+    #[error("invalid key length {bytes}: use a key of 1 to {bytes_max} bytes")]
     Key {
-        /// Its length in bytes.
+        /// The key's length in bytes.
         bytes: u64,
-        /// The cap.
+        /// The maximum key length in bytes.
         bytes_max: u64,
     },
     /// The value is too large.
     #[error(
-        "a value of {bytes} bytes, where {bytes_max} are allowed: send it as a file, or raise `value_bytes_max` at the worker"
+        "the value ({bytes} bytes) exceeds the limit of {bytes_max} bytes: send it as a file, or raise \
+         `value_bytes_max` on the worker"
     )]
     Value {
-        /// Its length in bytes.
+        /// The value's length in bytes.
         bytes: u64,
-        /// The cap.
+        /// The maximum value length in bytes.
         bytes_max: u64,
     },
-    /// Keys and values together would be too large.
-    #[error("the worker keeps no more than {bytes_max} bytes: delete some keys, or raise `bytes_max` there")]
+    /// The change would exceed the store's total size limit.
+    #[error(
+        "the key-value store is full (limit: {bytes_max} bytes): delete some keys, or raise `bytes_max` \
+         on the worker"
+    )]
     BytesFull {
-        /// The cap.
+        /// The maximum total size of keys and values in bytes.
         bytes_max: u64,
     },
-    /// There would be too many keys.
-    #[error("the worker keeps no more than {keys_max} keys: delete some, or raise `keys_max` there")]
+    /// The change would exceed the maximum number of keys.
+    #[error(
+        "the key-value store has reached its key limit ({keys_max}): delete some keys, or raise \
+         `keys_max` on the worker"
+    )]
     KeysFull {
-        /// The cap.
+        /// The maximum number of keys.
         keys_max: u64,
     },
 }

@@ -1,4 +1,4 @@
-//! Asking a worker for its small data.
+//! The client for a worker's key-value store.
 
 use bytes::Bytes;
 use phalanx_jobs::{CallError, CallOptions, Reason, WorkerHandle};
@@ -6,33 +6,35 @@ use phalanx_jobs::{CallError, CallOptions, Reason, WorkerHandle};
 use super::class::{Condition, Kv, KvError, KvReply, KvRequest, KvUsage, Page, Version, Versioned};
 use super::limits::PAGE_KEYS_MAX;
 
-/// Why a worker did not do what it was asked for: [`CallError::Failed`] holds the store's own word, the others say
-/// whether the change was made.
+/// The error of a key-value call. [`CallError::Failed`] holds the store's own error. The other variants
+/// indicate whether the change may have been made.
 pub type KvCallError = CallError<KvError>;
 
-/// An answer of the wrong kind comes from a worker that does not speak this version.
+/// The error for a reply of the wrong kind, which comes from a worker with an incompatible version.
 const UNEXPECTED: KvCallError = CallError::Unknown(Reason::Malformed);
 
-/// The small data of one worker. Cheap to clone; making and dropping it does nothing.
+/// A client for one worker's key-value store. Cheap to clone. Creating or dropping it has no side effects.
 #[derive(Clone)]
 pub struct KvClient {
     worker: WorkerHandle,
-    /// The same worker, for what may be asked twice.
+    /// A handle to the same worker for idempotent requests, which may be retried.
     reader: WorkerHandle,
 }
 
 impl KvClient {
-    /// That of this worker.
+    /// Creates a client for the store of `worker`.
     #[must_use]
     pub fn new(worker: WorkerHandle) -> Self {
         let reader = worker.clone().with(CallOptions { idempotent: true, ..CallOptions::default() });
         Self { worker, reader }
     }
 
-    /// The value of a key, and its version. Dropping the future cancels the question.
+    /// Returns a key's value and version, or `None` if the key does not exist. Dropping the future cancels
+    /// the request.
     ///
     /// # Errors
-    /// [`CallError`] says why there is no answer.
+    ///
+    /// [`CallError`] if the request fails.
     pub async fn get(&self, key: &str) -> Result<Option<Versioned>, KvCallError> {
         match self.reader.request::<Kv>(KvRequest::Get { key: key.to_owned() }).await? {
             KvReply::Value(value) => Ok(value),
@@ -40,19 +42,22 @@ impl KvClient {
         }
     }
 
-    /// Sets a value, whatever was there. Dropping the future may leave it set or not.
+    /// Sets a value unconditionally. If the future is dropped, the value may or may not be set.
     ///
     /// # Errors
-    /// As [`put_if`](Self::put_if).
+    ///
+    /// Same as [`put_if`](Self::put_if).
     pub async fn put(&self, key: &str, value: impl Into<Bytes>) -> Result<Version, KvCallError> {
         self.put_if(key, value, Condition::Always).await
     }
 
-    /// Sets a value if the condition holds, in one step. Dropping the future may leave it set or not.
+    /// Atomically sets a value if `condition` holds. If the future is dropped, the value may or may not be
+    /// set.
     ///
     /// # Errors
-    /// [`KvError`] in [`CallError::Failed`], with nothing changed; the others say whether the value may be set. After
-    /// [`CallError::Unknown`] read the key again.
+    ///
+    /// [`CallError::Failed`] with a [`KvError`] if the store rejected the change. The other variants indicate
+    /// whether the value may have been set. After [`CallError::Unknown`], read the key again.
     pub async fn put_if(
         &self,
         key: &str,
@@ -66,10 +71,12 @@ impl KvClient {
         }
     }
 
-    /// Removes a key if the condition holds; says whether it was there. Dropping the future may leave it removed or not.
+    /// Removes a key if `condition` holds, and returns whether it existed. If the future is dropped, the key
+    /// may or may not be removed.
     ///
     /// # Errors
-    /// As [`put_if`](Self::put_if).
+    ///
+    /// Same as [`put_if`](Self::put_if).
     pub async fn delete(&self, key: &str, condition: Condition) -> Result<bool, KvCallError> {
         match self.worker.request::<Kv>(KvRequest::Delete { key: key.to_owned(), condition }).await? {
             KvReply::Deleted(was_there) => Ok(was_there),
@@ -77,11 +84,12 @@ impl KvClient {
         }
     }
 
-    /// The first page of keys that begin with `prefix`, after the key `after`. What changes between two pages may be
-    /// missing or named; each key is named once.
+    /// Lists one page of the keys that start with `prefix` and sort after `after`. A key that changes between
+    /// two pages may or may not appear, but no key appears twice.
     ///
     /// # Errors
-    /// As [`get`](Self::get).
+    ///
+    /// Same as [`get`](Self::get).
     pub async fn list(&self, prefix: &str, after: Option<&str>) -> Result<Page, KvCallError> {
         let keys_max = u32::try_from(PAGE_KEYS_MAX).unwrap_or(u32::MAX);
         let request =
@@ -92,10 +100,11 @@ impl KvClient {
         }
     }
 
-    /// How much the worker keeps, and of how much.
+    /// Returns the store's usage and limits.
     ///
     /// # Errors
-    /// As [`get`](Self::get).
+    ///
+    /// Same as [`get`](Self::get).
     pub async fn usage(&self) -> Result<KvUsage, KvCallError> {
         match self.reader.request::<Kv>(KvRequest::Usage).await? {
             KvReply::Usage(usage) => Ok(usage),

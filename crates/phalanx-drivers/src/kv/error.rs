@@ -1,47 +1,49 @@
-//! What can go wrong with small data on a disk.
+//! The errors of the key-value store's disk storage.
 
 use std::io;
 use std::path::PathBuf;
 
 use super::client::KvCallError;
 
-/// Why small data cannot be read from its folder. What lies there is as it was.
+/// An error from opening a key-value store's directory. The stored data is unchanged.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum KvOpenError {
-    /// Another process keeps its small data there.
-    #[error("{}: another process keeps its small data here: give each node a folder of its own", path.display())]
+    /// Another process is using the directory.
+    #[error("{}: another process is using this key-value store: give each node its own directory", path.display())]
     #[non_exhaustive]
     InUse {
-        /// Which folder.
+        /// The path of the directory.
         path: PathBuf,
     },
-    /// A file is not as it was written.
+    /// A file of the store is corrupt.
     #[error(
-        "{}: a damaged file of small data ({reason}): put a copy of it back, or move it away to go on without its key",
+        "{}: corrupt key-value file ({reason}): restore it from a backup, or move it away to continue \
+         without its key",
         path.display()
     )]
     #[non_exhaustive]
     Damaged {
-        /// Which file.
+        /// The path of the corrupt file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// A description of the corruption.
         reason: String,
     },
-    /// A later version of this program has written a file.
-    #[error("{}: a later version has written this file: start that one, or move the file away to go on without its key", path.display())]
+    /// A file was written by a later version of Phalanx.
+    #[error("{}: this file was written by a later version: run that version, or move the file away to \
+         continue without its key", path.display())]
     #[non_exhaustive]
     Later {
-        /// Which file.
+        /// The path of the file.
         path: PathBuf,
     },
-    /// The system refuses to read or write there.
+    /// An I/O operation on a file or the directory failed.
     #[error("{}: {error}", path.display())]
     #[non_exhaustive]
     Refused {
-        /// Which file or folder.
+        /// The path of the file or directory.
         path: PathBuf,
-        /// What the system says.
+        /// The underlying I/O error.
         #[source]
         error: io::Error,
     },
@@ -50,22 +52,22 @@ pub enum KvOpenError {
 const REFUSED: &str = "the worker's disk refuses the change, and nothing has changed: ";
 const UNCONFIRMED: &str = "the worker's disk does not confirm the change, which may be gone after a restart: read the key again then: ";
 
-/// What the disk under a worker's small data says of a change.
+/// A disk failure during a change to a worker's key-value store.
 ///
-/// A caller learns it by [`of`](Self::of) from the error of [`KvClient`](super::KvClient).
+/// Callers extract it from a [`KvClient`](super::KvClient) error with [`of`](Self::of).
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum KvDiskError {
-    /// It has not taken the change, such as one that is full: the key is as it was.
+    /// The change could not be written, for example because the disk is full. The key is unchanged.
     #[error("{REFUSED}{0}")]
     Refused(String),
-    /// The change is made, and may be gone after a restart.
+    /// The change was made but could not be synced, so it may be lost after a restart.
     #[error("{UNCONFIRMED}{0}")]
     Unconfirmed(String),
 }
 
 impl KvDiskError {
-    /// What the worker's disk has said, if that is why a call has failed.
+    /// Returns the disk error that caused a call to fail, if there was one.
     #[must_use]
     pub fn of(error: &KvCallError) -> Option<Self> {
         let text = error.reason()?.handler_refusal()?;

@@ -1,7 +1,7 @@
-//! Where small data outlives its worker's process: a folder with one file for each key.
+//! Persists the key-value store in a directory with one file per key.
 //!
-//! A file is written beside its place, synced and renamed into it. So a key has its value of before or its new one, whenever the process
-//! ends, and a disk that is full changes nothing.
+//! Each value is written to a temporary file, synced and renamed into place. A key therefore has either its
+//! old or its new value after a crash, and a full disk changes nothing.
 
 use std::fs::{self, File, TryLockError};
 use std::io::{self, ErrorKind, Read, Write};
@@ -11,19 +11,19 @@ use super::error::{KvDiskError, KvOpenError};
 use super::limits::{KEY_BYTES_CEILING, VALUE_BYTES_CEILING};
 use crate::private;
 
-/// Begins each file, with the number of the format behind it.
+/// The magic bytes that start each file, followed by the format version.
 const MARK: &[u8] = b"phalanx kv ";
 const FORMAT: &[u8] = b"1\r\n";
 const HASH_BYTES: usize = 32;
-/// No file is longer: what is, is none of these.
+/// An upper bound on the size of a valid file.
 const FILE_BYTES_MAX: u64 = (KEY_BYTES_CEILING + VALUE_BYTES_CEILING + 128) as u64;
 
 const EXTENSION: &str = "value";
 const LOCK: &str = ".lock";
-/// Where each file is written before it is one. Changes come one after the other.
+/// The temporary file for writes. One is enough, because changes are serialized.
 const WRITING: &str = ".writing";
 
-/// The folder, which no other process uses.
+/// The store's directory, locked against other processes.
 #[derive(Debug)]
 pub(super) struct Folder {
     path: PathBuf,
@@ -31,7 +31,8 @@ pub(super) struct Folder {
 }
 
 impl Folder {
-    /// Opens a folder, or makes it, and gives each key with its value to `take`. Nothing that lies there is changed.
+    /// Opens or creates the directory and passes each stored key and value to `load`. Stored data is not
+    /// modified.
     pub(super) fn open(path: PathBuf, mut take: impl FnMut(String, Vec<u8>)) -> Result<Self, KvOpenError> {
         let refused = |path: &Path, error| KvOpenError::Refused { path: path.to_owned(), error };
         private::create_folder(&path).map_err(|error| refused(&path, error))?;
@@ -52,19 +53,19 @@ impl Folder {
         Ok(Self { path, _lock: lock })
     }
 
-    /// Keeps a value in the place of the one before.
+    /// Persists a value, replacing the key's previous one.
     pub(super) fn keep(&self, key: &str, value: &[u8]) -> Result<(), KvDiskError> {
         let writing = self.path.join(WRITING);
         let written = write(&writing, key, value).and_then(|()| fs::rename(&writing, self.file(key)));
         if let Err(error) = written {
-            // What does not fit is of no use later.
+            // Remove the partly written file.
             let _ = fs::remove_file(&writing);
             return Err(KvDiskError::Refused(error.to_string()));
         }
         self.sync()
     }
 
-    /// Forgets a key.
+    /// Deletes a key's file.
     pub(super) fn forget(&self, key: &str) -> Result<(), KvDiskError> {
         match fs::remove_file(self.file(key)) {
             Err(error) if error.kind() != ErrorKind::NotFound => Err(KvDiskError::Refused(error.to_string())),
@@ -72,9 +73,9 @@ impl Folder {
         }
     }
 
-    /// Waits until its names are on the disk.
+    /// Flushes the directory's entries to disk.
     fn sync(&self) -> Result<(), KvDiskError> {
-        // Elsewhere a folder is no file that could be synced.
+        // Directories can be opened and synced only on Unix.
         let synced =
             if cfg!(unix) { File::open(&self.path).and_then(|folder| folder.sync_all()) } else { Ok(()) };
         synced.map_err(|error| KvDiskError::Unconfirmed(error.to_string()))
@@ -85,7 +86,8 @@ impl Folder {
     }
 }
 
-/// A key may have any letters and be longer than the name of a file.
+/// Returns the file name for a key. Keys are hashed, because they may contain any character and exceed the
+/// file name limit.
 fn name(key: &str) -> String {
     format!("{}.{EXTENSION}", blake3::hash(key.as_bytes()))
 }
@@ -108,18 +110,18 @@ fn read(path: &Path) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// The key and the value in a file.
+/// Parses and verifies a file, and returns its key and value.
 fn parse(path: &Path, bytes: &[u8]) -> Result<(String, Vec<u8>), KvOpenError> {
     let damaged = |reason: &str| KvOpenError::Damaged { path: path.to_owned(), reason: reason.to_owned() };
-    let rest = bytes.strip_prefix(MARK).ok_or_else(|| damaged("it does not begin as one"))?;
+    let rest = bytes.strip_prefix(MARK).ok_or_else(|| damaged("the header is missing"))?;
     let Some(rest) = rest.strip_prefix(FORMAT) else {
         let is_later = rest.first().is_some_and(u8::is_ascii_digit) && rest.contains(&b'\n');
         return Err(match is_later {
             true => KvOpenError::Later { path: path.to_owned() },
-            false => damaged("it has no format"),
+            false => damaged("the format version is missing"),
         });
     };
-    let changed = || damaged("its bytes are not those that were written");
+    let changed = || damaged("the content does not match its checksum");
     let (hash, body) = rest.split_first_chunk::<HASH_BYTES>().ok_or_else(changed)?;
     if blake3::hash(body) != *hash {
         return Err(changed());
@@ -127,9 +129,9 @@ fn parse(path: &Path, bytes: &[u8]) -> Result<(String, Vec<u8>), KvOpenError> {
     let (length, body) = body.split_first_chunk::<4>().ok_or_else(changed)?;
     let (key, value) = body.split_at_checked(u32::from_le_bytes(*length) as usize).ok_or_else(changed)?;
     let key = String::from_utf8(key.to_vec()).map_err(|_| changed())?;
-    // Else one key could have two values.
+    // Check the file name, or one key could have two values.
     if path.file_name().is_none_or(|file| file != name(&key).as_str()) {
-        return Err(damaged(&format!("it is that of the key {key:?}, under another name")));
+        return Err(damaged(&format!("it holds the key {key:?} but has the wrong file name")));
     }
     Ok((key, value.to_vec()))
 }

@@ -1,44 +1,45 @@
-//! How much a worker keeps for others.
+//! The size limits of a worker's key-value store.
 
 use bytes::Bytes;
 
 use super::class::KvError;
 
-/// The longest key that any limits allow, in bytes: a page of keys must hold some.
+/// The upper bound for the key length limit in bytes, so that several keys fit in a page.
 pub const KEY_BYTES_CEILING: usize = 4 << 10;
 
-/// The largest value that any limits allow, in bytes: with its key and version it must fit one message, which may be
-/// one megabyte.
+/// The upper bound for the value size limit in bytes. A value must fit in a 1 MiB message with its key and
+/// version.
 pub const VALUE_BYTES_CEILING: usize = 768 << 10;
 
-/// How many keys one page lists.
+/// The maximum number of keys in one page.
 pub const PAGE_KEYS_MAX: usize = 1_000;
 
-/// How many bytes of keys one page lists: half a message, which leaves room for versions and lengths.
+/// The maximum total size of the keys in one page: half a message, which leaves space for versions and
+/// lengths.
 pub(super) const PAGE_BYTES_MAX: usize = 512 << 10;
 
-/// How much a worker keeps. What is above a ceiling counts as the ceiling.
+/// The size limits of a key-value store. A limit above its ceiling is reduced to the ceiling.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct KvLimits {
-    /// The longest key, in bytes; at most [`KEY_BYTES_CEILING`].
+    /// The maximum key length in bytes, up to [`KEY_BYTES_CEILING`].
     pub key_bytes_max: usize,
-    /// The largest value, in bytes; at most [`VALUE_BYTES_CEILING`].
+    /// The maximum value size in bytes, up to [`VALUE_BYTES_CEILING`].
     pub value_bytes_max: usize,
-    /// How many bytes all keys and values have together.
+    /// The maximum total size of all keys and values in bytes.
     pub bytes_max: u64,
-    /// How many keys there are: each costs some hundred bytes beside its own.
+    /// The maximum number of keys. Each has a memory overhead of a few hundred bytes.
     pub keys_max: usize,
 }
 
 impl Default for KvLimits {
-    /// Small data: keys of 512 bytes, values of 64 KiB, 16 MiB and 10,000 keys in all.
+    /// Returns the default limits: 512 bytes per key, 64 KiB per value, 16 MiB in total, and 10,000 keys.
     fn default() -> Self {
         Self { key_bytes_max: 512, value_bytes_max: 64 << 10, bytes_max: 16 << 20, keys_max: 10_000 }
     }
 }
 
 impl KvLimits {
-    /// The same, within the ceilings.
+    /// Returns the limits clamped to their ceilings.
     pub(super) fn within_ceilings(self) -> Self {
         Self {
             key_bytes_max: self.key_bytes_max.min(KEY_BYTES_CEILING),

@@ -1,8 +1,8 @@
-//! Small data at a worker: keys and values with versions.
+//! A versioned key-value store on a worker.
 //!
-//! What a task leaves for the next one, a setting, a mark of how far something got. It is not replicated. [`KvStore::open`] keeps it in a
-//! folder, where it outlives the worker's process; that of [`KvStore::new`] is gone with it. A [`Version`] of before fits nothing after a
-//! restart.
+//! The store holds small values, such as settings, checkpoints, or state that one task leaves for the next.
+//! It is not replicated. [`KvStore::open`] persists it in a directory, so that it survives a restart. A store
+//! from [`KvStore::new`] is in memory only. No [`Version`] from before a restart matches afterwards.
 
 mod class;
 mod client;

@@ -1,9 +1,10 @@
-//! How much output is told as events: so much in a second, and what is more is named as skipped.
+//! Rate-limits output events. Output beyond the limit is reported as skipped.
 
-/// The parts of a second in which the budget grows: small, so that what a program writes now and then is told at once.
+/// How many times per second the budget is refilled. Frequent, so that occasional output is emitted without
+/// delay.
 pub(crate) const TICKS_PER_SECOND: u64 = 10;
 
-/// What may be told now, and what was not.
+/// A token bucket for output events, with the range that was skipped.
 #[derive(Debug)]
 pub(crate) struct Budget {
     bytes_max: u64,
@@ -12,26 +13,28 @@ pub(crate) struct Budget {
 }
 
 impl Budget {
-    /// So many bytes in a second; and as many at once after a quiet second.
+    /// Creates a budget with this rate in bytes per second, which is also the maximum burst.
     pub(crate) fn new(bytes_per_second_max: u64) -> Self {
         Self { bytes_max: bytes_per_second_max, room: bytes_per_second_max, skipped: None }
     }
 
-    /// Whether ticks change nothing.
+    /// Returns whether the budget is full, so that no refill is needed.
     pub(crate) fn is_full(&self) -> bool {
         self.room == self.bytes_max
     }
 
-    /// A tick has passed.
+    /// Refills the budget by one tick's share.
     pub(crate) fn grow(&mut self) {
         let grown = self.room.saturating_add(self.bytes_max.div_ceil(TICKS_PER_SECOND));
         self.room = grown.min(self.bytes_max);
     }
 
-    /// Whether these offsets may be told. If not, they count as skipped.
+    /// Spends budget on the range `from..to`. If there is not enough, records the range as skipped and
+    /// returns `false`.
     pub(crate) fn spend(&mut self, from: u64, to: u64) -> bool {
         let length = to.saturating_sub(from);
-        // Once something was skipped, wait until there is room worth going on for: else every second piece is told.
+        // After skipping, wait for half of the budget. Otherwise chunks would alternate between emitted and
+        // skipped.
         let needed = if self.skipped.is_some() { length.max(self.bytes_max / 2) } else { length };
         if self.room >= needed {
             self.room -= length;
@@ -42,7 +45,7 @@ impl Budget {
         false
     }
 
-    /// What was skipped since this was asked last.
+    /// Returns and clears the range skipped since the last call.
     pub(crate) fn take_skipped(&mut self) -> Option<(u64, u64)> {
         self.skipped.take()
     }
@@ -55,7 +58,8 @@ mod tests {
     use super::*;
 
     proptest! {
-        /// Each offset is told or skipped, once and in order, and a second has no more than two budgets.
+        /// Each offset is either emitted or skipped, once and in order, and no second emits more than twice
+        /// the rate.
         #[test]
         fn everything_is_told_or_skipped(
             steps in prop::collection::vec((1..3_000_u64, 0..3_u64), 1..300),

@@ -1,4 +1,4 @@
-//! What programs and containers have in common: where output goes, how much of it is told, and its last lines.
+//! Output handling shared by programs and containers: streams, rate limiting, and the last lines.
 
 mod budget;
 mod tail;
@@ -9,16 +9,17 @@ use serde::{Deserialize, Serialize};
 pub(crate) use budget::{Budget, TICKS_PER_SECOND};
 pub(crate) use tail::Tail;
 
-/// How many lines of output the end of a task bears.
+/// The number of trailing output lines included in a task's result.
 pub const LAST_LINES: usize = 50;
 
-/// The bytes of each of the last lines, at most: the rest of a longer one was told before.
+/// The maximum length in bytes of each trailing line in a task's result. Longer lines are truncated there,
+/// but not in the output itself.
 pub const LAST_LINE_BYTES_MAX: usize = 1 << 10;
 
-/// Why a program was killed whose machine, or whose limit, had no more memory for it.
+/// The reason reported for a program that was killed because its limit or the machine ran out of memory.
 pub(crate) const OUT_OF_MEMORY: &str = "out of memory";
 
-/// Where output went.
+/// An output stream of a program or container.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Stream {
     /// Standard output.
@@ -27,22 +28,23 @@ pub enum Stream {
     Stderr,
 }
 
-/// A piece of output. Offsets count the bytes of both streams together, in the order in which they were read.
+/// A chunk of output. Offsets count the bytes of stdout and stderr together, in the order in which they were
+/// read.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Chunk {
-    /// Of the first byte.
+    /// The offset of the chunk's first byte.
     pub offset: u64,
-    /// Where it went.
+    /// The stream that the chunk was written to.
     pub stream: Stream,
-    /// The bytes: at most 32 KiB, not cut at lines.
+    /// The output bytes: at most 32 KiB, not aligned to lines.
     pub bytes: Bytes,
 }
 
-/// Offsets that are not there any more.
+/// A range of output that is no longer available.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Gap {
-    /// The first offset.
+    /// The offset of the first missing byte.
     pub from: u64,
-    /// The offset behind the last.
+    /// The offset just past the last missing byte.
     pub to: u64,
 }

@@ -1,22 +1,22 @@
-//! The last lines that a program has written.
+//! Collects the last lines of a program's output.
 
 use std::collections::VecDeque;
 
 use super::{LAST_LINE_BYTES_MAX, LAST_LINES, Stream};
 
-/// The last lines of both streams, in the order in which they ended.
+/// The last lines of stdout and stderr, in the order in which they were completed.
 #[derive(Debug, Default)]
 pub(crate) struct Tail {
     lines: VecDeque<Vec<u8>>,
-    /// What each stream has written since its last line ended.
+    /// The incomplete last line of each stream.
     begun: [Vec<u8>; 2],
 }
 
 impl Tail {
-    /// Takes a piece of output.
+    /// Appends a chunk of output.
     pub(crate) fn push(&mut self, stream: Stream, bytes: &[u8]) {
         let mut bytes = bytes;
-        // Of a piece with very many lines only the last ones are looked at: output comes by the gigabyte.
+        // Scan only the last lines of a chunk with very many, because output can run to gigabytes.
         let newlines = bytes.iter().enumerate().rev().filter(|(_, byte)| **byte == b'\n');
         if let Some((at, _)) = newlines.map(|(at, byte)| (at, *byte)).nth(LAST_LINES) {
             self.lines.clear();
@@ -42,7 +42,7 @@ impl Tail {
         self.lines.push_back(line);
     }
 
-    /// The lines, with what was begun as a last line of each stream. What is no UTF-8 is replaced.
+    /// Returns the lines, including each stream's incomplete last line. Invalid UTF-8 is replaced.
     pub(crate) fn into_lines(mut self) -> Vec<String> {
         for line in std::mem::take(&mut self.begun) {
             if !line.is_empty() {
@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     proptest! {
-        /// However the output is cut: the last lines of the whole, each shortened.
+        /// For any chunking, the result is the last lines of the full output, each truncated.
         #[test]
         fn the_last_lines_of_one_stream_do_not_depend_on_the_cuts(
             lengths in prop::collection::vec(0..2_000_usize, 0..150),

@@ -1,37 +1,37 @@
-//! What a task knows about its program when it begins to watch it.
+//! The initial state from which a task monitors its program.
 
 use std::path::PathBuf;
 
 use super::class::InForce;
 use super::protocol::Here;
 
-/// What the task of a program is like.
+/// The settings with which a task monitors its program.
 pub(super) struct Task {
-    /// How many writes wait, while its standard input is open.
+    /// The number of queued stdin writes, or `None` if stdin is closed.
     pub(super) stdin_waiting: Option<usize>,
     pub(super) has_terminal: bool,
     pub(super) must_succeed: bool,
 }
 
-/// How a task begins.
+/// Whether a task starts a new program or resumes a kept one.
 pub(super) enum Beginning {
-    /// Its program is being started.
+    /// The task is starting a new program.
     Started(Started),
-    /// Its program was kept.
+    /// The task resumes a program that survived a worker restart.
     Kept(Found),
 }
 
-/// A program that was kept.
+/// A running program that survived a worker restart.
 pub(super) struct Found {
     pub(super) here: Here,
-    /// From where on its output is told.
+    /// The offset from which to emit its output.
     pub(super) from: u64,
     pub(super) folder: PathBuf,
-    /// Whether it may not go on after all.
+    /// Whether the program must be killed because the policy no longer allows keeping it.
     pub(super) is_to_die: bool,
 }
 
-/// What is told when the program is there.
+/// The details needed to report a new program once it has started.
 pub(super) struct Started {
     pub(super) in_force: InForce,
     pub(super) folder: String,

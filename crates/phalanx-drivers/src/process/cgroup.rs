@@ -1,7 +1,8 @@
-//! Control groups: what holds a program and all that it starts to its limits together, where the worker may make them.
+//! Creates cgroups that apply limits to a program and all its descendants together, if the worker has
+//! permission.
 //!
-//! Both versions of the kernel's interface, by files alone. A limit that cannot be set here is left to the resource limits
-//! of each process.
+//! Supports cgroup v1 and v2 through their file interface. A limit that cannot be set here falls back to
+//! per-process resource limits.
 
 use std::fs;
 use std::io;
@@ -14,26 +15,26 @@ use rustix::process::{Pid, Signal, kill_process};
 use super::class::Limits;
 use super::parent::Parent;
 
-/// The period that a share of a core is measured in, in microseconds: the kernel's default.
+/// The period of the CPU quota in microseconds: the kernel's default.
 const CPU_PERIOD: u64 = 100_000;
 
-/// The least that the kernel takes; what is less would be no limit.
+/// The smallest CPU quota that the kernel accepts. A smaller value would leave the program unlimited.
 const CPU_QUOTA_MIN: u64 = 1_000;
 
-/// The file of a group's processes.
+/// The file that lists a cgroup's processes.
 const PROCESSES: &str = "cgroup.procs";
 
-/// The controllers of version 1 that are used, each a hierarchy of its own.
+/// The cgroup v1 controllers in use, each of which has its own hierarchy.
 const CONTROLLERS: [&str; 3] = ["memory", "pids", "cpu"];
 
-/// How often a group that is not yet empty is tried to be removed, and how long it takes between two tries.
+/// The number of attempts to remove a cgroup that is not empty yet.
 const REMOVALS_MAX: usize = 100;
 const REMOVAL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The groups of one task.
+/// The cgroups of one task and the limits that they enforce.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Groups {
-    /// To be removed at the end.
+    /// The cgroup directories, which are removed when the task ends.
     pub(super) folders: Vec<PathBuf>,
     pub(super) holds_memory: bool,
     pub(super) holds_processes: bool,
@@ -41,7 +42,7 @@ pub(super) struct Groups {
 }
 
 impl Groups {
-    /// Makes the groups that these limits need, below `parent`, as far as this process may.
+    /// Creates the cgroups needed for `limits` under `parent`, as far as this process has permission.
     pub(super) fn create(parent: &Parent, name: &str, limits: &Limits) -> Self {
         let mut groups = Self::default();
         if parent.is_unified() {
@@ -52,12 +53,12 @@ impl Groups {
         groups
     }
 
-    /// The files that a process joins them by.
+    /// Returns the `cgroup.procs` files to which a process writes to join the cgroups.
     pub(super) fn joins(&self) -> Vec<PathBuf> {
         self.folders.iter().map(|folder| folder.join(PROCESSES)).collect()
     }
 
-    /// The groups that a task of this name may have below `parent`, as far as they are there.
+    /// Finds the existing cgroups of the task `name` under `parent`.
     pub(super) fn find(parent: &Parent, name: &str) -> Self {
         let unified = [parent.folder(None).join(name)];
         let each = CONTROLLERS.map(|controller| parent.folder(Some(controller)).join(name));
@@ -65,7 +66,8 @@ impl Groups {
         Self { folders: folders.collect(), ..Self::default() }
     }
 
-    /// Kills all that is in them and removes them; those that still hold a process stay. Waits a moment for its end.
+    /// Kills all processes in the cgroups and removes them, waiting briefly for the processes to exit. A
+    /// cgroup that is still occupied remains.
     pub(super) fn clear(&self) {
         for folder in &self.folders {
             for _ in 0..REMOVALS_MAX {
@@ -80,25 +82,25 @@ impl Groups {
         }
     }
 
-    /// Removes them; those that still hold a process stay.
+    /// Removes the cgroups that are empty.
     pub(super) fn remove(&self) {
         for folder in &self.folders {
             let _ = fs::remove_dir(folder);
         }
     }
 
-    /// Version 2: one group with all controllers.
+    /// Creates a single cgroup v2 group with all controllers.
     fn create_unified(&mut self, top: &Path, parent: &Path, name: &str, limits: &Limits) {
         let folder = parent.join(name);
         if *limits == Limits::default() || fs::create_dir_all(parent).is_err() {
             return;
         }
-        // A group has the controllers that the one above hands down, so that it begins at the top.
+        // A cgroup has only the controllers that its parent enables, so enable them from the top down.
         let mut above: Vec<&Path> = parent.ancestors().take_while(|group| group.starts_with(top)).collect();
         above.reverse();
         for group in above {
             for controller in ["+memory", "+pids", "+cpu"] {
-                // Where that is not allowed, the files below are missing.
+                // If this is not permitted, the limit files below will be missing.
                 let _ = fs::write(group.join("cgroup.subtree_control"), controller);
             }
         }
@@ -112,7 +114,7 @@ impl Groups {
         (self.holds_memory, self.holds_processes, self.holds_cpu) =
             (holds(memory), holds(processes), holds(cpu));
         if self.holds_memory {
-            // Memory that is swapped out is memory too. Without the file there is no swap.
+            // Disable swap, which would bypass the memory limit. The file is absent if there is no swap.
             let _ = set(&folder, "memory.swap.max", "0");
         }
         if self.holds_memory || self.holds_processes || self.holds_cpu {
@@ -122,7 +124,7 @@ impl Groups {
         }
     }
 
-    /// Version 1: a group for each controller.
+    /// Creates one cgroup v1 group per controller.
     fn create_each(&mut self, parent: &Parent, name: &str, limits: &Limits) {
         let mut create = |controller: &str, settings: &[(&str, String)]| -> bool {
             let folder = parent.folder(Some(controller)).join(name);
@@ -133,7 +135,7 @@ impl Groups {
             }
             if settings.iter().all(|(file, value)| set(&folder, file, value).is_ok()) {
                 if controller == "memory" {
-                    // Memory that is swapped out is memory too. Without the file swap is not counted.
+                    // Count swap toward the memory limit. The file is absent if swap accounting is off.
                     for (_, value) in settings {
                         let _ = set(&folder, "memory.memsw.limit_in_bytes", value);
                     }
@@ -157,7 +159,7 @@ impl Groups {
     }
 }
 
-/// The file of each limit of memory, processes and processor in version 2, and its value.
+/// Returns the cgroup v2 file and value for the memory, process and CPU limits.
 fn unified_settings(limits: &Limits) -> [Option<(&'static str, String)>; 3] {
     [
         limits.memory_bytes.map(|bytes| ("memory.max", bytes.to_string())),
@@ -166,10 +168,10 @@ fn unified_settings(limits: &Limits) -> [Option<(&'static str, String)>; 3] {
     ]
 }
 
-/// Whether the kernel has killed a process of one of these groups for want of memory.
+/// Returns whether the kernel has OOM-killed a process in one of these cgroups.
 pub(super) fn was_out_of_memory(groups: &[PathBuf]) -> bool {
     groups.iter().any(|group| {
-        // Of version 2 and of version 1: lines of a word and a number.
+        // The v2 and v1 files both consist of `key value` lines.
         let files = ["memory.events", "memory.oom_control"].map(|file| fs::read_to_string(group.join(file)));
         files.into_iter().flatten().any(|text| {
             let kills = text.lines().filter_map(|line| line.strip_prefix("oom_kill "));
@@ -178,7 +180,7 @@ pub(super) fn was_out_of_memory(groups: &[PathBuf]) -> bool {
     })
 }
 
-/// Kills all processes of a group.
+/// Kills all processes in a cgroup.
 fn kill_all(group: &Path) {
     for pid in fs::read_to_string(group.join(PROCESSES)).unwrap_or_default().lines() {
         if let Some(pid) = pid.parse().ok().and_then(Pid::from_raw) {
@@ -191,7 +193,7 @@ fn quota(limits: &Limits) -> Option<u64> {
     limits.cpu_percent.map(|percent| (u64::from(percent) * CPU_PERIOD / 100).max(CPU_QUOTA_MIN))
 }
 
-/// Sets a value of a group. The file is there if its controller is.
+/// Writes a cgroup setting. The file exists only if its controller is enabled.
 fn set(folder: &Path, file: &str, value: &str) -> io::Result<()> {
     use std::io::Write;
     fs::OpenOptions::new().write(true).open(folder.join(file))?.write_all(value.as_bytes())
@@ -232,7 +234,7 @@ mod tests {
         let asked = parent.join("cgroup.subtree_control");
         let groups = create(mount.path(), "phalanx", "task-a", &ALL);
         assert_eq!(groups, Groups::default());
-        assert_eq!(fs::read_to_string(asked).unwrap(), "+cpu", "the last controller that was asked for");
+        assert_eq!(fs::read_to_string(asked).unwrap(), "+cpu", "the last controller that was enabled");
         assert!(!parent.join("task-a").exists());
         assert_eq!(create(mount.path(), "phalanx", "task-b", &Limits::default()), Groups::default());
     }
@@ -252,7 +254,7 @@ mod tests {
             (asked("service").unwrap(), asked("service/programs").unwrap()),
             ("+cpu".into(), "+cpu".into())
         );
-        assert!(asked("").is_err(), "what is above the worker's own group belongs to others");
+        assert!(asked("").is_err(), "cgroups above the worker's own are not modified");
     }
 
     #[test]

@@ -1,7 +1,8 @@
-//! Looks whether a program does its work, for as long as it runs.
+//! Health checks for a running program.
 //!
-//! A command of a check is a program like others: the policy must allow it, a supervisor of its own holds it, and it runs in the
-//! environment, the folder and the control groups of the program that it looks at. Nothing of it is kept on the disk.
+//! A probe command is treated like any other program: the policy must allow it, and it has its own
+//! supervisor. It runs with the environment, working directory and cgroups of the checked program. Its output
+//! is not stored on disk.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -23,50 +24,51 @@ use super::supervisor::Supervised;
 use crate::health::{Course, HealthCheck, NAME, Probe, late, reach, read};
 use crate::private;
 
-/// How long the supervisor of a command may take to start it. That is no part of the time that the command has.
+/// How long a supervisor may take to start a probe command. Not counted toward the check's timeout.
 const START_MAX: Duration = Duration::from_secs(60);
 
-/// How long a command that was killed may take to end, with all that it has started.
+/// How long a killed probe command and its descendants may take to exit.
 const KILLED_MAX: Duration = Duration::from_secs(15);
 
-/// The folder of the command below that of the task.
+/// The probe command's subdirectory of the task directory.
 const FOLDER: &str = "check";
 
-/// Makes the checks. Ends when the program has failed them, and says why.
+/// A future that runs health checks until the program is unhealthy, then returns the reason.
 pub(super) type Checking = Pin<Box<dyn Future<Output = String> + Send>>;
 
 impl Run {
-    /// Looks while it runs whether it does its work: one that fails its check is stopped, and its task has failed. Supervisors hear of each
-    /// answer where a job [waits for that](phalanx_jobs::HealthQuestions).
+    /// Adds a health check. If the program fails the check, it is stopped and its task fails. Job supervisors
+    /// learn each result if the job [waits for health](phalanx_jobs::HealthQuestions).
     ///
-    /// It is kept among the [variables](Run::environment), and no variable of the program. A worker of version 0.1.6 and before refuses it
-    /// with [`ProcessError::Invalid`].
+    /// The check is stored among the [environment variables](Run::environment) but is not passed to the
+    /// program. Workers of version 0.1.6 and earlier reject it with [`ProcessError::Invalid`].
     #[must_use]
     pub fn health_check(mut self, check: &HealthCheck) -> Self {
         self.environment.insert(NAME.to_owned(), check.written());
         self
     }
 
-    /// The check that it was given, if it was.
+    /// Returns the program's health check, if one is set.
     #[must_use]
     pub fn health(&self) -> Option<HealthCheck> {
         read(self.environment.get(NAME)?).ok()
     }
 
-    /// The variables that are written down with a program that is kept: none of its own, which may hold secrets.
+    /// Returns the environment to persist for a kept program: only the health check, because the real
+    /// variables may contain secrets.
     pub(super) fn kept_environment(&self) -> BTreeMap<String, String> {
         let check = self.environment.get(NAME).map(|check| (NAME.to_owned(), check.clone()));
         check.into_iter().collect()
     }
 
-    /// Takes the check out of the variables.
+    /// Removes the health check from the environment variables and returns it.
     pub(super) fn take_health(&mut self) -> Result<Option<HealthCheck>, ProcessError> {
         let text = self.environment.remove(NAME);
         text.map(|text| read(&text)).transpose().map_err(|error| ProcessError::Invalid(error.to_string()))
     }
 }
 
-/// The command of a check as a program that is to run beside another one.
+/// Builds the run for a probe command, with the working directory and limits of the checked program.
 fn beside(run: &Run, words: &[String], environment: BTreeMap<String, String>) -> Run {
     let (program, arguments) =
         words.split_first().map_or((String::new(), &[][..]), |(first, rest)| (first.clone(), rest));
@@ -78,29 +80,29 @@ fn beside(run: &Run, words: &[String], environment: BTreeMap<String, String>) ->
     }
 }
 
-/// What a check has said of the program, and why it is not well.
+/// The result of a health check, with the reason if it failed.
 type Answer = Result<(), String>;
 
-/// Why a check could not be made, such as for want of room on the worker's disk: that is no fault of the program.
+/// The reason why a check could not run, such as a full disk on the worker. Not counted against the program.
 struct Unmade(String);
 
-/// What is needed to look at a program.
+/// The state needed to run a program's health check.
 pub(super) struct Checks {
     shared: Arc<Shared>,
     cx: Arc<TaskContext<Process>>,
     check: HealthCheck,
-    /// What runs.
+    /// The run of the checked program.
     run: Run,
     groups: Groups,
-    /// The folder of the task.
+    /// The task's directory.
     folder: PathBuf,
 }
 
-/// A check, and what it looks at without the variables of that.
+/// A health check and the checked program's run, without its environment variables.
 pub(super) type Health = (HealthCheck, Run);
 
 impl Shared {
-    /// What a run says of its health. A command must be allowed as every program.
+    /// Extracts a run's health check. The policy must allow a probe command like any other program.
     pub(super) fn health(&self, run: &mut Run) -> Result<Option<Health>, ProcessError> {
         let Some(check) = run.take_health()? else { return Ok(None) };
         if let Probe::Command(words) = &check.probe {
@@ -111,7 +113,7 @@ impl Shared {
 }
 
 impl Checks {
-    /// What is needed to look at the program of a task, if it wants that.
+    /// Creates the checker for a task's program, or returns `None` if it has no health check.
     pub(super) fn new(
         registered: &Registered,
         cx: &Arc<TaskContext<Process>>,
@@ -123,7 +125,7 @@ impl Checks {
         Some(Self { shared, cx, check, run, groups, folder })
     }
 
-    /// Begins, now that the program runs in this environment.
+    /// Starts checking the program, which is now running with `environment`.
     pub(super) fn begin(self, environment: BTreeMap<String, String>) -> Checking {
         Box::pin(async move {
             let mut course = Course::new(self.check.clone(), Instant::now().into_std());
@@ -141,7 +143,7 @@ impl Checks {
                 let answer = match made {
                     Ok(answer) => answer,
                     Err(Unmade(why)) => {
-                        tracing::warn!(task = %self.cx.id(), why, "a health check cannot be made, and does not count");
+                        tracing::warn!(task = %self.cx.id(), why, "cannot run the health check; this attempt is not counted");
                         continue;
                     }
                 };
@@ -153,7 +155,7 @@ impl Checks {
         })
     }
 
-    /// Runs the command once. Dropping the future kills it with all that it has started.
+    /// Runs the probe command once. Dropping the future kills it and its descendants.
     async fn command(&self, run: Run) -> Result<Answer, Unmade> {
         let (shared, folder) = (self.shared.clone(), self.folder.join(FOLDER));
         let groups = self.groups.clone();
@@ -168,17 +170,17 @@ impl Checks {
         match timeout(START_MAX, supervised.next()).await {
             Ok(Ok(Told::Started { .. })) => {}
             Ok(Ok(Told::Failed(why))) => return Err(Unmade(why)),
-            Ok(Ok(_)) | Err(_) => return Err(Unmade("its supervisor does not start it".to_owned())),
+            Ok(Ok(_)) | Err(_) => return Err(Unmade("the supervisor did not start the command".to_owned())),
             Ok(Err(error)) => return Err(unmade(error)),
         }
         let answer = match timeout(self.check.timeout, last_word(&mut supervised)).await {
             Ok(ended) => ended.and_then(|ended| judged(&ended)),
             Err(_) => {
-                // A supervisor that takes no order has gone, and its program with it.
+                // If the request cannot be sent, the supervisor and its program are already gone.
                 let _ = supervised.order(&Order::Kill).await;
                 let late = Err(late(self.check.timeout));
                 if timeout(KILLED_MAX, last_word(&mut supervised)).await.is_err() {
-                    // What does not even end then is left to its supervisor.
+                    // If the command still does not exit, leave it to its supervisor.
                     return Ok(late);
                 }
                 late
@@ -189,14 +191,14 @@ impl Checks {
     }
 }
 
-/// How the command has ended, or why it did not come to a start.
+/// Waits for the probe command's exit status, or for the reason why it did not start.
 async fn last_word(supervised: &mut Supervised) -> Result<Ended, String> {
     loop {
         match supervised.next().await {
             Ok(Told::Ended(ended)) => return Ok(ended),
             Ok(Told::Failed(why)) => return Err(why),
             Ok(_) => {}
-            Err(error) => return Err(format!("its supervisor has gone: {error}")),
+            Err(error) => return Err(format!("lost the command's supervisor: {error}")),
         }
     }
 }
@@ -209,7 +211,7 @@ fn judged(ended: &Ended) -> Result<(), String> {
     }
 }
 
-/// Checks the command, and makes its folder anew.
+/// Checks the probe command against the policy and recreates its directory.
 fn prepare(shared: &Shared, run: Run, folder: &Path, groups: &Groups) -> Result<Begin, ProcessError> {
     let permit = shared.policy.check(&run)?;
     let disk = |error: std::io::Error| ProcessError::Disk(error.to_string());
@@ -219,7 +221,7 @@ fn prepare(shared: &Shared, run: Run, folder: &Path, groups: &Groups) -> Result<
     }
     let (resources, _) = shared.hold(&permit, groups);
     let begin = shared.begin(run, permit, folder.to_owned(), groups, resources);
-    // The groups are the program's: its own supervisor removes them.
+    // The cgroups belong to the checked program, whose own supervisor removes them.
     Ok(Begin { log_bytes_max: 0, cgroups: Vec::new(), ..begin })
 }
 

@@ -1,4 +1,4 @@
-//! The contract of running programs: what travels between callers and the worker.
+//! The process job class and the messages exchanged between callers and workers.
 
 use std::fmt;
 
@@ -13,7 +13,7 @@ pub use super::run::{
 };
 pub use crate::output::{Chunk, Gap, LAST_LINE_BYTES_MAX, LAST_LINES, Stream};
 
-/// The job class of programs: a task is one run of one program.
+/// The job class for programs. A task is one run of one program.
 #[derive(Debug)]
 pub struct Process;
 
@@ -30,83 +30,86 @@ impl JobClass for Process {
     type Error = ProcessError;
 }
 
-/// The bytes of one write to a program's standard input, at most: with [`STDIN_WRITES_MAX`] of them waiting, four megabytes.
+/// The maximum size of one write to a program's standard input, in bytes. [`STDIN_WRITES_MAX`] queued writes
+/// total 4 MiB.
 pub const WRITE_BYTES_MAX: usize = 64 << 10;
 
-/// How many writes wait for a program that does not read.
+/// The maximum number of stdin writes queued for a program that is not reading.
 pub const STDIN_WRITES_MAX: usize = 64;
 
-/// The bytes of a page of a log, at most: half of what a reply may have.
+/// The maximum size of a log page in bytes: half the size limit of a response.
 pub const PAGE_BYTES_MAX: usize = 512 << 10;
 
-/// The chunks of a page, at most: each takes some twenty bytes of its own, so that a page fits a reply.
+/// The maximum number of chunks in a log page. Each adds about 20 bytes, and the page must fit in a response.
 pub const PAGE_CHUNKS_MAX: usize = 16_384;
 
-/// What a running program's task tells.
+/// An event emitted by a program's task.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Said {
     /// The first event: the program is being started.
     Started {
-        /// The process at the head of its group, by the number that the worker's machine knows it by.
+        /// The process ID of the program's process group leader on the worker's machine.
         pid: u32,
-        /// The real path of the folder where it works.
+        /// The canonical path of the working directory.
         folder: String,
-        /// What holds it.
+        /// The resource limits and how they are enforced.
         in_force: InForce,
     },
-    /// It has written something.
+    /// The program wrote output.
     Output(Chunk),
-    /// It has written more than may be told: these offsets are in the log only, while they last.
+    /// The program's output exceeded the event rate limit. This range is available only from the log, until
+    /// it is rotated out.
     Skipped {
-        /// The first offset.
+        /// The offset of the first skipped byte.
         from: u64,
-        /// The offset behind the last.
+        /// The offset just past the last skipped byte.
         to: u64,
     },
-    /// It has closed its standard input; what was still to be written is lost.
+    /// The program closed its standard input. Queued writes are lost.
     StdinClosed,
-    /// The worker's process is another one than the program was started from: the first event of that boot. Output comes from
-    /// this offset on, some of which may have been told before, by the same offsets; what lies between the last one that was
-    /// told and this one is in the log.
+    /// The worker restarted and resumed the task. This is the first event of the new boot. Output events
+    /// continue from `from` and may repeat earlier output with the same offsets. Any output between the last
+    /// event and `from` is in the log.
     Kept {
-        /// The process at the head of its group; `None` where it has ended in between.
+        /// The process ID of the process group leader, or `None` if the program exited in the meantime.
         pid: Option<u32>,
-        /// The first offset.
+        /// The offset at which output events resume.
         from: u64,
     },
 }
 
-/// What a running program can be told.
+/// A command for a running program.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Tell {
-    /// Write this to its standard input: at most [`WRITE_BYTES_MAX`]. The answer means *queued*.
+    /// Write up to [`WRITE_BYTES_MAX`] bytes to standard input. A successful reply means that the bytes are
+    /// queued.
     Write(Bytes),
-    /// End its standard input, once what was queued before has been read. A terminal has no end: it is sent the character that
-    /// says so (Ctrl-D), which a program that reads lines takes for it.
+    /// Close standard input after the queued writes. A terminal cannot be closed, so it gets Ctrl-D instead,
+    /// which line-oriented programs treat as end of file.
     CloseStdin,
-    /// Send this signal to its process group.
+    /// Send this signal to the program's process group.
     Signal(i32),
-    /// Send SIGTERM to its process group, and SIGHUP before it where it has a terminal; after this many milliseconds, kill it
-    /// and all that it has started.
+    /// Send SIGTERM to the process group, preceded by SIGHUP if the program has a terminal. After the grace
+    /// period, kill the program and its descendants.
     Stop {
-        /// The time it has.
+        /// The grace period in milliseconds.
         grace_ms: u64,
     },
-    /// Its terminal has another size now: it gets SIGWINCH.
+    /// Resize the program's terminal, which sends it SIGWINCH.
     Resize(TerminalSize),
 }
 
-/// How a program ended.
+/// The exit status of a program.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Exit {
-    /// By itself, with this code.
+    /// The program exited with this code.
     Code(i32),
-    /// By this signal.
+    /// The program was killed by this signal.
     Signal(i32),
 }
 
 impl Exit {
-    /// Whether it ended by itself with code 0.
+    /// Returns whether the program exited with code 0.
     #[must_use]
     pub fn is_success(&self) -> bool {
         *self == Self::Code(0)
@@ -122,120 +125,130 @@ impl fmt::Display for Exit {
     }
 }
 
-/// How the run of a program ended: the output of its task, whatever its exit code, unless the program [must
+/// The result of a program's run. This is the task's output for any exit status, unless the program [must
 /// succeed](Run::must_succeed).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Finished {
-    /// How it ended.
+    /// The program's exit status.
     pub exit: Exit,
-    /// The last [`LAST_LINES`] lines of both streams, in the order in which they were read; what is no UTF-8 is replaced.
+    /// The last [`LAST_LINES`] lines of stdout and stderr in the order in which they were read, with invalid
+    /// UTF-8 replaced.
     pub last_lines: Vec<String>,
-    /// How many bytes it wrote to standard output.
+    /// The number of bytes that the program wrote to standard output.
     pub stdout_bytes: u64,
-    /// How many bytes it wrote to standard error.
+    /// The number of bytes that the program wrote to standard error.
     pub stderr_bytes: u64,
-    /// Whether the kernel has killed a process of it for want of memory. Known where a control group holds its memory.
+    /// Whether the kernel killed one of the program's processes for lack of memory. Detected only if a cgroup
+    /// enforces the memory limit.
     pub out_of_memory: bool,
 }
 
-/// A question for a part of a log.
+/// A request for a page of a task's log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Follow {
-    /// Whose log.
+    /// The task whose log is read.
     pub task: TaskId,
-    /// From this offset on.
+    /// The offset of the first byte to read.
     pub from: u64,
-    /// At most so many bytes; [`PAGE_BYTES_MAX`] in any case. With 0 the question is whether the offset is missing since the worker's disk
-    /// did not take it, which is the error [`ProcessError::Disk`].
+    /// The maximum number of bytes to return, capped at [`PAGE_BYTES_MAX`]. With 0, the request fails with
+    /// [`ProcessError::Disk`] if the offset is missing because the worker could not write it to disk.
     pub bytes_max: u32,
-    /// How many milliseconds to wait when there is nothing yet and the program runs. At most twenty seconds.
+    /// How long to wait, in milliseconds, if there is no output yet and the program is running. Capped at 20
+    /// seconds.
     pub wait_ms: u32,
 }
 
-/// A part of a log.
+/// A page of a program's log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Page {
-    /// The offsets before the first chunk that the log does not have any more.
+    /// The range before the first chunk that the log no longer has.
     pub gap: Option<Gap>,
-    /// What the program has written, without a gap.
+    /// The output in this page, as contiguous chunks.
     pub chunks: Vec<Chunk>,
-    /// Where the next page begins.
+    /// The offset at which the next page starts.
     pub next: u64,
-    /// Whether more will come.
+    /// Whether more output will follow.
     pub state: LogState,
 }
 
-/// Whether a log goes on.
+/// Whether a program's log continues after a page.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LogState {
-    /// There is more, or may be.
+    /// More output is available or may follow.
     GoesOn,
-    /// The page reaches the end of the output of a program that has ended so.
+    /// The page ends the output of a program that exited with this status.
     Ended(Exit),
-    /// The page reaches the end of what there is, and what wrote it is gone without a word: the machine has failed, or
-    /// a signal has killed the supervisor.
+    /// The page ends the log, but no exit status was recorded, because the machine failed or a signal killed
+    /// the supervisor.
     Lost,
 }
 
-/// What can go wrong.
+/// An error from running a program or reading its log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum ProcessError {
-    /// The policy does not name this program. Nothing was started.
+    /// The policy does not allow this program. Nothing was started.
     #[error(
-        "the worker's policy does not allow the program {0:?}: name it as the policy does, or add it there (`programs` in its agent's configuration)"
+        "the worker's policy does not allow the program {0:?}: write it exactly as in the policy, or \
+         add it (`programs` in the agent's configuration)"
     )]
     ProgramNotAllowed(String),
-    /// The policy does not name a root of this folder, or the folder is not there. Nothing was started.
+    /// The working directory does not exist or is not under a root that the policy allows. Nothing was
+    /// started.
     #[error(
-        "no folder {0:?} below a root that the worker's policy allows: choose another one, or add its root there (`roots` in its agent's configuration)"
+        "the directory {0:?} does not exist under a root that the worker's policy allows: choose \
+         another one, or add its root (`roots` in the agent's configuration)"
     )]
     FolderNotAllowed(String),
-    /// A part of the question is larger than its cap, or not what a program can be given. Nothing was started.
-    #[error("the program cannot have this: {0}")]
+    /// A field of the request is malformed or exceeds its size limit. Nothing was started.
+    #[error("invalid program request: {0}")]
     Invalid(String),
-    /// So many programs run already. Nothing was started.
-    #[error("{0} programs run at this worker, as many as its policy allows: try again when one has ended")]
+    /// The worker already runs the maximum number of programs. Nothing was started.
+    #[error("the worker has reached its limit of running programs ({0}): try again when one has exited")]
     TooMany(u32),
-    /// The logs of the programs that run could not be kept. Nothing was started.
+    /// The space for logs is reserved by the programs that are already running. Nothing was started.
     #[error(
-        "the logs of the running programs fill the {0} bytes that the worker's policy has for logs: try again later"
+        "the logs of running programs use all {0} bytes that the worker's policy allows for logs: try \
+         again later"
     )]
     LogsFull(u64),
     /// The program could not be started.
-    #[error("the program cannot be started: {0}")]
+    #[error("cannot start the program: {0}")]
     CannotStart(String),
-    /// The program does not read. Nothing was queued.
-    #[error("{STDIN_WRITES_MAX} writes wait for the program to read: try again when it has")]
+    /// The stdin queue is full because the program is not reading. Nothing was queued.
+    #[error(
+        "the program is not reading its standard input ({STDIN_WRITES_MAX} writes are queued): try \
+         again later"
+    )]
     StdinFull,
-    /// The program reads no more, or never did. Nothing was queued.
+    /// The program's standard input is closed or was never open. Nothing was queued.
     #[error("the standard input of the program is closed: start it with `open_stdin` to write to it")]
     StdinClosed,
-    /// There is no such signal.
+    /// The signal number is invalid.
     #[error("unknown signal {0}: use a number from 1 to 64")]
     NoSuchSignal(i32),
-    /// What held the program has gone, and the program was killed with it.
-    #[error(
-        "the supervisor of the program has gone ({0}): look at the worker's machine, then start it again"
-    )]
+    /// The program's supervisor died, and the program was killed with it.
+    #[error("lost the program's supervisor ({0}): check the worker's machine, then start the program again")]
     SupervisorLost(String),
-    /// The worker has no log of this task (any more).
-    #[error("the worker has no log of this task (any more)")]
+    /// The worker has no log for this task, or has deleted it.
+    #[error("the worker has no log for this task, or has deleted it")]
     NoSuchLog,
-    /// The worker's disk failed.
-    #[error("the worker's disk failed: {0}")]
+    /// A disk operation on the worker failed.
+    #[error("disk error on the worker: {0}")]
     Disk(String),
-    /// The worker shuts down.
-    #[error("the worker shuts down")]
+    /// The worker is shutting down.
+    #[error("the worker is shutting down")]
     ShuttingDown,
-    /// The policy does not allow that a program goes on when the worker's process ends. Nothing was started.
+    /// The policy does not allow programs to outlive the worker's process. Nothing was started.
     #[error(
-        "the worker's policy does not keep programs when its process ends: run it without `keep`, or allow it there"
+        "the worker's policy does not allow programs to outlive the worker's process: run the program \
+         without `keep`, or allow it in the policy"
     )]
     KeepNotAllowed,
-    /// The program has no terminal whose size could change.
+    /// The program has no terminal to resize.
     #[error("the program has no terminal: start it with one")]
     NoTerminal,
-    /// The program has ended so, and was asked for with [`Run::must_succeed`].
-    #[error("the program has ended with {}", .0.exit)]
+    /// The program failed its health check, timed out, or exited unsuccessfully although
+    /// [`Run::must_succeed`] was set.
+    #[error("the program ended: {}", .0.exit)]
     ExitedBadly(Box<Finished>),
 }

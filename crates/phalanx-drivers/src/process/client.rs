@@ -1,4 +1,4 @@
-//! Running programs at a worker, from a control node.
+//! Client functions for running programs on a worker from a control node.
 
 use std::time::Duration;
 
@@ -9,32 +9,34 @@ use phalanx_jobs::{CallError, TaskError, TaskHandle, WorkerHandle};
 use super::Output;
 use super::class::{Finished, Follow, PAGE_BYTES_MAX, Page, Process, ProcessError, Run, Tell, TerminalSize};
 
-/// Why a question about a program has no answer.
+/// The error of a call to a worker's process driver.
 pub type ProgramError = CallError<ProcessError>;
 
-/// A program at a worker. Cheap to clone; dropping it leaves the program alone.
+/// A handle to a program on a worker. Cheap to clone. Dropping it does not stop the program.
 #[derive(Clone)]
 pub struct Program {
     worker: WorkerHandle,
     task: TaskHandle<Process>,
 }
 
-/// Starts a program at a worker. What it says comes to the control node's handler of events for [`Process`], if it has one;
-/// its log is there in any case.
+/// Starts a program on a worker. Its events go to the control node's event handler for [`Process`], if there
+/// is one. Its output is always written to its log.
 ///
 /// # Errors
-/// [`CallError`] says whether it may have started. What the worker's policy does not allow is an error of the task:
-/// [`Program::finished`].
+///
+/// The [`CallError`] indicates whether the task may have started. A policy violation is an error of the task
+/// and is returned by [`Program::finished`].
 pub async fn run(worker: &WorkerHandle, run: Run) -> Result<Program, ProgramError> {
     let task = worker.start::<Process>(run).await?;
     Ok(Program { worker: worker.clone(), task })
 }
 
-/// Reads the log of a task from an offset on, during the task and after it; waits for so long (twenty seconds at most) when
-/// there is nothing yet. The next page begins at [`Page::next`].
+/// Reads a page of a task's log from offset `from`, during or after the task. If there is no output yet,
+/// waits up to `wait` (at most 20 seconds). The next page starts at [`Page::next`].
 ///
 /// # Errors
-/// [`ProcessError::NoSuchLog`] when the worker does not have it (any more). Asking again changes nothing.
+///
+/// [`ProcessError::NoSuchLog`] if the worker has no log for the task, or has deleted it. It is safe to retry.
 pub async fn follow(
     worker: &WorkerHandle,
     task: &TaskId,
@@ -46,11 +48,12 @@ pub async fn follow(
     worker.request::<Process>(Follow { task: task.clone(), from, bytes_max, wait_ms }).await
 }
 
-/// Why the log of a task lacks this offset, or may come to lack it, where the worker's disk is the reason. `None` where it has only made
-/// room for newer output, and where the worker does not know, as after its restart and before 0.1.2.
+/// Returns the disk error that left, or will leave, a gap at `offset` in a task's log. Returns `None` if the
+/// output was only rotated out, or if the worker does not know, as after a restart or before version 0.1.2.
 ///
 /// # Errors
-/// As [`follow`].
+///
+/// Same as [`follow`].
 pub async fn why_missing(
     worker: &WorkerHandle,
     task: &TaskId,
@@ -65,79 +68,91 @@ pub async fn why_missing(
 }
 
 impl Program {
-    /// The program of a task that was started before.
+    /// Creates a handle to the program of an already started task.
     #[must_use]
     pub fn of(worker: &WorkerHandle, task: TaskHandle<Process>) -> Self {
         Self { worker: worker.clone(), task }
     }
 
-    /// Its task.
+    /// Returns the program's task.
     #[must_use]
     pub fn task(&self) -> &TaskHandle<Process> {
         &self.task
     }
 
-    /// Writes to its standard input: at most [`WRITE_BYTES_MAX`](super::WRITE_BYTES_MAX) bytes. `Ok` means that they are queued.
+    /// Writes up to [`WRITE_BYTES_MAX`](super::WRITE_BYTES_MAX) bytes to the program's standard input. `Ok`
+    /// means that the bytes are queued.
     ///
     /// # Errors
-    /// [`ProcessError::StdinFull`] when it does not read, [`ProcessError::StdinClosed`] when it never will.
+    ///
+    /// [`ProcessError::StdinFull`] if the program is not reading, or [`ProcessError::StdinClosed`] if its
+    /// standard input is closed.
     pub async fn write(&self, bytes: impl Into<Bytes>) -> Result<(), ProgramError> {
         self.task.command(Tell::Write(bytes.into())).await
     }
 
-    /// Ends its standard input.
+    /// Closes the program's standard input.
     ///
     /// # Errors
-    /// [`CallError`] says whether the worker knows.
+    ///
+    /// The [`CallError`] indicates whether the worker may have received the command.
     pub async fn close_stdin(&self) -> Result<(), ProgramError> {
         self.task.command(Tell::CloseStdin).await
     }
 
-    /// Sends a signal to its process group.
+    /// Sends a signal to the program's process group.
     ///
     /// # Errors
-    /// [`ProcessError::NoSuchSignal`]; else [`CallError`] says whether the worker knows.
+    ///
+    /// [`ProcessError::NoSuchSignal`] if the signal number is invalid. Otherwise the [`CallError`] indicates
+    /// whether the worker may have received the command.
     pub async fn signal(&self, signal: i32) -> Result<(), ProgramError> {
         self.task.command(Tell::Signal(signal)).await
     }
 
-    /// Gives its terminal another size.
+    /// Resizes the program's terminal.
     ///
     /// # Errors
-    /// [`ProcessError::NoTerminal`]; else [`CallError`] says whether the worker knows.
+    ///
+    /// [`ProcessError::NoTerminal`] if the program has no terminal. Otherwise the [`CallError`] indicates
+    /// whether the worker may have received the command.
     pub async fn resize(&self, rows: u16, columns: u16) -> Result<(), ProgramError> {
         self.task.command(Tell::Resize(TerminalSize { rows, columns })).await
     }
 
-    /// Sends SIGTERM to its process group, and kills it with all that it has started after `grace`. Returns at once;
-    /// [`Program::finished`] says how it ended.
+    /// Sends SIGTERM to the program's process group, and kills the program and its descendants after `grace`.
+    /// Does not wait for the exit; use [`Program::finished`] for that.
     ///
     /// # Errors
-    /// [`CallError`] says whether the worker knows.
+    ///
+    /// The [`CallError`] indicates whether the worker may have received the command.
     pub async fn stop(&self, grace: Duration) -> Result<(), ProgramError> {
         let grace_ms = u64::try_from(grace.as_millis()).unwrap_or(u64::MAX);
         self.task.command(Tell::Stop { grace_ms }).await
     }
 
-    /// Waits until it has ended, and says how. Cancellation safe.
+    /// Waits for the program to exit and returns its result. Cancellation safe.
     ///
     /// # Errors
-    /// [`TaskError::Failed`] when it did not run; else as [`TaskHandle::output`].
+    ///
+    /// [`TaskError::Failed`] if the program did not run. Otherwise the same as [`TaskHandle::output`].
     pub async fn finished(&self) -> Result<Finished, TaskError<ProcessError>> {
         self.task.output().await
     }
 
-    /// All that it writes, from its first byte, if it was told to [wait for its reader](Run::attached). It has one reader:
-    /// another one takes its place while the worker has the output from the first byte on, and is refused after that.
+    /// Returns a reader for the complete output of an [attached](Run::attached) program. There is one reader
+    /// at a time. A new reader replaces the current one if the worker still has the output from its first
+    /// byte, and is refused otherwise.
     #[must_use]
     pub fn output(&self) -> Output {
         Output::new(self.task.clone())
     }
 
-    /// As [`follow`].
+    /// Reads a page of the program's log. See [`follow`].
     ///
     /// # Errors
-    /// As [`follow`].
+    ///
+    /// Same as [`follow`].
     pub async fn follow(&self, from: u64, wait: Duration) -> Result<Page, ProgramError> {
         follow(&self.worker, self.task.id(), from, wait).await
     }

@@ -1,7 +1,8 @@
 //! The deadlines that a supervisor enforces by itself, so that they hold while the worker is frozen or dead: the lease of a task with
 //! `stop-after`, and the timeout.
 //!
-//! Times are on `CLOCK_BOOTTIME`, which all processes of a machine share, which nobody can set, and which counts through a suspend.
+//! Times use `CLOCK_BOOTTIME`, which is shared by all processes of a machine, cannot be set, and keeps
+//! counting during a suspend.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::{sleep, spawn};
@@ -15,7 +16,7 @@ use super::protocol::{Deadlines, Expiry};
 use super::tree::Tree;
 use crate::timeout::{DEFAULT_GRACE, milliseconds};
 
-/// The longest sleep between two looks at the clock: a sleep does not count the time of a suspend.
+/// The longest sleep between clock readings, because a sleep does not count time spent in suspend.
 const SLEEP_MAX: Duration = Duration::from_secs(1);
 
 fn now_ms() -> u64 {
@@ -42,7 +43,7 @@ enum Action {
 struct Schedule {
     deadlines: Deadlines,
     started_ms: u64,
-    /// Whether the program has had its SIGTERM, from the worker or for a deadline.
+    /// Whether the program has been sent SIGTERM, by the worker or for a deadline.
     is_stopping: bool,
     expiry: Option<Expiry>,
 }
@@ -62,7 +63,7 @@ impl Schedule {
                 next => Action::SleepUntil(next.map_or(u64::MAX, |(at, _)| at)),
             };
         }
-        // The lease also cuts short a longer grace: the replacement does not wait for that.
+        // The lease also shortens a longer grace period, because the task's replacement does not wait for it.
         let lease = lease_ms.map(|at| at.saturating_add(milliseconds(DISCONNECT_GRACE)));
         let timeout = timeout_at
             .filter(|_| matches!(self.expiry, Some(Expiry::Timeout { .. })))
@@ -87,7 +88,7 @@ impl Schedule {
 pub(super) struct Watchdog(Arc<Mutex<Schedule>>);
 
 impl Watchdog {
-    /// The timeout counts from now. `on_expiry` may block.
+    /// Starts enforcing `deadlines`. The timeout counts from now. `on_expiry` may block.
     pub(super) fn start(
         deadlines: Deadlines,
         tree: Arc<Tree>,
@@ -116,12 +117,12 @@ impl Watchdog {
         watchdog
     }
 
-    /// Replaces the values that are given.
+    /// Updates the lease and the grace period, if given.
     pub(super) fn update(&self, lease_ms: Option<u64>, grace_ms: Option<u64>) {
         self.schedule().update(lease_ms, grace_ms);
     }
 
-    /// The worker is stopping the program.
+    /// Records that the worker is stopping the program.
     pub(super) fn note_stopping(&self) {
         self.schedule().is_stopping = true;
     }

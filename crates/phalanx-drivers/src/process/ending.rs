@@ -1,4 +1,4 @@
-//! How a task ends with the end of its program.
+//! Turns a program's exit into its task's result.
 
 use std::time::Duration;
 
@@ -12,8 +12,8 @@ use crate::timeout;
 
 const LEASE_EXPIRED: &str = "its worker had no contact with a control node for longer than stop-after";
 
-/// Ends a task whose program has ended so. Of one that must succeed the end is in the task's own log: its supervisor
-/// sees no more of it.
+/// Returns the task's result for a program that has exited. If a program that must succeed has failed, the
+/// details go to the task's log, which is all that the job supervisor sees.
 pub(super) async fn finish(
     cx: &TaskContext<Process>,
     ended: Ended,
@@ -24,7 +24,7 @@ pub(super) async fn finish(
             return fail(cx, ended, &timeout::reason(Duration::from_millis(timeout_ms))).await;
         }
         Some(Expiry::Lease) => {
-            // The task counts as stopped, as if the worker had stopped it: exit code 0 is no success.
+            // The task counts as stopped, as if the worker had stopped it, so exit code 0 is not a success.
             cx.note_stopping().await;
             cx.explain_end(LEASE_EXPIRED).await;
             must_succeed = false;
@@ -41,7 +41,7 @@ pub(super) async fn finish(
         for line in &finished.last_lines {
             cx.log(line).await;
         }
-        cx.log(format!("the program has ended with {}", finished.exit)).await;
+        cx.log(format!("the program ended: {}", finished.exit)).await;
     }
     judged
 }
@@ -61,15 +61,17 @@ pub(super) async fn fail(
     Err(ProcessError::ExitedBadly(Box::new(finished)))
 }
 
-/// What operators are told of a program whose log has a gap, since the disk has failed in these words.
+/// Returns the message shown to operators when the disk error `error` has left a gap in a program's log.
 pub(super) fn incomplete(error: &str) -> String {
     match error.contains(&format!("os error {}", Errno::NOSPC.raw_os_error())) {
-        true => "the worker's disk is full, and lacks a part of its output: make room there".to_owned(),
-        false => format!("the worker's disk lacks a part of its output: {error}"),
+        true => "some output is missing from the log because the worker's disk is full: free some space"
+            .to_owned(),
+        false => format!("some output could not be written to the worker's disk: {error}"),
     }
 }
 
-/// What operators are told of a task that ends so; nothing where the exit of its program says more.
+/// Returns the reason shown to operators for a task that ends with this error, or `None` if the exit status
+/// is more informative.
 pub(super) fn why(error: &ProcessError) -> Option<String> {
     match error {
         ProcessError::ExitedBadly(_) | ProcessError::ShuttingDown => None,
@@ -78,7 +80,8 @@ pub(super) fn why(error: &ProcessError) -> Option<String> {
     }
 }
 
-/// What operators are told of a program that has ended badly under a limit which is not the one that was asked for.
+/// Returns a hint for operators if a program failed while its memory limit was enforced as an address space
+/// limit.
 pub(super) fn address_space(in_force: &InForce, ended: &Result<Finished, ProcessError>) -> Option<String> {
     let is_bad = match ended {
         Ok(finished) => !finished.exit.is_success(),
@@ -86,8 +89,8 @@ pub(super) fn address_space(in_force: &InForce, ended: &Result<Finished, Process
     };
     let bytes = in_force.limits.memory_bytes.filter(|_| is_bad && in_force.memory == Means::Rlimit)?;
     Some(format!(
-        "the address space of each of its processes was limited to {bytes} bytes, since no control group holds its memory: some programs \
-         reserve far more than they use"
+        "the address space of each process was limited to {bytes} bytes because no cgroup enforces the \
+         memory limit; some programs reserve far more than they use"
     ))
 }
 
@@ -100,7 +103,7 @@ impl From<Exit> for ProgramExit {
     }
 }
 
-/// The output of a task whose program has ended so.
+/// Converts the supervisor's exit report into the task's output.
 fn finished(ended: Ended) -> Finished {
     let Ended { exit, stdout_bytes, stderr_bytes, last_lines, out_of_memory, .. } = ended;
     Finished { exit, last_lines, stdout_bytes, stderr_bytes, out_of_memory }
@@ -121,7 +124,7 @@ mod tests {
     #[test]
     fn a_full_disk_is_told_with_what_helps() {
         let told = |errno: Errno| incomplete(&std::io::Error::from(errno).to_string());
-        assert!(told(Errno::NOSPC).ends_with("make room there"));
+        assert!(told(Errno::NOSPC).ends_with("free some space"));
         assert!(told(Errno::IO).contains("os error 5"));
     }
 

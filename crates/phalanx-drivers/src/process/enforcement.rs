@@ -10,17 +10,18 @@ use super::handler::Shared;
 use super::policy::Permit;
 use super::protocol::Resources;
 
-/// What is said once of a limit that is not what it is called.
-const NO_MEMORY_LIMIT: &str = "no control group holds the memory of programs: the address space of each process is limited instead, of \
-                               which Node, Java and Go reserve far more than they use; name a control group that this worker may change \
-                               (drivers.process.cgroup, such as \"./programs\")";
+/// The warning, logged once, that memory limits are enforced as address space limits.
+const NO_MEMORY_LIMIT: &str = "no cgroup enforces the memory limits of programs, so the address space of each process is limited \
+     instead; Node, Java and Go reserve far more than they use; set drivers.process.cgroup to a cgroup \
+     that this worker may modify, such as \"./programs\"";
 
 impl Shared {
-    /// What holds the program: its control groups, and for the rest resource limits.
+    /// Returns the rlimits for the limits that the cgroups do not enforce, and a summary of how each limit is
+    /// enforced.
     pub(super) fn hold(&self, permit: &Permit, groups: &Groups) -> (Resources, InForce) {
         let limits = permit.limits;
         let uid = self.policy.user.map_or(rustix::process::getuid().as_raw(), |(user, _)| user);
-        // The kernel does not hold root to a number of processes.
+        // The kernel does not apply the process limit to root.
         let counts = uid != 0;
         let resources = Resources {
             memory_bytes: limits.memory_bytes.filter(|_| !groups.holds_memory),
@@ -57,7 +58,8 @@ impl Shared {
         for (name, value, means) in requested {
             if let (Some(value), Means::Nothing) = (value, means) {
                 let warning = format!(
-                    "the limit {name} = {value} is not in force: it needs a cgroup that this worker may change; set drivers.process.cgroup"
+                    "the limit {name} = {value} is not enforced: it needs a cgroup that this worker may \
+                     modify; set drivers.process.cgroup"
                 );
                 tracing::warn!(task = %cx.id(), "{warning}");
                 cx.log(warning).await;

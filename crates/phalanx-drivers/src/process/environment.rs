@@ -1,26 +1,26 @@
-//! Variables that make a program run other code than its own.
+//! Environment variables that inject code into a program.
 //!
-//! A list of programs promises that a worker runs these and no others. A caller that names the environment of one must not get
-//! round that by a variable. Refused is what has no other use than to name or hold code. Search paths and options stay, since jobs
-//! have other uses for them.
+//! The list of allowed programs guarantees that a worker runs only those, so a caller must not be able to
+//! bypass it through the environment. Variables whose only purpose is to name or hold code are rejected.
+//! Search paths and options are allowed, because jobs have legitimate uses for them.
 
-/// The variables that a caller may not set unless the worker's policy [allows](super::Policy::allow_environment) it: each makes a program
-/// run other code than its own. What ends with `*` stands for all names that begin so.
+/// The environment variables that inject code into a program. Callers may set them only if the worker's
+/// policy [allows](super::Policy::allow_environment) it. A trailing `*` matches any suffix.
 pub const CODE: &[&str] = &[
-    // The loader puts these libraries before all others of nearly every program.
+    // The dynamic loader loads these libraries first into almost every program.
     "LD_PRELOAD",
     "LD_AUDIT",
-    // Bash carries out the commands in these before a script, in place of its commands, and where it traces.
+    // Bash runs these before a script, in place of its commands, and when tracing.
     "BASH_ENV",
     "BASH_FUNC_*",
     "PS4",
-    // Interpreters run this before a script, or take more of it from the standard input after it.
+    // Interpreters run these before a script, or read more code from standard input after it.
     "LUA_INIT*",
     "PYTHONINSPECT",
     "DOTNET_STARTUP_HOOKS",
 ];
 
-/// Whether a variable of this name does nothing but bring code.
+/// Returns whether the only purpose of this environment variable is to inject code.
 pub(super) fn brings_code(name: &str) -> bool {
     CODE.iter().any(|known| match known.strip_suffix('*') {
         Some(begin) => name.starts_with(begin),

@@ -1,4 +1,4 @@
-//! The folder of a task, with its log and how it ended: the names in it, and what they say.
+//! The layout of a task's directory, which holds its log and exit status.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -10,35 +10,36 @@ use phalanx_jobs::wire::TaskId;
 use super::protocol::{Ended, decode};
 use crate::private;
 
-/// Is there once the worker has let go of a task that is still running: its supervisor kills the program then.
+/// The marker file that the worker creates when it abandons a running task. The supervisor then kills the
+/// program.
 const ABANDONED: &str = "abandoned";
 
-/// Where the supervisor of a program that is kept waits for the worker's next process.
+/// The socket on which the supervisor of a kept program waits for the worker's next process.
 const SOCKET: &str = "orders";
 
-/// Is locked for as long as a supervisor looks after the task.
+/// The file that a supervisor keeps locked while it runs.
 const LOCK: &str = "lock";
 
-/// How the program ended.
+/// The file that holds the program's exit status.
 const END: &str = "end";
 
-/// Why the program could not be started.
+/// The file that holds the reason why the program could not be started.
 const LAUNCH_ERROR: &str = "launch-error";
 
-/// How the name of each folder begins, so that nothing else is ever removed.
+/// The name prefix of task directories, which ensures that nothing else is ever removed.
 const PREFIX: &str = "task-";
 
-/// So much must fit the disk before a program starts: what file systems give out at one time.
+/// The size of the test write made before a program starts: one typical file system block.
 const ROOM_TRIED_BYTES: usize = 4 << 10;
 
-/// The name of a task's folder.
+/// Returns the name of a task's directory.
 pub(super) fn name(task: &TaskId) -> String {
-    // Names of nodes have no separators, and the prefix keeps `..` away.
+    // Node names contain no path separators, and the prefix rules out `..`.
     let caller = &task.0.caller;
     format!("{PREFIX}{}-{}-{}", caller.node, caller.generation, task.0.sequence)
 }
 
-/// The folders of all tasks below a root, with their names.
+/// Returns the name and path of every task directory under `root`.
 pub(super) fn all(root: &Path) -> io::Result<Vec<(String, PathBuf)>> {
     let mut folders = Vec::new();
     for entry in fs::read_dir(root)? {
@@ -51,14 +52,14 @@ pub(super) fn all(root: &Path) -> io::Result<Vec<(String, PathBuf)>> {
     Ok(folders)
 }
 
-/// The task's folder that contains this path.
+/// Returns the task directory that contains `path`.
 pub(super) fn containing(path: &Path) -> Option<&Path> {
     path.ancestors()
         .find(|folder| folder.file_name().is_some_and(|name| name.to_string_lossy().starts_with(PREFIX)))
 }
 
-/// The path of a folder's socket, for as long as the folder is open: paths of sockets have some hundred bytes, and those of
-/// tasks may have more.
+/// Returns a short path to a task directory's socket, valid while the directory is open. Socket paths are
+/// limited to about 100 bytes, and task paths may be longer.
 pub(super) fn socket(open_folder: &File) -> PathBuf {
     use std::os::fd::AsRawFd;
     format!("/proc/self/fd/{}/{SOCKET}", open_folder.as_raw_fd()).into()
@@ -68,20 +69,20 @@ pub(super) fn launch_error(folder: &Path) -> PathBuf {
     folder.join(LAUNCH_ERROR)
 }
 
-/// Marks a task as one that a supervisor looks after, for as long as the file is open.
+/// Marks a task as supervised for as long as the returned file is open.
 pub(super) fn lock(folder: &Path) -> io::Result<File> {
     let file = private::create(&folder.join(LOCK))?;
     file.try_lock()?;
     Ok(file)
 }
 
-/// Whether a supervisor looks after the task.
+/// Returns whether a supervisor holds the task's lock.
 pub(super) fn is_locked(folder: &Path) -> bool {
     File::open(folder.join(LOCK))
         .is_ok_and(|file| matches!(file.try_lock(), Err(fs::TryLockError::WouldBlock)))
 }
 
-/// Writes how a task ended, whole or not at all, and to stay: a worker that asks for it may come after the machine was started anew.
+/// Writes a task's exit status atomically and durably, because a worker may read it after a reboot.
 pub(super) fn write_end(folder: &Path, ended: &Ended) -> io::Result<()> {
     let bytes = postcard::to_stdvec(ended).map_err(io::Error::other)?;
     let temporary = folder.join("end.new");
@@ -92,36 +93,36 @@ pub(super) fn write_end(folder: &Path, ended: &Ended) -> io::Result<()> {
     File::open(folder)?.sync_all()
 }
 
-/// Whether it was written down how a task ended.
+/// Returns whether a task's exit status has been written.
 pub(super) fn has_end(folder: &Path) -> bool {
     folder.join(END).exists()
 }
 
-/// Looks whether the disk takes anything more in a folder.
+/// Checks with a test write that the disk has free space.
 pub(super) fn try_room(folder: &Path) -> io::Result<()> {
     let file = folder.join("room");
     let written = private::create(&file).and_then(|mut file| file.write_all(&[0; ROOM_TRIED_BYTES]));
-    // One that cannot be removed goes with the folder.
+    // If this fails, the file is removed with the directory.
     let _ = fs::remove_file(file);
     written
 }
 
-/// Marks a task as one that is let go of.
+/// Marks a task as abandoned by the worker.
 pub(super) fn abandon(folder: &Path) {
     let _ = private::create(&folder.join(ABANDONED));
 }
 
-/// Whether a task was let go of.
+/// Returns whether the worker has abandoned the task.
 pub(super) fn is_abandoned(folder: &Path) -> bool {
     folder.join(ABANDONED).exists()
 }
 
-/// Takes that back.
+/// Removes a task's abandoned marker.
 pub(super) fn unabandon(folder: &Path) {
     let _ = fs::remove_file(folder.join(ABANDONED));
 }
 
-/// How a task ended, once it has.
+/// Reads a task's exit status, or returns `None` if there is none yet.
 pub(super) fn read_end(folder: &Path) -> io::Result<Option<Ended>> {
     match fs::read(folder.join(END)) {
         Ok(bytes) => decode(&bytes).map(Some),
@@ -130,7 +131,7 @@ pub(super) fn read_end(folder: &Path) -> io::Result<Option<Ended>> {
     }
 }
 
-/// When a task has ended, or what comes nearest to it.
+/// Returns when a task ended, falling back to its directory's modification time.
 pub(super) fn end_time(folder: &Path) -> Option<SystemTime> {
     let metadata = fs::metadata(folder.join(END)).or_else(|_| fs::metadata(folder)).ok()?;
     metadata.modified().ok()

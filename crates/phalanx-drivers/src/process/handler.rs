@@ -1,4 +1,4 @@
-//! The worker's half: takes a run if the policy allows it, and shows logs.
+//! The worker-side handler, which starts programs that the policy allows and serves their logs.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -36,13 +36,14 @@ use super::telling::Telling;
 use crate::explain::explained;
 use crate::task_variables;
 
-/// How long a question for a log waits for output at most: less than the deadline of most requests, so that it is answered.
+/// The longest time that a log request waits for output. Shorter than the usual request deadline, so that the
+/// caller gets a reply.
 const WAIT_MAX: Duration = Duration::from_secs(20);
 
-/// The variable with the path of the object that a program was started beside.
+/// The environment variable that holds the path of the task's input data object.
 const DATA_VARIABLE: &str = "PHALANX_DATA";
 
-/// Runs programs as its policy allows: the [`JobHandler`] of [`Process`].
+/// The [`JobHandler`] for [`Process`], which runs programs within the limits of a policy.
 #[derive(Debug)]
 pub struct Programs {
     shared: Arc<Shared>,
@@ -52,13 +53,13 @@ pub struct Programs {
 #[derive(Debug)]
 pub(super) struct Shared {
     pub(super) policy: Policy,
-    /// Locked while a folder is made, so that none is removed that has just been made.
+    /// The known tasks. Locked while a task directory is created, so that a new one is not evicted.
     pub(super) tasks: Mutex<Tasks>,
-    /// Whether the log says already that the memory of programs is not what is limited.
+    /// Whether the warning about address space limits has been logged.
     pub(super) is_told: AtomicBool,
 }
 
-/// A task among those that run, until it is dropped.
+/// A guard that keeps a task registered as running until it is dropped.
 pub(super) struct Registered {
     pub(super) shared: Arc<Shared>,
     pub(super) name: String,
@@ -71,21 +72,23 @@ impl Drop for Registered {
         self.shared.tasks().end(&self.name, |live| {
             live.trouble().is_some() || (live.ended().is_some() && !folders::has_end(&folder))
         });
-        // The supervisor removes them; here are those of one that did not come to that. What holds a process stays.
+        // The supervisor normally removes the cgroups. This covers one that did not get that far. Occupied
+        // cgroups remain.
         self.groups.remove();
     }
 }
 
 impl Programs {
-    /// Puts a policy in force, and makes the folder for logs.
+    /// Creates a handler that enforces `policy`, and creates the log directory.
     ///
     /// # Errors
-    /// [`PolicyError`] says what to change; nothing is in force.
+    ///
+    /// Returns a [`PolicyError`] if the policy is invalid.
     pub fn new(policy: Policy) -> Result<Self, PolicyError> {
         let policy = policy.in_force()?;
         readopt::clear_orphans(&policy);
         if let Some(Err(error)) = policy.parent.as_ref().map(Parent::make_room) {
-            tracing::warn!(%error, "the worker's own control group is not its to change: set Delegate=yes in its unit of systemd");
+            tracing::warn!(%error, "cannot modify the worker's own cgroup: set Delegate=yes in its systemd unit");
         }
         let free = Semaphore::new(policy.programs_max as usize);
         Ok(Self {
@@ -96,13 +99,13 @@ impl Programs {
 
     async fn run(&self, cx: &Arc<TaskContext<Process>>, mut run: Run) -> Result<Finished, ProcessError> {
         if cx.is_kept() {
-            // It runs already, whatever the policy would say of it now.
+            // A kept program is already running, even if the current policy would not allow starting it.
             let _permit = self.free.try_acquire();
             return readopt::go_on(&self.shared, cx, run).await;
         }
         if let Some(data) = cx.data() {
             let path = data.to_str().ok_or_else(|| {
-                ProcessError::CannotStart(format!("{}: the path of its data is no UTF-8", data.display()))
+                ProcessError::CannotStart(format!("the data path {} is not valid UTF-8", data.display()))
             })?;
             run.environment.insert(DATA_VARIABLE.to_owned(), path.to_owned());
         }
@@ -143,7 +146,7 @@ impl Programs {
                 let running = Running::new(cx, supervised, &task, telling).serving(serving).checked(checks);
                 running.run(Beginning::Started(started)).await
             }
-            Err(error) => Err(ProcessError::CannotStart(format!("its supervisor: {error}"))),
+            Err(error) => Err(ProcessError::CannotStart(format!("cannot start its supervisor: {error}"))),
         };
         let has_reason = known.is_unhealthy() || known.ended().is_some_and(|ended| ended.expiry.is_some());
         if let Some(why) = address_space(&in_force, &finished).filter(|_| !has_reason) {
@@ -174,7 +177,7 @@ impl JobHandler<Process> for Programs {
         let name = folders::name(&follow.task);
         let mut wait = Duration::from_millis(follow.wait_ms.into()).min(WAIT_MAX);
         loop {
-            // Looked at before the log, so that nothing is missed between the two.
+            // Read the in-memory state before the log, so that nothing is missed in between.
             let (live, runs) = self.shared.tasks().find(&name).unzip();
             let (from, bytes_max, runs) = (follow.from, follow.bytes_max as usize, runs == Some(true));
             let known = live.as_ref().map(|live| Known { end: live.end(), ended: live.ended().cloned() });
@@ -191,7 +194,7 @@ impl JobHandler<Process> for Programs {
             }
             let is_empty = page.chunks.is_empty() && page.gap.is_none();
             match more {
-                // Once there is no more to wait for, the log is looked at for the last time.
+                // When there is nothing left to wait for, read the log one last time.
                 Some(more) if is_empty && page.state == LogState::GoesOn && !wait.is_zero() => {
                     if !runs || timeout(wait, more).await.is_err() {
                         wait = Duration::ZERO;
@@ -207,32 +210,32 @@ pub(super) fn panicked(error: &BlockingPanicked) -> ProcessError {
     ProcessError::Disk(error.to_string())
 }
 
-/// What the disk does not do; of a full one also what helps.
+/// Converts an I/O error, adding advice if the disk is full.
 fn disk(error: &std::io::Error) -> ProcessError {
     ProcessError::Disk(match error.kind() {
         ErrorKind::StorageFull | ErrorKind::QuotaExceeded => {
             format!(
-                "it is full: make room where the worker keeps the logs of programs, and start it again ({error})"
+                "the disk is full: free some space in the directory for program logs and try again ({error})"
             )
         }
         _ => error.to_string(),
     })
 }
 
-/// What this process knows of a log that the disk may not have taken.
+/// The in-memory state of a log, which may be ahead of what reached the disk.
 #[derive(Default)]
 struct Known {
-    /// How far it is.
+    /// The log's end offset.
     end: u64,
     ended: Option<Ended>,
 }
 
-/// A page of a task's log, and whether there will be more.
+/// Reads a page of a task's log and determines whether more will follow.
 fn page(folder: &Path, from: u64, bytes_max: usize, runs: bool, known: Known) -> Result<Page, ProcessError> {
     if !folder.is_dir() {
         return Err(ProcessError::NoSuchLog);
     }
-    // In this order: what ends after the first look goes on for this page.
+    // Check in this order, so that a task that ends between the two checks is not reported as lost.
     let is_over = !runs && !folders::is_locked(folder);
     let ended = folders::read_end(folder).map_err(|error| disk(&error))?.or(known.ended);
     let limit = Limit { bytes_max: bytes_max.clamp(1, PAGE_BYTES_MAX), chunks_max: PAGE_CHUNKS_MAX };
@@ -260,14 +263,15 @@ impl Shared {
         self.tasks.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Why the disk did not take this offset of a log, or does not take it once it comes. The folder is there: so all is known that was
-    /// found when it was made.
+    /// Returns the disk error that prevented, or will prevent, writing `offset` of a log. Call this only once
+    /// the task's directory exists, so that errors found while creating it are recorded.
     fn trouble(&self, name: &str, offset: u64) -> Option<String> {
         let (live, _) = self.tasks().find(name)?;
         live.trouble().filter(|trouble| trouble.from <= offset).map(|trouble| trouble.why.clone())
     }
 
-    /// Checks a run, makes its folder and its control groups, and says what its supervisor has to do.
+    /// Checks a run against the policy, creates its directory and cgroups, and builds its supervisor's
+    /// instructions.
     fn prepare(
         self: Arc<Self>,
         name: String,
@@ -295,7 +299,7 @@ impl Shared {
         Ok(Prepared { registered, begin, in_force, live, health })
     }
 
-    /// How much of a run's output is told in a second, if any.
+    /// Returns a run's rate limit for output events in bytes per second, or `None` if they are disabled.
     pub(super) fn per_second(&self, run: &Run) -> Option<u64> {
         run.output_events.then_some(self.policy.event_bytes_per_second_max)
     }
@@ -313,7 +317,7 @@ impl Shared {
             NoFolder::Disk(error) => disk(&error),
         })?;
         let live = tasks.begin(name);
-        // Said before the program starts, and not only when it has written something.
+        // Detect a full disk before the program starts, rather than at its first output.
         if let Err(error) = folders::try_room(&folder) {
             live.note_trouble(error.to_string());
         }

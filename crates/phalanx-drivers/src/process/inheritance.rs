@@ -1,5 +1,5 @@
-//! What a program does not inherit from the worker's own parent: files that were left open, and signals that are ignored or blocked,
-//! as `nohup` and shells start what runs in the background.
+//! Resets the state that a program would inherit from the worker's parent: open file descriptors, and signals
+//! that `nohup` or a shell has ignored or blocked.
 
 use std::fs;
 use std::io;
@@ -10,36 +10,37 @@ use std::sync::atomic::AtomicBool;
 use nix::sys::signal::SigSet;
 use signal_hook::consts::FORBIDDEN;
 
-/// The highest number of a stream that each program has.
+/// The highest file descriptor of the standard streams.
 const STANDARD_ERROR: RawFd = 2;
 
-/// The line of `/proc/self/status` with the signals that this process ignores (proc(5)).
+/// The `/proc/self/status` line that lists ignored signals (proc(5)).
 const IGNORED: &str = "SigIgn:";
 
-/// Closes every file but the three standard streams. To be called first: afterwards this process has files of its own.
+/// Closes every file descriptor except the standard streams. Call this first, before the process opens its
+/// own files.
 pub(super) fn close_files() {
     let Ok(open) = fs::read_dir("/proc/self/fd") else { return };
     let open: Vec<RawFd> =
         open.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect();
     for file in open.into_iter().filter(|file| *file > STANDARD_ERROR) {
-        // That of the list itself is closed already.
+        // The descriptor used for the listing is already closed.
         let _ = nix::unistd::close(file);
     }
 }
 
-/// Gives the program that this process is about to become the default for every signal.
+/// Ensures that every signal is unblocked and has its default action after `exec`.
 pub(super) fn reset_signals() -> io::Result<()> {
     let status = fs::read_to_string("/proc/self/status")?;
     let is_caught = Arc::new(AtomicBool::default());
     for signal in ignored(&status).filter(|signal| !FORBIDDEN.contains(signal)) {
-        // What is ignored stays so in the next program, and what is caught gets its default there (execve(2)). The C library has some
-        // signals for itself, and refuses those.
+        // Ignored signals stay ignored across execve(2), while caught ones are reset to the default.
+        // Registration fails for signals that the C library reserves.
         let _ = signal_hook::flag::register(signal, is_caught.clone());
     }
     Ok(SigSet::empty().thread_set_mask()?)
 }
 
-/// The numbers of the signals that a process ignores.
+/// Returns the ignored signal numbers from the content of `/proc/PID/status`.
 fn ignored(status: &str) -> impl Iterator<Item = i32> {
     let mask = status.lines().find_map(|line| line.strip_prefix(IGNORED));
     let mask = mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).unwrap_or_default();

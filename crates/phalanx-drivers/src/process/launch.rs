@@ -1,8 +1,8 @@
-//! The process that becomes the program: it takes its limits upon itself first.
+//! The launcher: a process that applies a program's limits to itself and then execs the program.
 //!
-//! Limits and groups have to be there before the program's first instruction, and may not hold the supervisor. What
-//! happens between `fork` and `exec` cannot be said in safe Rust; so this is a process of its own, which reads what to do
-//! from the standard input that the program will have, byte for byte, so that the rest is the program's.
+//! Limits and cgroups must apply before the program's first instruction, but not to the supervisor. Safe Rust
+//! cannot run code between `fork` and `exec`, so the launcher is a separate process. It reads its
+//! instructions unbuffered from standard input, which leaves the remaining input for the program.
 
 use std::fs;
 use std::io::{self, Read, Write};
@@ -18,30 +18,30 @@ use super::protocol::{Launch, Resources, read};
 use super::{folders, inheritance, orphans, terminal};
 use crate::private;
 
-/// The exit code of a launch that failed; why is in the task's folder.
+/// The exit code of a failed launch. The reason is written to the task's directory.
 const FAILED: i32 = 127;
 
-/// Becomes the program. Returns the exit code if it cannot.
+/// Runs the launcher and execs the program. Returns an exit code only on failure.
 pub(super) fn run() -> i32 {
     inheritance::close_files();
     // The kernel kills the program when the supervisor dies.
     let supervisor = getppid();
     let dies_too = set_parent_process_death_signal(Some(Signal::KILL));
     let Ok(Some((launch, groups))) = read::<(Launch, Vec<u32>)>(&mut Unbuffered) else { return FAILED };
-    // Opened first: afterwards it may be another user.
+    // Open this first, because the process may switch to another user.
     let Ok(mut report) = private::create(&launch.error_file) else { return FAILED };
     let error = match dies_too.map_err(io::Error::from).and_then(|()| prepare(&launch, &groups, supervisor)) {
         Ok(()) => become_program(launch),
         Err(error) => error,
     };
     if report.write_all(error.to_string().as_bytes()).is_err() {
-        // The disk has no room for it: the reader of the program's output is told.
-        let _ = writeln!(io::stderr(), "the program cannot be started: {error}");
+        // The disk is full, so report the error in the program's output instead.
+        let _ = writeln!(io::stderr(), "cannot start the program: {error}");
     }
     FAILED
 }
 
-/// The standard input without a buffer: what follows the first message belongs to the program.
+/// Unbuffered standard input. Everything after the first message belongs to the program.
 struct Unbuffered;
 
 impl Read for Unbuffered {
@@ -55,36 +55,36 @@ fn prepare(launch: &Launch, groups: &[u32], supervisor: Option<Pid>) -> io::Resu
         orphans::mark(folder);
     }
     if launch.has_terminal {
-        terminal::take(launch.user).map_err(|error| told("its terminal", &error))?;
+        terminal::take(launch.user).map_err(|error| told("cannot set up the terminal", &error))?;
     }
     for join in &launch.cgroup_joins {
-        // Zero is the process that writes it.
-        fs::write(join, "0").map_err(|error| told("its control group", &error))?;
+        // Writing 0 moves the writing process.
+        fs::write(join, "0").map_err(|error| told("cannot join the cgroup", &error))?;
     }
     let folder = launch.working_folder.display().to_string();
     std::env::set_current_dir(&launch.working_folder).map_err(|error| told(&folder, &error))?;
-    // The worker has looked at the path; here it is what it really became.
+    // The worker checked the path earlier. Check the actual directory too, in case it changed.
     let real = std::env::current_dir()?;
     if !launch.roots.iter().any(|root| real.starts_with(root)) {
-        return Err(io::Error::other(format!("{} is not below an allowed root any more", real.display())));
+        return Err(io::Error::other(format!("{} is no longer under an allowed root", real.display())));
     }
-    limit(&launch.resources).map_err(|error| told("its limits", &error))?;
+    limit(&launch.resources).map_err(|error| told("cannot set resource limits", &error))?;
     match launch.user {
         Some((user, group)) => {
-            become_user(user, group, groups, supervisor).map_err(|error| told("its user", &error))
+            become_user(user, group, groups, supervisor).map_err(|error| told("cannot switch user", &error))
         }
         None => Ok(()),
     }
 }
 
-/// Becomes another user, whom the kernel does not kill with the supervisor unless it is told to again.
+/// Switches to another user. The kernel then clears the parent-death signal, so it is set again.
 fn become_user(user: u32, group: u32, groups: &[u32], supervisor: Option<Pid>) -> io::Result<()> {
-    // This process has one thread, so that what holds for the thread holds for the process.
+    // This process has one thread, so per-thread credentials apply to the whole process.
     set_thread_groups(&groups.iter().copied().map(Gid::from_raw).collect::<Vec<_>>())?;
     set_thread_gid(Gid::from_raw(group))?;
     set_thread_uid(Uid::from_raw(user))?;
     set_parent_process_death_signal(Some(Signal::KILL))?;
-    if getppid() == supervisor { Ok(()) } else { Err(io::Error::other("the supervisor has gone")) }
+    if getppid() == supervisor { Ok(()) } else { Err(io::Error::other("the supervisor has exited")) }
 }
 
 fn told(what: &str, error: &io::Error) -> io::Error {
@@ -97,7 +97,7 @@ fn limit(resources: &Resources) -> io::Result<()> {
         (Resource::Nproc, resources.processes),
         (Resource::Cpu, resources.cpu_seconds),
         (Resource::Nofile, resources.open_files),
-        // What it has in memory is not for the disk.
+        // Disable core dumps, so that the program's memory never reaches the disk.
         (Resource::Core, Some(0)),
     ];
     for (resource, value) in pairs {
@@ -110,7 +110,7 @@ fn limit(resources: &Resources) -> io::Result<()> {
 
 fn become_program(launch: Launch) -> io::Error {
     if let Err(error) = inheritance::reset_signals() {
-        return told("its signals", &error);
+        return told("cannot reset signals", &error);
     }
     let mut command = Command::new(&launch.program);
     command.arg0(launch.name).args(launch.arguments).env_clear().envs(launch.environment);

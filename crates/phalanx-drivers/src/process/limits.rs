@@ -1,24 +1,26 @@
-//! What a program may use, and what holds it to that.
+//! Resource limits for programs and the mechanisms that enforce them.
 
 use serde::{Deserialize, Serialize};
 
-/// What a program and all that it starts may use. `None` is no limit.
+/// The resource limits of a program and its descendants. `None` means unlimited.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Limits {
-    /// Bytes of memory: of all processes together under a control group, else of the address space of each.
+    /// The memory limit in bytes. With a cgroup it covers all processes together. Otherwise it limits the
+    /// address space of each process.
     pub memory_bytes: Option<u64>,
-    /// Processes and threads: of this task under a control group, else of the user in all, and then not of root.
+    /// The maximum number of processes and threads. With a cgroup it covers this task. Otherwise it covers
+    /// all of the user's processes and does not apply to root.
     pub processes: Option<u64>,
-    /// Hundredths of one core: 150 is one and a half. Under a control group only.
+    /// The CPU limit in percent of one core: 150 means one and a half cores. Requires a cgroup.
     pub cpu_percent: Option<u32>,
-    /// Seconds of processor time of each process.
+    /// The CPU time limit of each process in seconds.
     pub cpu_seconds: Option<u64>,
-    /// Open files of each process.
+    /// The maximum number of open files per process.
     pub open_files: Option<u64>,
 }
 
 impl Limits {
-    /// The smaller of each.
+    /// Returns the stricter of the two values for each limit.
     #[must_use]
     pub fn min(self, other: Self) -> Self {
         fn smaller<T: Ord>(one: Option<T>, other: Option<T>) -> Option<T> {
@@ -37,29 +39,29 @@ impl Limits {
     }
 }
 
-/// What holds a program to a limit.
+/// The mechanism that enforces a resource limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Means {
-    /// A control group of the task's own.
+    /// The task's own cgroup.
     Cgroup,
-    /// A resource limit of each process.
+    /// A per-process resource limit (rlimit).
     Rlimit,
-    /// Nothing: this worker cannot, and the limit is not in force.
+    /// The limit is not enforced, because it is unset or this worker cannot enforce it.
     Nothing,
 }
 
-/// Which limits are in force, and by what.
+/// A program's effective resource limits and how each is enforced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InForce {
-    /// The limits: the smaller of what was asked for and what the policy says.
+    /// The effective limits: the stricter of the requested limits and the policy's.
     pub limits: Limits,
-    /// What holds the memory.
+    /// The mechanism that enforces the memory limit.
     pub memory: Means,
-    /// What holds the number of processes.
+    /// The mechanism that enforces the process limit.
     pub processes: Means,
-    /// What holds the share of a core.
+    /// The mechanism that enforces the CPU percentage.
     pub cpu_percent: Means,
-    /// What holds the processor time and the open files.
+    /// The mechanism that enforces the CPU time and open file limits.
     pub others: Means,
 }
 

@@ -1,4 +1,4 @@
-//! What the worker's process knows of a task beyond its folder: how far the log is, and what the disk did not take.
+//! The worker's in-memory state of tasks: log progress, and anything that could not be written to disk.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -11,33 +11,34 @@ use tokio::sync::watch;
 use super::protocol::Ended;
 use super::shelf::{NoFolder, Room, Shelf};
 
-/// How many tasks are remembered after their end whose folders do not tell all: each takes up to some fifty kilobytes.
+/// The number of finished tasks kept in memory because their directories are incomplete. Each takes up to
+/// about 50 KB.
 const REMEMBERED_MAX: usize = 64;
 
-/// A part of a log that the disk did not take.
+/// A failure to write part of a log to disk.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Trouble {
-    /// The first offset that may be missing for it.
+    /// The first offset that may be missing.
     pub(super) from: u64,
-    /// In the system's words.
+    /// The operating system's error message.
     pub(super) why: String,
 }
 
 impl fmt::Display for Trouble {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "the worker's disk does not take the program's log: {}", self.why)
+        write!(f, "cannot write the program's log to the worker's disk: {}", self.why)
     }
 }
 
-/// How far a log is.
+/// The progress of a log.
 #[derive(Debug, Clone, Copy, Default)]
 struct Progress {
     end: u64,
-    /// Nothing will follow.
+    /// Whether the log has ended.
     is_over: bool,
 }
 
-/// A task that runs, or one that has ended and left too little on the disk.
+/// The in-memory state of a running task, or of a finished one whose directory is incomplete.
 #[derive(Debug, Default)]
 pub(super) struct Live {
     progress: watch::Sender<Progress>,
@@ -47,26 +48,26 @@ pub(super) struct Live {
 }
 
 impl Live {
-    /// The log goes so far now.
+    /// Records the log's new end offset.
     pub(super) fn note_end(&self, end: u64) {
         self.progress.send_modify(|progress| progress.end = end);
     }
 
-    /// How far it is: what is not there before this offset will not come.
+    /// Returns the log's end offset. Output before it that is missing on disk will never appear.
     pub(super) fn end(&self) -> u64 {
         self.progress.borrow().end
     }
 
-    /// Waits until the log goes further than this, or will not. Holds nothing of the task meanwhile.
+    /// Waits until the log grows past `offset` or ends. The future does not keep the task's state alive.
     pub(super) fn beyond(&self, offset: u64) -> impl Future<Output = ()> + Send + use<> {
         let mut progress = self.progress.subscribe();
         async move {
-            // Without a sender nothing will follow either.
+            // If the sender is dropped, no more output will follow either.
             let _ = progress.wait_for(|progress| progress.is_over || progress.end > offset).await;
         }
     }
 
-    /// The disk did not take what comes next in the log. Only the first time counts.
+    /// Records that the log could not be written from its current end. Only the first failure is kept.
     pub(super) fn note_trouble(&self, why: String) {
         let _ = self.trouble.set(Trouble { from: self.end(), why });
     }
@@ -75,7 +76,7 @@ impl Live {
         self.trouble.get()
     }
 
-    /// The program has failed its health check.
+    /// Records that the program failed its health check.
     pub(super) fn note_unhealthy(&self) {
         self.is_unhealthy.store(true, Ordering::Relaxed);
     }
@@ -98,7 +99,7 @@ impl Live {
     }
 }
 
-/// The tasks of this process, by the names of their folders.
+/// The tasks of this worker process, keyed by directory name.
 #[derive(Debug, Default)]
 pub(super) struct Tasks {
     running: BTreeMap<String, Arc<Live>>,
@@ -107,18 +108,19 @@ pub(super) struct Tasks {
 }
 
 impl Tasks {
-    /// Makes the folder of a task that is to begin.
+    /// Creates the directory for a new task.
     pub(super) fn make_folder(&mut self, root: &Path, name: &str, room: Room) -> Result<PathBuf, NoFolder> {
         let Self { running, shelf, .. } = self;
         shelf.create(root, name, room, |name| running.contains_key(name))
     }
 
-    /// A task runs from now on; also one that does already.
+    /// Registers a task as running, or returns its state if it already is.
     pub(super) fn begin(&mut self, name: &str) -> Arc<Live> {
         self.running.entry(name.to_owned()).or_default().clone()
     }
 
-    /// A task has ended. `remembers`: its folder does not say how, or lacks a part of its log.
+    /// Unregisters a finished task. Its state stays in memory if `remembers` returns `true`, meaning that its
+    /// directory lacks the exit status or part of the log.
     pub(super) fn end(&mut self, name: &str, remembers: impl FnOnce(&Live) -> bool) {
         let Some(live) = self.running.remove(name) else { return };
         live.note_over();
@@ -130,7 +132,7 @@ impl Tasks {
         }
     }
 
-    /// What is known of a task, and whether it runs.
+    /// Returns a task's state and whether it is running.
     pub(super) fn find(&self, name: &str) -> Option<(Arc<Live>, bool)> {
         let running = self.running.get(name).map(|live| (live.clone(), true));
         let remembered = || self.remembered.iter().rev().find(|(other, _)| other == name);
@@ -187,6 +189,6 @@ mod tests {
         live.note_over();
         assert!(is_there(end));
         let orphan = Live::default().beyond(0);
-        assert!(is_there(orphan), "no task is left to tell more");
+        assert!(is_there(orphan), "a dropped task produces no more output");
     }
 }

@@ -1,16 +1,17 @@
-//! Programs of a worker's machine as tasks. Linux only.
+//! Runs programs on a worker's machine as tasks. Linux only.
 //!
-//! A task runs one program, by its arguments and without a shell, in an environment that holds nothing but what is given.
-//! Its output is told as events and kept in a bounded log that outlives the task; its input and signals are commands; its
-//! exit code or signal is the task's output. A worker runs nothing until its own program says what, by a [`Policy`].
+//! A task runs one program with the given arguments, without a shell, in an environment that contains only
+//! the given variables. Its output is emitted as events and stored in a size-limited log that outlives the
+//! task. Input and signals are sent as commands, and the exit code or signal is the task's output. A worker
+//! runs nothing unless its application's [`Policy`] allows it.
 //!
-//! Nothing is left behind. Each program is held by a supervisor, a small process that the worker starts; it kills the
-//! program with all that it has started when the task is dropped, when the node stops, and when the worker's process dies,
-//! however it dies. See [`supervise_if_asked`]. Unless the program is kept, as [`WhenAgentEnds::Keep`] says: then the supervisor
-//! waits for the worker's next process, which goes on with the task.
+//! No processes are left behind. The worker starts a small supervisor process for each program; see
+//! [`supervise_if_asked`]. The supervisor kills the program and all its descendants when the task is dropped,
+//! the node stops, or the worker's process dies for any reason. The exception is a program with
+//! [`WhenAgentEnds::Keep`], whose supervisor waits for the worker's next process to resume the task.
 //!
-//! What this is not: a sandbox. A program that is allowed may do what its user may; [`Policy::run_as`] and limits are all
-//! that holds it.
+//! This driver is not a sandbox. An allowed program can do anything that its user can, restricted only by
+//! [`Policy::run_as`] and the resource limits.
 
 mod beginning;
 mod cgroup;

@@ -1,8 +1,9 @@
-//! What a supervisor does with its orders: those of the process that started it, and of those that come after it.
+//! The supervisor's handling of requests from the worker process that started it and from later ones.
 //!
-//! One thread reads them and never blocks on anything else. When they end, the worker's process has. A program that is not
-//! kept is killed then. For one that is, the supervisor waits at a socket in the task's folder, which is for the worker's
-//! user alone, and goes on with each worker that comes: one at a time.
+//! One thread reads requests and never blocks on anything else. End of input means that the worker's process
+//! has exited, and the program is killed unless it is kept. For a kept program, the supervisor listens on a
+//! socket in the task's directory, accessible only to the worker's user, and serves later worker processes
+//! one at a time.
 
 use std::collections::BTreeMap;
 use std::fs::{File, Permissions};
@@ -26,10 +27,11 @@ use super::supervision::Sink;
 use super::terminal;
 use super::tree::Tree;
 
-/// How long a supervisor rests when it can let no worker in, as when the machine has no more open files to give.
+/// The delay after failing to accept a worker's connection, for example because the machine is out of file
+/// descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// How it stands with the writes to a program.
+/// The state of the write queue for a program's standard input.
 #[derive(Debug, Default)]
 pub(super) struct Stdin {
     waiting: AtomicU32,
@@ -37,7 +39,7 @@ pub(super) struct Stdin {
 }
 
 impl Stdin {
-    /// A write has been taken from the queue: it has gone to the program, or is lost, as all after it.
+    /// Records that a write has left the queue. If it was lost, all later writes are lost too.
     pub(super) fn taken(&self, is_lost: bool) {
         self.waiting.fetch_sub(1, Ordering::SeqCst);
         if is_lost {
@@ -45,7 +47,7 @@ impl Stdin {
         }
     }
 
-    /// How many wait, while it is open.
+    /// Returns the number of queued writes, or `None` if standard input is closed.
     pub(super) fn waiting(&self) -> Option<u32> {
         (!self.is_closed.load(Ordering::SeqCst)).then(|| self.waiting.load(Ordering::SeqCst))
     }
@@ -55,16 +57,16 @@ impl Stdin {
     }
 }
 
-/// The place in a task's folder where the supervisor of a program that is kept waits.
+/// Binds the socket in a task's directory on which the supervisor of a kept program waits for the worker.
 pub(super) fn listen(folder: &Path) -> io::Result<UnixListener> {
     let folder = File::open(folder)?;
     let listener = UnixListener::bind(socket(&folder))?;
-    // No other user gets into the folder in between.
+    // The directory is private, so no other user can connect before the mode is set.
     std::fs::set_permissions(socket(&folder), Permissions::from_mode(0o600))?;
     Ok(listener)
 }
 
-/// The part of the supervisor that does what is ordered.
+/// The part of the supervisor that executes the worker's requests.
 pub(super) struct Obedient {
     pub(super) writes: Option<SyncSender<Bytes>>,
     pub(super) stdin: Arc<Stdin>,
@@ -73,13 +75,14 @@ pub(super) struct Obedient {
     pub(super) terminal: Option<File>,
     pub(super) folder: PathBuf,
     pub(super) environment: BTreeMap<String, String>,
-    /// Where the next process of the worker is waited for; `None` for a program that is not kept.
+    /// The socket on which to wait for the worker's next process, or `None` if the program is not kept.
     pub(super) listener: Option<UnixListener>,
     pub(super) sink: Arc<Sink>,
 }
 
 impl Obedient {
-    /// Goes on until the program is not to be kept any more, which ends it.
+    /// Spawns the thread that serves workers. It kills the program when the worker is gone and the program is
+    /// not, or no longer, kept.
     pub(super) fn start(mut self) {
         spawn(move || {
             self.follow(&mut io::stdin());
@@ -98,7 +101,7 @@ impl Obedient {
         });
     }
 
-    /// Does what one process of the worker orders, until it has ended or has let go.
+    /// Executes the requests of one worker process until it disconnects.
     fn follow(&mut self, orders: &mut impl Read) {
         while let Ok(Some(order)) = read::<Order>(orders) {
             match order {
@@ -116,13 +119,14 @@ impl Obedient {
                 Order::LetDie => self.listener = None,
                 Order::Resize(size) => {
                     if let Some(terminal) = &self.terminal {
-                        // A size that the terminal does not take leaves it as it was.
+                        // If the resize fails, the terminal keeps its size.
                         let _ = terminal::resize(terminal, size);
                     }
                 }
                 Order::TellEnvironment => {
                     let (sink, told) = (self.sink.clone(), Told::Environment(self.environment.clone()));
-                    // The worker may be busy with an order, and reads after it.
+                    // Reply on another thread, because the worker may still be writing a request and not
+                    // reading yet.
                     spawn(move || sink.tell(&told));
                 }
                 Order::Update { lease_ms, grace_ms } => self.watchdog.update(lease_ms, grace_ms),
@@ -132,7 +136,7 @@ impl Obedient {
         }
     }
 
-    /// The worker counts what waits: the queue is never full.
+    /// Queues a write to standard input. The worker limits outstanding writes, so the queue is never full.
     fn write(&self, bytes: Bytes) {
         let Some(queue) = &self.writes else { return };
         self.stdin.waiting.fetch_add(1, Ordering::SeqCst);

@@ -1,8 +1,9 @@
 //! Finds and kills the processes of a task whose supervisor was killed, without the help of a cgroup.
 //!
-//! Such orphans have a new parent, and may have changed their session, environment and open files. Process ids are reused, so they prove
-//! nothing. Each process of a task therefore carries a mark that it inherits through all of that: a huge soft limit on file locks,
-//! derived from the path of the task's folder. Linux has not enforced `RLIMIT_LOCKS` since 2.4.25, and shows it in `/proc/PID/limits`.
+//! Such orphans have a new parent and may have changed their session, environment and open files. Process IDs
+//! are reused, so they cannot identify them. Each process of a task therefore carries an inherited mark that
+//! survives all of that: a huge soft limit on file locks, derived from the path of the task's directory.
+//! Linux has not enforced `RLIMIT_LOCKS` since 2.4.25, and shows it in `/proc/PID/limits`.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -11,10 +12,12 @@ use std::path::Path;
 
 use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, kill_process, setrlimit};
 
-/// A killed process cannot fork, so two or three scans find all. This bounds the work against a fork bomb.
+/// The maximum number of `/proc` scans, which bounds the work against a fork bomb. A killed process cannot
+/// fork, so two or three scans normally find all.
 const SCANS_MAX: usize = 100;
 
-/// FNV-1a, because the next version of the worker must compute the same number.
+/// Returns the mark for a task directory. Uses FNV-1a, because later worker versions must compute the same
+/// number.
 fn mark_of(folder: &Path) -> u64 {
     let bytes = folder.as_os_str().as_bytes().iter();
     let hash = bytes.fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
@@ -24,14 +27,14 @@ fn mark_of(folder: &Path) -> u64 {
     hash >> 2 | 1 << 62
 }
 
-/// Marks this process, and all that it will start, as belonging to the task with this folder.
+/// Marks this process and its descendants as belonging to the task with this directory.
 pub(super) fn mark(folder: &Path) {
     let limit = Rlimit { current: Some(mark_of(folder)), ..getrlimit(Resource::Locks) };
     // Under a finite hard limit the program runs without a mark.
     let _ = setrlimit(Resource::Locks, limit);
 }
 
-/// Kills every process that is marked with one of these folders. Blocks while it reads `/proc`.
+/// Kills every process that is marked with one of these task directories. Blocks while it reads `/proc`.
 pub(super) fn kill<'a>(folders: impl IntoIterator<Item = &'a Path>) {
     let marks: BTreeSet<u64> = folders.into_iter().map(mark_of).collect();
     if marks.is_empty() {

@@ -1,77 +1,80 @@
-//! Below which control groups those of programs are made.
+//! Locates the parent cgroup under which programs' cgroups are created.
 //!
-//! A service manager owns the tree of groups, and hands a part of it to a service that asks (`Delegate=yes` of systemd): the
-//! service's own group and all below it. A path that begins with `./` begins there. In version 2 a group that hands controllers
-//! down has no process of its own, so that this one moves into a group beside those of programs.
+//! A service manager owns the cgroup tree and can delegate a service's own cgroup and its subtree to the
+//! service (systemd's `Delegate=yes`). A path that starts with `./` is relative to that cgroup. In cgroup v2,
+//! a cgroup that enables controllers for its children cannot contain processes, so the worker moves itself
+//! into a leaf cgroup.
 
 use std::fs;
 use std::io;
 use std::path::{Component, Path, PathBuf};
 
-/// The group of the worker's process, where its own one is handed to it.
+/// The leaf cgroup into which the worker moves itself when its own cgroup is delegated.
 const LEAF: &str = "phalanx-agent";
 
-/// The parent of the groups of all programs.
+/// The parent of all programs' cgroups.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Parent {
     mount: PathBuf,
     path: PathBuf,
-    /// The groups that the path begins at, as `/proc/self/cgroup` has them (cgroups(7)); `None` for the top.
+    /// The content of `/proc/self/cgroup` (cgroups(7)) if the path is relative to the worker's own cgroup, or
+    /// `None` if it is relative to the mount.
     own: Option<String>,
 }
 
 impl Parent {
-    /// What a path means to this process; `None` where it leads elsewhere than below.
+    /// Resolves a configured cgroup path for this process. Returns `None` if it is absolute or contains `..`.
     pub(super) fn find(mount: &Path, path: &Path, own: impl FnOnce() -> io::Result<String>) -> Option<Self> {
         let is_below_own = path.components().next() == Some(Component::CurDir);
         let path: PathBuf = path.components().filter(|part| *part != Component::CurDir).collect();
         if !path.components().all(|part| matches!(part, Component::Normal(_))) {
             return None;
         }
-        // Where there are no control groups, no limit is set by them, and each run says so.
+        // Without cgroup support, no cgroup limits are set, and each run reports that.
         let own = is_below_own.then(|| own().unwrap_or_default());
         Some(Self { mount: mount.to_owned(), path, own })
     }
 
-    /// Whether its groups end with the worker's service.
+    /// Returns whether the parent is inside the worker's own cgroup, and so ends with the worker's service.
     pub(super) fn is_below_own(&self) -> bool {
         self.own.is_some()
     }
 
-    /// Whether there is one hierarchy with all controllers (version 2).
+    /// Returns whether the system uses the unified (v2) hierarchy.
     pub(super) fn is_unified(&self) -> bool {
         self.mount.join("cgroup.controllers").exists()
     }
 
-    /// The mount of a controller of version 1, or that of version 2.
+    /// Returns the mount point of a v1 controller, or of the v2 hierarchy for `None`.
     pub(super) fn hierarchy(&self, controller: Option<&str>) -> PathBuf {
         controller.map_or_else(|| self.mount.clone(), |controller| self.mount.join(controller))
     }
 
-    /// The highest group that is this worker's to change.
+    /// Returns the highest cgroup that this worker may modify.
     pub(super) fn top(&self, controller: Option<&str>) -> PathBuf {
         let own = self.own.as_deref().and_then(|own| group_of(own, controller)).unwrap_or_default();
         self.hierarchy(controller).join(own)
     }
 
-    /// The group itself.
+    /// Returns the directory of the parent cgroup.
     pub(super) fn folder(&self, controller: Option<&str>) -> PathBuf {
         self.top(controller).join(&self.path)
     }
 
-    /// Moves this process out of the group that is to hand controllers down.
+    /// Moves this process into a leaf cgroup, so that its own cgroup can enable controllers for children.
     pub(super) fn make_room(&self) -> io::Result<()> {
         if !self.is_below_own() || !self.is_unified() {
             return Ok(());
         }
         let leaf = self.top(None).join(LEAF);
         fs::create_dir_all(&leaf)?;
-        // Zero is the process that writes it.
+        // Writing 0 moves the writing process.
         fs::write(leaf.join("cgroup.procs"), "0")
     }
 }
 
-/// The path of a process's group without its first `/`: of a line `ID:CONTROLLERS:PATH`, which has no controllers in version 2.
+/// Returns a process's cgroup path without the leading `/`, from lines of the form `ID:CONTROLLERS:PATH`. The
+/// controller list is empty in v2.
 fn group_of(own: &str, controller: Option<&str>) -> Option<PathBuf> {
     let group = own.lines().find_map(|line| {
         let mut parts = line.splitn(3, ':').skip(1);
@@ -80,7 +83,7 @@ fn group_of(own: &str, controller: Option<&str>) -> Option<PathBuf> {
         parts.next().filter(|_| is_meant)
     })?;
     let group = Path::new(group.trim_start_matches('/'));
-    // Another driver of this process may have moved it already.
+    // Another driver in this process may already have moved it to the leaf.
     Some(if group.ends_with(LEAF) { group.parent()? } else { group }.to_owned())
 }
 
@@ -107,7 +110,7 @@ mod tests {
         assert_eq!(
             own.folder(Some("pids")),
             Path::new("/groups/pids/programs"),
-            "a hierarchy that is not there"
+            "a hierarchy that is not listed"
         );
         assert!(own.is_below_own() && !top.is_below_own());
         for elsewhere in ["/phalanx", "a/../b", "../b", "./../b"] {
@@ -124,10 +127,10 @@ mod tests {
         };
         fs::create_dir(&service).unwrap();
         find("./programs").make_room().unwrap();
-        assert!(!service.join(LEAF).exists(), "version 1 has no such rule");
+        assert!(!service.join(LEAF).exists(), "cgroup v1 needs no leaf");
         fs::write(mount.path().join("cgroup.controllers"), "memory").unwrap();
         find("programs").make_room().unwrap();
-        assert!(!service.join(LEAF).exists(), "that group is not the worker's");
+        assert!(!service.join(LEAF).exists(), "the parent is not in the worker's own cgroup");
         find("./programs").make_room().unwrap();
         assert_eq!(fs::read_to_string(service.join(LEAF).join("cgroup.procs")).unwrap(), "0");
     }

@@ -1,4 +1,5 @@
-//! What a worker and the supervisor of a program say to each other, over the supervisor's standard input and output.
+//! The protocol between a worker and a program's supervisor, carried over the supervisor's standard input and
+//! output.
 //!
 //! The two are usually the same build, but the supervisor of a kept program outlives an upgrade of the worker. So a message only grows at
 //! its end: an older reader ignores the extra bytes, and [`decode`] fills in those that an older writer left out. A new variant is sent
@@ -14,65 +15,70 @@ use serde::{Deserialize, Serialize};
 
 use super::class::{Chunk, Exit, TerminalSize};
 
-/// The greatest frame: the largest set of arguments, and something over.
+/// The maximum frame size: the largest set of arguments, plus headroom.
 pub(super) const FRAME_BYTES_MAX: usize = 1 << 20;
 
 const LENGTH_BYTES: usize = 4;
 
-/// The most bytes by which a message has grown, when its new fields are all `None`, `false` or empty.
+/// The maximum number of bytes that newer fields add to a message when they are all `None`, `false` or empty.
 const ADDED_BYTES_MAX: usize = 4;
 
-/// What a supervisor is told. The end of these is the end of the worker's process.
+/// A request from the worker to a supervisor. The end of the request stream means that the worker's process
+/// has exited.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Order {
-    /// The first one, and only that: run this.
+    /// Run this program. Sent exactly once, as the first request.
     Begin(Box<Begin>),
-    /// Write this to the program's standard input. Answered by [`Told::StdinTaken`] or [`Told::StdinLost`].
+    /// Write this to the program's standard input. Answered by [`Report::StdinTaken`] or
+    /// [`Report::StdinLost`].
     Write(Bytes),
-    /// End the program's standard input.
+    /// Close the program's standard input.
     CloseStdin,
-    /// Send this signal to the program's group.
+    /// Send this signal to the program's process group.
     Signal(i32),
-    /// Kill the program and all that it has started.
+    /// Kill the program and its descendants.
     Kill,
-    /// Do not keep the program any more when the worker's process ends.
+    /// Stop keeping the program, so that it is killed when the worker's process exits.
     LetDie,
-    /// The program's terminal has this size now.
+    /// Resize the program's terminal.
     Resize(TerminalSize),
-    /// Say in which environment the program runs. Answered by [`Told::Environment`].
+    /// Get the program's environment variables. Answered by [`Report::Environment`].
     TellEnvironment,
-    /// Replace those values of [`Deadlines`] that are given. Only for a supervisor that [holds deadlines](Here::holds_deadlines).
+    /// Update the given values of [`Deadlines`]. Sent only to a supervisor that [enforces
+    /// deadlines](SupervisorStatus::enforces_deadlines).
     Update { lease_ms: Option<u64>, grace_ms: Option<u64> },
-    /// The worker is stopping the program, so no deadline sends another SIGTERM. Only for a supervisor that holds deadlines.
+    /// The worker is stopping the program, so no deadline should send another SIGTERM. Sent only to a
+    /// supervisor that enforces deadlines.
     Stopping,
 }
 
-/// What to run, and how to look after it.
+/// A supervisor's instructions: the program to run and how to supervise it.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Begin {
     pub(super) launch: Launch,
-    /// The task's folder, where the log and the end are written.
+    /// The task's directory, where the log and the exit status are written.
     pub(super) folder: PathBuf,
-    /// How much of its output is kept there. With 0 neither that nor its end is.
+    /// The size limit of the log. With 0, neither the log nor the exit status is written.
     pub(super) log_bytes_max: u64,
-    /// How much output is taken in a twentieth of a second.
+    /// The number of output bytes read per 50 ms step.
     pub(super) output_bytes_per_step: u64,
     pub(super) stdin_open: bool,
     pub(super) terminal: Option<TerminalSize>,
-    /// Whether the program writes no faster than the supervisor's standard error is read, where its output goes too.
+    /// Whether output is also written to the supervisor's standard error, whose reader then paces the
+    /// program.
     pub(super) is_attached: bool,
-    /// Whether output is told, besides being written to the log.
+    /// Whether output is sent to the worker in addition to being logged.
     pub(super) tells_output: bool,
-    /// Whether the program goes on when the worker's process has ended, and the supervisor waits for the next one.
+    /// Whether the program outlives the worker's process, with the supervisor waiting for the next one.
     pub(super) keeps: bool,
-    /// Control groups to remove at the end.
+    /// The cgroups to remove when the program exits.
     pub(super) cgroups: Vec<PathBuf>,
     pub(super) deadlines: Deadlines,
     /// The supplementary groups that go with [`Launch::user`].
     pub(super) user_groups: Vec<u32>,
 }
 
-/// When the supervisor stops the program without an order.
+/// The deadlines at which a supervisor stops its program without a request from the worker.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
 pub(super) struct Deadlines {
     /// When the lease expires, on `CLOCK_BOOTTIME`.
@@ -90,28 +96,28 @@ pub(super) enum Expiry {
     Timeout { timeout_ms: u64 },
 }
 
-/// What the process does that becomes the program.
+/// The launcher's instructions for starting the program.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Launch {
     pub(super) program: PathBuf,
-    /// The program's own name, as it is asked for.
+    /// The program as the caller spelled it, used as `argv[0]`.
     pub(super) name: String,
     pub(super) arguments: Vec<String>,
     pub(super) environment: BTreeMap<String, String>,
     pub(super) working_folder: PathBuf,
-    /// It must be below one of these after all links are followed.
+    /// The allowed roots. The resolved working directory must be under one of them.
     pub(super) roots: Vec<PathBuf>,
-    /// The files that it joins control groups by.
+    /// The `cgroup.procs` files through which the launcher joins the task's cgroups.
     pub(super) cgroup_joins: Vec<PathBuf>,
     pub(super) resources: Resources,
     pub(super) user: Option<(u32, u32)>,
-    /// Whether its standard output is a terminal, which is to be its own.
+    /// Whether standard output is a terminal that should become the program's controlling terminal.
     pub(super) has_terminal: bool,
-    /// Where it says why it could not become the program.
+    /// The file to which the launcher writes its error if it cannot exec the program.
     pub(super) error_file: PathBuf,
 }
 
-/// Limits of each process.
+/// The rlimits applied to each process of a program.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Resources {
     pub(super) memory_bytes: Option<u64>,
@@ -120,48 +126,48 @@ pub(super) struct Resources {
     pub(super) open_files: Option<u64>,
 }
 
-/// What a supervisor tells.
+/// A message from a supervisor to the worker.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Told {
-    /// The process is there.
+    /// The program's process has started.
     Started { pid: i32, holds_deadlines: bool },
-    /// It has written this. The offset counts on where the bytes are not told.
+    /// The program wrote output. Offsets also count bytes that were not sent.
     Output(Chunk),
-    /// So much is in the log now; instead of [`Told::Output`].
+    /// The log has grown to this offset. Replaces [`Report::Output`] when output events are disabled.
     Logged { end: u64 },
-    /// The disk did not take a part of the log. Told once.
+    /// Part of the log could not be written to disk. Sent once.
     LogFailed(String),
-    /// A write has gone into the pipe.
+    /// A queued write has been written to the program's standard input.
     StdinTaken,
     /// The program has closed its standard input.
     StdinLost,
-    /// All is over, and the last word.
+    /// The program has exited. This is the final message.
     Ended(Ended),
-    /// It did not come to a start, and the last word.
+    /// The program could not be started. This is the final message.
     Failed(String),
-    /// The first word to a worker's process that has come back.
+    /// The first message to a restarted worker that has reconnected.
     Here(Here),
-    /// The program was started with these variables.
+    /// The environment variables that the program was started with.
     Environment(BTreeMap<String, String>),
     /// A deadline has passed, and the program is being stopped.
     Expired,
 }
 
-/// How it stands with a program that was kept.
+/// The state of a kept program, reported to a worker that reconnects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Here {
     pub(super) pid: i32,
-    /// How far the log is.
+    /// The log's end offset.
     pub(super) end: u64,
-    /// How far the output was handed to the worker's process before.
+    /// The offset up to which output was sent to the previous worker process.
     pub(super) told: u64,
-    /// How many writes wait for the program, while its standard input is open.
+    /// The number of queued stdin writes, or `None` if stdin is closed.
     pub(super) stdin_waiting: Option<u32>,
     /// Whether the supervisor enforces [`Deadlines`]. One older than 0.1.13 does not.
     pub(super) holds_deadlines: bool,
 }
 
-/// How it ended. Also what is written to the task's folder.
+/// A supervisor's report of a program's exit. Also written to the task's directory.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Ended {
     pub(super) exit: Exit,
@@ -169,27 +175,27 @@ pub(super) struct Ended {
     pub(super) stderr_bytes: u64,
     pub(super) last_lines: Vec<String>,
     pub(super) out_of_memory: bool,
-    /// How far the output was handed to a worker's process.
+    /// The offset up to which output was sent to a worker process.
     pub(super) told: u64,
     pub(super) expiry: Option<Expiry>,
 }
 
 impl Ended {
-    /// The offset behind the last byte of the log.
+    /// Returns the log's end offset.
     pub(super) fn log_end(&self) -> u64 {
         self.stdout_bytes.saturating_add(self.stderr_bytes)
     }
 }
 
-/// A frame: its length, then the message.
+/// Encodes a message as a length-prefixed frame.
 pub(super) fn encode<T: Serialize>(message: &T) -> io::Result<Vec<u8>> {
     let body = postcard::to_stdvec(message).map_err(io::Error::other)?;
     let length = u32::try_from(body.len()).ok().filter(|_| body.len() <= FRAME_BYTES_MAX);
-    let length = length.ok_or_else(|| io::Error::other("a message is larger than its cap"))?;
+    let length = length.ok_or_else(|| io::Error::other("the message exceeds the maximum frame size"))?;
     Ok([&length.to_le_bytes()[..], &body].concat())
 }
 
-/// Reads a frame; `None` at the end.
+/// Reads and decodes one frame. Returns `None` at the end of the stream.
 pub(super) fn read<T: DeserializeOwned>(source: &mut impl Read) -> io::Result<Option<T>> {
     let mut length = [0; LENGTH_BYTES];
     match source.read_exact(&mut length) {
@@ -202,7 +208,7 @@ pub(super) fn read<T: DeserializeOwned>(source: &mut impl Read) -> io::Result<Op
     decode(&body).map(Some)
 }
 
-/// Takes a frame out of what has come, if it is there as a whole.
+/// Removes and decodes the first frame in `buffer`, or returns `None` if it is incomplete.
 pub(super) fn take<T: DeserializeOwned>(buffer: &mut BytesMut) -> io::Result<Option<T>> {
     let Some(length) = buffer.first_chunk::<LENGTH_BYTES>() else { return Ok(None) };
     let length = checked(*length)?;
@@ -224,7 +230,7 @@ fn checked(length: [u8; LENGTH_BYTES]) -> io::Result<usize> {
     usize::try_from(u32::from_le_bytes(length))
         .ok()
         .filter(|length| *length <= FRAME_BYTES_MAX)
-        .ok_or_else(|| io::Error::other("a message is larger than its cap"))
+        .ok_or_else(|| io::Error::other("the message exceeds the maximum frame size"))
 }
 
 #[cfg(test)]
@@ -246,7 +252,7 @@ mod tests {
     }
 
     proptest! {
-        /// Frames come out as they went in, however the bytes are cut.
+        /// Frames round-trip for any chunking of the bytes.
         #[test]
         fn frames_come_whole(lengths in prop::collection::vec(0..5_000_usize, 1..8), cut in 1..3_000_usize) {
             let bytes: Vec<u8> = lengths
@@ -270,7 +276,7 @@ mod tests {
             prop_assert!(read::<Order>(&mut source).unwrap().is_none());
         }
 
-        /// Any bytes are a message, none, or an error.
+        /// Decoding arbitrary bytes never panics.
         #[test]
         fn any_bytes_are_taken(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
             let _ = take::<Told>(&mut BytesMut::from(bytes.as_slice()));

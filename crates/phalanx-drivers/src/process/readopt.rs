@@ -1,7 +1,7 @@
-//! Goes on with the programs of an earlier process of this worker: those that were kept, and what is left of the others.
+//! Resumes the kept programs of an earlier worker process and cleans up after the others.
 //!
-//! What is believed is the supervisor: it holds a lock for as long as it lives, and answers at its socket. A number of a
-//! process proves nothing.
+//! Only the supervisor is trusted: it holds a lock while it lives and responds on its socket. A process ID
+//! proves nothing, because IDs are reused.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -25,15 +25,15 @@ use super::running::Running;
 use super::supervisor::Supervised;
 use super::telling::Telling;
 
-/// How long a supervisor may take to say how it stands: it does so at once, unless it is about to end.
+/// How long a supervisor may take to report its status. It responds immediately unless it is about to exit.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long a supervisor that does not answer may take to end, and how often that is looked at.
+/// How many times to poll for an unresponsive supervisor to exit.
 const END_LOOKS_MAX: usize = 250;
 const END_LOOK_INTERVAL: Duration = Duration::from_millis(20);
 
-/// How much of what the former process was handed is told again: what pipes hold, and what may have been on its way from there
-/// to a control node.
+/// How much of the output sent to the previous worker process is emitted again. Covers pipe buffers and
+/// events that were in flight to a control node.
 const TOLD_AGAIN_BYTES: u64 = 256 << 10;
 
 /// Kills the processes, and removes the cgroups, that killed supervisors have left behind.
@@ -48,10 +48,10 @@ pub(super) fn clear_orphans(policy: &Policy) {
     }
 }
 
-/// The tasks whose programs were kept. From now on none of their folders is removed.
+/// Returns the tasks whose programs were kept, and registers them so that their directories are not evicted.
 pub(super) fn kept(shared: &Shared) -> Vec<Kept<Process>> {
     let folders = folders::all(&shared.policy.logs).unwrap_or_else(|error| {
-        tracing::error!(%error, "the folder of programs cannot be read: what was kept there is lost");
+        tracing::error!(%error, "cannot read the directory of program logs; kept programs cannot be resumed");
         Vec::new()
     });
     let mut tasks = shared.tasks();
@@ -65,14 +65,14 @@ pub(super) fn kept(shared: &Shared) -> Vec<Kept<Process>> {
     kept
 }
 
-/// What became of a program that was kept.
+/// The state in which a kept program was found.
 enum Found {
     Running(Box<Supervised>, Here),
     Ended(Ended),
     Gone(ProcessError),
 }
 
-/// Goes on with a task whose program was kept.
+/// Resumes a task whose program was kept.
 pub(super) async fn go_on(
     shared: &Arc<Shared>,
     cx: &Arc<TaskContext<Process>>,
@@ -83,7 +83,8 @@ pub(super) async fn go_on(
     let record = folder.clone();
     let record = cx.blocking(move || Record::read(&record)).await.map_err(|error| panicked(&error))?;
     let groups = record.map(|record| record.groups).unwrap_or_default();
-    // Whatever they hold: what joins them is held as the program is.
+    // Assume that the cgroups enforce every limit, so that a probe command that joins them is limited like
+    // the program.
     let holds = !groups.is_empty();
     let groups = Groups { folders: groups, holds_memory: holds, holds_processes: holds, holds_cpu: holds };
     let live = shared.tasks().begin(&name);
@@ -107,16 +108,16 @@ pub(super) async fn go_on(
     finished
 }
 
-/// Looks for the supervisor of a program, or for how the program has ended.
+/// Reconnects to a kept program's supervisor, or determines how the program ended.
 async fn find(cx: &Arc<TaskContext<Process>>, folder: &Path) -> Found {
     let is_held = |folder: &Path| {
         let folder = folder.to_owned();
-        // A disk that panics says nothing.
+        // Treat a panic in the blocking work as "not locked".
         async move { cx.blocking(move || folders::is_locked(&folder)).await.unwrap_or(false) }
     };
     if !is_held(folder).await {
-        // One that was being started as the former process died holds nothing yet: it must not start now, and looks for this
-        // once it does.
+        // A supervisor that was starting when the previous process died has no lock yet. It must not start
+        // the program now, and checks for this marker once it has the lock.
         folders::abandon(folder);
         if !is_held(folder).await {
             return ended(folder);
@@ -126,7 +127,7 @@ async fn find(cx: &Arc<TaskContext<Process>>, folder: &Path) -> Found {
     if let Ok(Ok((supervised, here))) = timeout(ANSWER_TIMEOUT, Supervised::find(folder, cx.clone())).await {
         return Found::Running(Box::new(supervised), here);
     }
-    // It is about to end, or does not do what it should, and then its program must not go on.
+    // The supervisor is exiting or unresponsive. In either case its program must not continue.
     folders::abandon(folder);
     for _ in 0..END_LOOKS_MAX {
         if !is_held(folder).await {
@@ -134,33 +135,36 @@ async fn find(cx: &Arc<TaskContext<Process>>, folder: &Path) -> Found {
         }
         sleep(END_LOOK_INTERVAL).await;
     }
-    Found::Gone(ProcessError::SupervisorLost("it does not answer".to_owned()))
+    Found::Gone(ProcessError::SupervisorLost("it does not respond".to_owned()))
 }
 
-/// How a program has ended that no supervisor holds any more.
+/// Determines how a program without a supervisor ended.
 fn ended(folder: &Path) -> Found {
     match folders::read_end(folder) {
         Ok(Some(ended)) => Found::Ended(ended),
         Ok(None) => Found::Gone(match std::fs::read_to_string(folders::launch_error(folder)) {
             Ok(why) if !why.is_empty() => ProcessError::CannotStart(why),
-            _ => ProcessError::SupervisorLost("it ended without a word while the worker was away".to_owned()),
+            _ => ProcessError::SupervisorLost(
+                "it exited without recording a status while the worker was down".to_owned(),
+            ),
         }),
         Err(error) => Found::Gone(ProcessError::Disk(error.to_string())),
     }
 }
 
-/// How it is looked at. The program runs, also where another version has written what this one cannot read.
+/// Extracts a kept program's health check. The program keeps running even if another version wrote a check
+/// that this one cannot decode.
 fn health(cx: &TaskContext<Process>, run: &mut Run) -> Option<Health> {
     match run.take_health() {
         Ok(check) => check.map(|check| (check, run.clone())),
         Err(error) => {
-            tracing::warn!(task = %cx.id(), %error, "a kept program goes on without its health check");
+            tracing::warn!(task = %cx.id(), %error, "cannot decode a kept program's health check; continuing without it");
             None
         }
     }
 }
 
-/// Goes on with a program that runs.
+/// Resumes monitoring a kept program that is still running.
 async fn hold(
     cx: &Arc<TaskContext<Process>>,
     run: &Run,
@@ -174,12 +178,12 @@ async fn hold(
     let task = Task { stdin_waiting, has_terminal, must_succeed: run.must_succeed };
     cx.outlive_worker(true).await;
     if found.is_to_die {
-        tracing::warn!(task = %cx.id(), "the policy keeps no program any more: this one is killed");
+        tracing::warn!(task = %cx.id(), "the policy no longer allows kept programs; killing this one");
     }
     Running::new(cx, supervised, &task, telling).checked(checks).run(Beginning::Kept(found)).await
 }
 
-/// Tells the end of a program that has ended while no worker listened.
+/// Emits the remaining output of a program that exited while the worker was down.
 async fn tell_end(mut telling: Telling<'_>, folder: &Path, ended: &Ended) -> Result<(), ProcessError> {
     let from = ended.told.saturating_sub(TOLD_AGAIN_BYTES);
     telling.emit(Said::Kept { pid: None, from }).await?;
@@ -187,7 +191,7 @@ async fn tell_end(mut telling: Telling<'_>, folder: &Path, ended: &Ended) -> Res
     telling.skipped().await
 }
 
-/// A task is over, or the worker is: then what is kept stays as it is.
+/// Cleans up after a task. If the worker is shutting down, a kept program's record stays in place.
 pub(super) async fn close(
     cx: &TaskContext<Process>,
     registered: Registered,
@@ -201,12 +205,12 @@ pub(super) async fn close(
             Record::remove(&folder);
         }
         if is_lost {
-            // What the supervisor held goes with it.
+            // Kill the processes that the lost supervisor left behind.
             orphans::kill([registered.shared.policy.logs.join(&registered.name).as_path()]);
             registered.groups.clear();
         }
         drop(registered);
     };
-    // It panics nowhere, and a panic would not help a caller that waits for the end of the task.
+    // The work does not panic, and a panic would be of no use to a caller that waits for the task's result.
     let _ = cx.blocking(work).await;
 }

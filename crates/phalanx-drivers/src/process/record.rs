@@ -1,4 +1,4 @@
-//! What is written down of a program that is kept, so that the worker's next process can go on with its task.
+//! The persisted record of a kept program, from which the worker's next process resumes its task.
 
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
@@ -11,29 +11,30 @@ use super::class::{ARGUMENTS_BYTES_MAX, Run};
 use super::folders;
 use crate::private;
 
-/// The record's file in the folder of a task. It is there until the end of the task was told.
+/// The record's file name in the task's directory. The file exists until the task's end is reported.
 const KEPT: &str = "kept";
 
-/// The first byte of a record: another build may have written another one, and does not take it for its own.
+/// The format version, stored as the first byte, so that a build ignores records in another format.
 const VERSION: u8 = 1;
 
-/// The largest record that is read: all arguments, and as much again for what is around them.
+/// The maximum record size to read: twice the size limit of the arguments.
 const RECORD_BYTES_MAX: u64 = 2 * ARGUMENTS_BYTES_MAX as u64;
 
-/// A task whose program is kept.
+/// The persisted state of a task whose program is kept.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Record {
     pub(super) task: TaskId,
     pub(super) on_disconnect: OnDisconnect,
     pub(super) instance: Option<Instance>,
-    /// What was asked for, without its environment: that may hold secrets, and the program has it.
+    /// The requested run without its environment, which may contain secrets and which the program already
+    /// has.
     pub(super) run: Run,
-    /// The control groups of the task.
+    /// The task's cgroups.
     pub(super) groups: Vec<PathBuf>,
 }
 
 impl Record {
-    /// Writes it, whole or not at all. Not to the platter: a machine that fails keeps no program.
+    /// Writes the record atomically. It is not synced, because no program survives a machine failure.
     pub(super) fn write(&self, folder: &Path) -> io::Result<()> {
         let mut bytes = vec![VERSION];
         bytes.extend(postcard::to_stdvec(self).map_err(io::Error::other)?);
@@ -42,7 +43,8 @@ impl Record {
         fs::rename(temporary, folder.join(KEPT))
     }
 
-    /// The record in a folder; `None` where there is none that this build can read and that belongs there.
+    /// Reads the record in a task's directory. Returns `None` if it is missing, unreadable by this build, or
+    /// belongs to another task.
     pub(super) fn read(folder: &Path) -> Option<Self> {
         let mut bytes = Vec::new();
         let file = File::open(folder.join(KEPT)).ok()?;
@@ -53,9 +55,9 @@ impl Record {
         (folder.file_name().and_then(|name| name.to_str()) == Some(name.as_str())).then_some(record)
     }
 
-    /// The end of the task is told, or about to be.
+    /// Removes the record when the task's end has been, or is about to be, reported.
     pub(super) fn remove(folder: &Path) {
-        // One that cannot be removed is read again: its task is there once more, and ends at once.
+        // If this fails, the next worker process resumes the task, which ends immediately.
         let _ = fs::remove_file(folder.join(KEPT));
     }
 }
@@ -94,17 +96,17 @@ mod tests {
         assert_eq!(Record::read(&here), Some(record()));
         fs::create_dir(&other).unwrap();
         fs::copy(here.join(KEPT), other.join(KEPT)).unwrap();
-        assert_eq!(Record::read(&other), None, "it names another task");
+        assert_eq!(Record::read(&other), None, "the record belongs to another task");
         let mut bytes = fs::read(here.join(KEPT)).unwrap();
         bytes[0] += 1;
         fs::write(here.join(KEPT), bytes).unwrap();
-        assert_eq!(Record::read(&here), None, "another version");
+        assert_eq!(Record::read(&here), None, "the record has another version");
         Record::remove(&here);
         assert!(!here.join(KEPT).exists());
     }
 
     proptest! {
-        /// Random bytes, and records that were cut short or changed, are a record or none.
+        /// Reading random, truncated or corrupted records never panics.
         #[test]
         fn any_bytes_are_read(bytes in prop::collection::vec(any::<u8>(), 0..300), cut in 0..60_usize, at in 0..60_usize) {
             let root = tempfile::tempdir().unwrap();

@@ -1,4 +1,4 @@
-//! A program that is to run: its words, where it works, and what becomes of it.
+//! The specification of a program to run.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -7,66 +7,68 @@ use serde::{Deserialize, Serialize};
 
 use super::limits::Limits;
 
-/// How many arguments a program gets, and how many variables its environment has, at most: as many as any build or
-/// shell script needs; the kernel's own limit is on their bytes.
+/// The maximum number of a program's arguments, and of its environment variables. Enough for any build or
+/// shell script. The kernel limits only their size.
 pub const ARGUMENTS_MAX: usize = 4_096;
 
-/// The bytes of all arguments and of the environment together, at most: half of what the kernel takes with the smallest
-/// usual stack.
+/// The maximum total size of a program's arguments and environment in bytes: half of what the kernel accepts
+/// with the smallest common stack size.
 pub const ARGUMENTS_BYTES_MAX: usize = 512 << 10;
 
-/// The bytes of one argument or variable, at most: the kernel's `MAX_ARG_STRLEN`.
+/// The maximum size of one argument or environment variable in bytes: the kernel's `MAX_ARG_STRLEN`.
 pub const ARGUMENT_BYTES_MAX: usize = (128 << 10) - 1;
 
-/// A program to run, without a shell: nothing in its arguments is expanded.
+/// The specification of a program to run. No shell is involved, so nothing in the arguments is expanded.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Run {
-    /// The program: a name, or an absolute path, exactly as the worker's policy allows it.
+    /// The program's name or absolute path, spelled exactly as in the worker's policy.
     pub program: String,
-    /// Its arguments, without its own name.
+    /// The arguments, not including the program's name.
     pub arguments: Vec<String>,
-    /// Its whole environment: nothing is inherited.
+    /// The program's entire environment. Nothing is inherited from the worker.
     pub environment: BTreeMap<String, String>,
-    /// Where it works: an absolute path below one of the roots of the policy. `None` is the first of these.
+    /// The working directory: an absolute path under one of the policy's roots, or `None` for the first root.
     pub folder: Option<String>,
-    /// What it may use, where that is less than the policy says.
+    /// The requested resource limits. The policy's limits apply if they are lower.
     pub limits: Limits,
-    /// Whether its standard input stays open for [`Tell::Write`](super::Tell::Write); else it is at its end from the start.
+    /// Whether standard input stays open for [`Tell::Write`](super::Tell::Write). Otherwise it is closed from
+    /// the start.
     pub stdin_open: bool,
-    /// Whether its output is told as events; else it is in the log only.
+    /// Whether the output is emitted as events. It is always written to the log.
     pub output_events: bool,
-    /// What becomes of it when the worker's process ends.
+    /// Whether the program is killed or kept when the worker's process exits.
     pub when_agent_ends: WhenAgentEnds,
-    /// A terminal of its own, of this size, in the place of its three streams; all that it writes is standard output then, and
-    /// it can always be written to.
+    /// The size of a pseudo-terminal that replaces the three standard streams. With a terminal, all output
+    /// counts as standard output, and input is always open.
     pub terminal: Option<TerminalSize>,
-    /// Whether any end of its own but exit code 0 is a failure of its task, as
-    /// [`ProcessError::ExitedBadly`](super::ProcessError::ExitedBadly).
+    /// Whether any exit status other than code 0 fails the task with
+    /// [`ProcessError::ExitedBadly`](super::ProcessError::ExitedBadly), unless the program was asked to stop.
     pub must_succeed: bool,
 }
 
-/// What becomes of a program when the process of its worker ends, however it ends.
+/// The fate of a program when its worker's process exits for any reason.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum WhenAgentEnds {
-    /// It is killed with all that it has started, and its task is lost.
+    /// The program and its descendants are killed, and its task is lost.
     #[default]
     Kill,
-    /// It goes on, and its task with it in the worker's next boot: under the same id, with its output, its input, and its exact
-    /// end, also where that came in between. The worker's policy must allow it. Once it was told to stop it is not kept.
+    /// The program keeps running, and the worker's next boot resumes its task with the same ID, output and
+    /// input. The exit status is preserved even if the program exits in between. The worker's policy must
+    /// allow this. A program that was asked to stop is no longer kept.
     Keep,
 }
 
-/// How large a terminal is.
+/// The size of a terminal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TerminalSize {
-    /// Lines.
+    /// The number of lines.
     pub rows: u16,
-    /// Characters in a line.
+    /// The number of characters per line.
     pub columns: u16,
 }
 
 impl Run {
-    /// A program without arguments, environment or input, whose output is told.
+    /// Creates a run of `program` with no arguments, environment or input. Output is emitted as events.
     #[must_use]
     pub fn new(program: impl Into<String>) -> Self {
         Self {
@@ -83,7 +85,7 @@ impl Run {
         }
     }
 
-    /// The program and its arguments: what lists show of it.
+    /// Returns the program and its arguments, as shown in task lists.
     #[must_use]
     pub fn words(&self) -> Vec<String> {
         [&self.program].into_iter().chain(&self.arguments).cloned().collect()
@@ -110,50 +112,51 @@ impl Run {
         self
     }
 
-    /// Where it works.
+    /// Sets the working directory.
     #[must_use]
     pub fn folder(mut self, folder: impl Into<String>) -> Self {
         self.folder = Some(folder.into());
         self
     }
 
-    /// Gives it a terminal of so many rows and columns.
+    /// Runs the program in a pseudo-terminal of this size.
     #[must_use]
     pub fn terminal(mut self, rows: u16, columns: u16) -> Self {
         self.terminal = Some(TerminalSize { rows, columns });
         self
     }
 
-    /// What it may use at most.
+    /// Sets the resource limits.
     #[must_use]
     pub fn limits(mut self, limits: Limits) -> Self {
         self.limits = limits;
         self
     }
 
-    /// Leaves its standard input open.
+    /// Keeps the program's standard input open for writing.
     #[must_use]
     pub fn open_stdin(mut self) -> Self {
         self.stdin_open = true;
         self
     }
 
-    /// Keeps it when the worker's process ends.
+    /// Keeps the program running when the worker's process exits.
     #[must_use]
     pub fn keep(mut self) -> Self {
         self.when_agent_ends = WhenAgentEnds::Keep;
         self
     }
 
-    /// Tells no output as events: it is in the log only.
+    /// Disables output events. The output is still written to the log.
     #[must_use]
     pub fn without_output_events(mut self) -> Self {
         self.output_events = false;
         self
     }
 
-    /// Makes an end with another exit code than 0 a failure of its task, such as for a job that restarts what has failed. Not
-    /// when it was told to stop. Its last lines and its exit are in the task's own log then.
+    /// Makes any exit status other than code 0 fail the task, for example so that a job restarts it. Does not
+    /// apply if the program was asked to stop. On failure, the last output lines and the exit status are
+    /// written to the task's log.
     #[must_use]
     pub fn must_succeed(mut self) -> Self {
         self.must_succeed = true;

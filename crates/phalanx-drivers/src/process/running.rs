@@ -1,4 +1,5 @@
-//! A task while its program runs: what the supervisor tells becomes events, what the task is told becomes orders.
+//! The event loop of a running program's task: turns supervisor reports into events and commands into
+//! supervisor requests.
 
 use std::future::pending;
 use std::pin::Pin;
@@ -20,31 +21,32 @@ use super::telling::Telling;
 use super::terminal::END_OF_INPUT;
 use crate::output::TICKS_PER_SECOND;
 
-/// How long before the deadline of a task that is to stop its program is killed: time enough to hear of the end, so that the
-/// task has an output.
+/// How long before a task's stop deadline its program is killed. Leaves time to receive the exit status, so
+/// that the task still has an output.
 const STOP_MARGIN: Duration = Duration::from_millis(500);
 
-/// How long the reader of its output has for the rest once a program was killed: a part of that margin.
+/// How long an attached reader has to read the remaining output after the program is killed. Less than
+/// `STOP_MARGIN`.
 const REST_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// How long a program has to end by itself that has failed its health check.
+/// How long a program that failed its health check has to exit before it is killed.
 const UNHEALTHY_GRACE: Duration = Duration::from_secs(10);
 
 const OLD_SUPERVISOR: &str =
     "its supervisor program is too old to enforce a timeout: upgrade phalanx-supervise";
 
-/// Gives the output of a program to its reader, until that has all of it. Dropping it ends the waiting for a reader.
+/// A future that serves a program's output until the reader has all of it. Dropping it detaches the program.
 pub(super) type Serving = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-/// What the program's standard input is like.
+/// The state of the program's standard input.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Stdin {
-    /// So many writes wait.
+    /// Open, with this many writes queued.
     Open(usize),
     Closed,
 }
 
-/// A program that runs, as its task sees it.
+/// The state of a task while its program runs.
 pub(super) struct Running<'a> {
     cx: &'a TaskContext<Process>,
     supervised: Supervised,
@@ -55,20 +57,21 @@ pub(super) struct Running<'a> {
     must_succeed: bool,
     ticks: Interval,
     telling: Telling<'a>,
-    /// While the program waits for its reader, or that still reads.
+    /// The future that serves attached output, while the program waits for a reader or the reader is still
+    /// reading.
     serving: Option<Serving>,
-    /// When that ends in any case.
+    /// The deadline for serving the remaining output.
     serves_until: Option<Instant>,
-    /// How the program has ended, while its output is still read.
+    /// The program's exit report, held while its output is still being read.
     ended: Option<Ended>,
-    /// What looks at the program once its environment is known.
+    /// The health checker, which starts once the program's environment is known.
     checks: Option<Checks>,
     checking: Option<Checking>,
-    /// Why it was stopped, if it has failed its health check.
+    /// The reason why the program was stopped, if it failed its health check.
     unhealthy: Option<String>,
 }
 
-/// What woke the task.
+/// The event that woke the task's loop.
 enum Woken {
     Signal(Option<TaskSignal<Process>>),
     /// The task's lease or stop grace has changed.
@@ -76,7 +79,7 @@ enum Woken {
     Kill,
     Tick,
     Told(std::io::Result<Told>),
-    /// The reader has all, or is not waited for any more.
+    /// The reader has received all output or is no longer waited for.
     Served,
     /// The program has failed its health check, for this reason.
     Unhealthy(String),
@@ -111,17 +114,18 @@ impl<'a> Running<'a> {
         }
     }
 
-    /// It is looked at whether the program does its work.
+    /// Sets the program's health checker.
     pub(super) fn checked(self, checks: Option<Checks>) -> Self {
         Self { checks, ..self }
     }
 
-    /// The program waits for the reader of its output, who is served by this.
+    /// Sets the future that serves the output of an attached program.
     pub(super) fn serving(self, serving: Option<Serving>) -> Self {
         Self { serving, ..self }
     }
 
-    /// Goes on until the program has ended. Dropping the future kills it with all that it has started, unless it is kept.
+    /// Runs until the program exits. Dropping the future kills the program and its descendants, unless it is
+    /// kept.
     pub(super) async fn run(mut self, begin: Beginning) -> Result<Finished, ProcessError> {
         let ended = self.go_on(begin).await;
         if !matches!(ended, Ok(_) | Err(ProcessError::ShuttingDown)) {
@@ -164,7 +168,7 @@ impl<'a> Running<'a> {
                 Woken::Kill => {
                     self.kill_at = None;
                     self.order(&Order::Kill).await;
-                    // The instant at which such a sleep would end; it never sleeps.
+                    // The sleep is never awaited. It only computes a deadline on the runtime's clock.
                     self.serves_until = Some(sleep(REST_TIMEOUT).deadline());
                 }
                 Woken::Served => self.serving = None,
@@ -174,7 +178,7 @@ impl<'a> Running<'a> {
                 Woken::Told(Ok(Told::Ended(ended))) => {
                     self.telling.skipped().await?;
                     self.telling.note_ended(&ended);
-                    // The task goes on until its output is read, and nothing reads its input.
+                    // The task continues until its output has been read, but it accepts no more input.
                     (self.stdin, self.ended, self.checking) = (Stdin::Closed, Some(ended), None);
                 }
                 Woken::Told(Ok(Told::Failed(why))) => {
@@ -211,7 +215,8 @@ impl<'a> Running<'a> {
         Ok(())
     }
 
-    /// Tells that the program was kept, and what it has written since.
+    /// Reports that the program was kept, and emits the output that the previous worker process may have
+    /// missed.
     async fn catch_up(&mut self, kept: Found) -> Result<(), ProcessError> {
         let Found { here, from, folder, is_to_die } = kept;
         if is_to_die {
@@ -237,7 +242,7 @@ impl<'a> Running<'a> {
                     () = serving => Woken::Served,
                     () = enough => Woken::Served,
                 },
-                // A worker that shuts down says so elsewhere.
+                // A worker shutdown is reported through the task's signals.
                 None => match self.cx.outgoing().await {
                     Some(reader) => Woken::Reader(reader),
                     None => pending().await,
@@ -262,25 +267,27 @@ impl<'a> Running<'a> {
         }
     }
 
-    /// The checks run as the program does: only its supervisor knows the variables of one that was kept.
+    /// Requests the program's environment, which health checks need. For a kept program, only the supervisor
+    /// knows it.
     async fn ask_environment(&mut self) {
         if self.checks.is_some() {
             self.order(&Order::TellEnvironment).await;
         }
     }
 
-    /// The program has failed its check: it is stopped.
+    /// Stops a program that has failed its health check.
     async fn give_up(&mut self, why: String) {
-        tracing::info!(task = %self.cx.id(), why, "a program is stopped");
+        tracing::info!(task = %self.cx.id(), why, "stopping an unhealthy program");
         self.telling.note_unhealthy();
         self.unhealthy = Some(why);
-        // The instant at which such a sleep would end; it never sleeps.
+        // The sleep is never awaited. It only computes a deadline on the runtime's clock.
         self.stop(sleep(UNHEALTHY_GRACE).deadline()).await;
     }
 
-    /// A supervisor that takes no order has gone, and what it told last says more.
-    async fn order(&mut self, order: &Order) {
-        let _ = self.supervised.order(order).await;
+    /// Sends a request to the supervisor, ignoring errors. A failure means that the supervisor is gone, and
+    /// its last report is more informative.
+    async fn order(&mut self, request: &Order) {
+        let _ = self.supervised.order(request).await;
     }
 
     async fn handle_told(&mut self, told: Told) -> Result<(), ProcessError> {
@@ -291,7 +298,7 @@ impl<'a> Running<'a> {
                 Ok(())
             }
             Told::LogFailed(error) => {
-                tracing::warn!(task = %self.cx.id(), error, "the log of a program has a gap: the disk did not take it");
+                tracing::warn!(task = %self.cx.id(), error, "cannot write a program's log to disk; the log has a gap");
                 self.cx.explain_end(incomplete(&error)).await;
                 self.telling.note_trouble(error);
                 Ok(())
@@ -344,7 +351,7 @@ impl<'a> Running<'a> {
             }
             Tell::Stop { grace_ms } => {
                 self.cx.note_stopping().await;
-                // The instant at which such a sleep would end; it never sleeps.
+                // The sleep is never awaited. It only computes a deadline on the runtime's clock.
                 let at = sleep(Duration::from_millis(grace_ms)).deadline();
                 self.stop(at).await;
                 Ok(())
@@ -371,12 +378,12 @@ impl<'a> Running<'a> {
         self.kill_at = Some(self.kill_at.map_or(kill_at, |at| at.min(kill_at)));
         self.supervised.note_stopping().await;
         if self.supervised.is_kept() {
-            // What must end does not go on behind a worker's back.
+            // A program that is being stopped must not outlive the worker.
             self.supervised.let_die().await;
             self.cx.outlive_worker(false).await;
         }
         if self.has_terminal {
-            // As when a terminal is closed: a shell that a user talks to does not heed the other one.
+            // Send SIGHUP as when a terminal closes, because interactive shells ignore SIGTERM.
             self.order(&Order::Signal(Signal::HUP.as_raw())).await;
         }
         self.order(&Order::Signal(Signal::TERM.as_raw())).await;

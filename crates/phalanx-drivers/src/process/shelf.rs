@@ -1,7 +1,7 @@
-//! The shelf: which folders of tasks there are, and which of them go for a new one, the oldest of those that have ended.
+//! Log retention: tracks task directories and evicts the oldest finished ones to make space for new tasks.
 //!
-//! A worker may keep thousands of them. So each is looked at once after its end, and not for each program that starts. All are read anew
-//! where something else has changed the root, such as a person who has made room.
+//! A worker may keep thousands of directories, so each is inspected once after its task ends rather than at
+//! every start. All are rescanned if something else changes the root, such as an operator who frees space.
 
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder};
@@ -12,26 +12,27 @@ use std::time::SystemTime;
 
 use super::folders::{all, end_time, is_locked};
 
-/// How many folders go at most where the disk has no room for another one: if that does not help, they are not the reason.
+/// The maximum number of directories evicted when the disk is too full to create a new one. If that does not
+/// help, the logs are not the cause.
 const REMOVED_FOR_ROOM_MAX: usize = 8;
 
-/// How much is kept.
+/// The limits on retained logs.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Room {
-    /// The bytes of all logs together.
+    /// The maximum total size of all logs in bytes.
     pub(super) bytes_max: u64,
-    /// The bytes of one.
+    /// The maximum size of one log in bytes.
     pub(super) log_bytes_max: u64,
-    /// How many logs of tasks that have ended.
+    /// The maximum number of finished tasks' logs.
     pub(super) ended_max: usize,
 }
 
-/// Why there is no folder.
+/// An error from creating a task's directory.
 #[derive(Debug)]
 pub(super) enum NoFolder {
-    /// Those that run may fill all the room.
+    /// The running tasks' logs could use up the total size limit.
     Full,
-    /// The disk.
+    /// A disk operation failed.
     Disk(io::Error),
 }
 
@@ -41,7 +42,7 @@ impl From<io::Error> for NoFolder {
     }
 }
 
-/// The folder of a task that has ended. The order is that in which they go.
+/// The directory of a finished task. Sorts in eviction order.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Ended {
     at: Option<SystemTime>,
@@ -49,19 +50,20 @@ struct Ended {
     name: String,
 }
 
-/// What is known of the folders of all tasks.
+/// The index of all task directories, used to enforce the retention limits.
 #[derive(Debug, Default)]
 pub(super) struct Shelf {
-    /// When the root had changed last as they were read, or as one was made here. `None`: they are to be read.
+    /// The root's modification time at the last scan or creation. `None` forces a rescan.
     changed: Option<SystemTime>,
-    /// Those of tasks that ran, or had a supervisor, when they were looked at last.
+    /// The directories whose task was running or supervised at the last check.
     in_use: BTreeSet<String>,
     ended: BTreeSet<Ended>,
     ended_bytes: u64,
 }
 
 impl Shelf {
-    /// Makes the folder of a task. The oldest ones of tasks that have ended go for it, also where the disk has no room for a folder.
+    /// Creates a task's directory, evicting the oldest finished ones if a limit is reached or the disk is
+    /// full.
     pub(super) fn create(
         &mut self,
         root: &Path,
@@ -74,7 +76,7 @@ impl Shelf {
         let folder = root.join(name);
         let mut removed = 0;
         while let Err(error) = DirBuilder::new().mode(0o700).create(&folder) {
-            // Operators clear such a disk by programs, which need a folder.
+            // Operators free a full disk by running programs, and those need a directory.
             let may_help = error.kind() == io::ErrorKind::StorageFull && removed < REMOVED_FOR_ROOM_MAX;
             if !may_help || !self.remove_oldest(root, &is_running)? {
                 return Err(error.into());
@@ -86,14 +88,14 @@ impl Shelf {
         Ok(folder)
     }
 
-    /// Whether something must go for one more task.
+    /// Returns whether a directory must be evicted to admit one more task.
     fn has_too_much(&self, room: Room) -> Result<bool, NoFolder> {
         let in_use = self.in_use.len() as u64 + 1;
         let left = room.bytes_max.checked_sub(in_use.saturating_mul(room.log_bytes_max));
         Ok(self.ended_bytes > left.ok_or(NoFolder::Full)? || self.ended.len() >= room.ended_max)
     }
 
-    /// Learns which tasks have ended since the last time. Says how many folders it has looked into for it.
+    /// Finds the tasks that have ended since the last call. Returns the number of directories inspected.
     fn look(&mut self, root: &Path, is_running: &impl Fn(&str) -> bool) -> io::Result<usize> {
         let changed = changed(root)?;
         if self.changed != Some(changed) {
@@ -112,7 +114,8 @@ impl Shelf {
         Ok(looked)
     }
 
-    /// Removes the folder of the task that has ended first, unless a supervisor has it now. Says whether there was one.
+    /// Removes the directory of the earliest finished task, unless it is in use again. Returns `false` if
+    /// there is no finished task.
     fn remove_oldest(&mut self, root: &Path, is_running: &impl Fn(&str) -> bool) -> io::Result<bool> {
         let Some(Ended { bytes, name, .. }) = self.ended.pop_first() else { return Ok(false) };
         self.ended_bytes -= bytes;
@@ -122,7 +125,7 @@ impl Shelf {
             return Ok(true);
         }
         match fs::remove_dir_all(folder) {
-            // A part of it may be there still.
+            // The directory may be partly removed, so force a rescan.
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
                 self.changed = None;
                 Err(error)
@@ -132,7 +135,7 @@ impl Shelf {
     }
 }
 
-/// When a folder was added to the root, or taken from it, the last time.
+/// Returns when a directory was last added to or removed from the root.
 fn changed(root: &Path) -> io::Result<SystemTime> {
     fs::metadata(root)?.modified()
 }
@@ -163,7 +166,7 @@ mod tests {
         names
     }
 
-    /// A task that has ended so many seconds after the first one.
+    /// Creates the directory of a task that ended `seconds` after the first one.
     fn ended(shelf: &mut Shelf, root: &Path, name: &str, log_bytes: usize, seconds: u64) {
         let folder = shelf.create(root, name, ROOM, |_| false).unwrap();
         fs::write(folder.join("0.log"), vec![0; log_bytes]).unwrap();
@@ -191,10 +194,10 @@ mod tests {
             ended(&mut shelf, root, name, 10, seconds as u64);
         }
         ended(&mut shelf, root, "task-d", 10, 3);
-        assert_eq!(names(root), ["other", "task-a", "task-b", "task-d"], "three were there");
-        // The new one may have 300 bytes, and another that runs too: 400 are left for those that have ended.
+        assert_eq!(names(root), ["other", "task-a", "task-b", "task-d"], "at most three are kept");
+        // The new task and the running one each reserve 300 bytes, which leaves 400 for finished tasks.
         ended(&mut shelf, root, "task-e", 420, 4);
-        // The worker's next process reads what there is, and goes on alike.
+        // The worker's next process rescans the root and applies the same limits.
         let mut next = Shelf::default();
         next.create(root, "task-f", ROOM, |name| name == "task-d").unwrap();
         assert_eq!(names(root), ["other", "task-d", "task-f"]);
@@ -224,7 +227,7 @@ mod tests {
         shelf.look(root, &|_| false).unwrap();
         let held = lock(&root.join("task-1")).unwrap();
         shelf.create(root, "task-4", ROOM, |_| false).unwrap();
-        assert_eq!(names(root), ["task-1", "task-2", "task-3", "task-4"], "two of them have ended");
+        assert_eq!(names(root), ["task-1", "task-2", "task-3", "task-4"], "only two of them have ended");
         drop(held);
     }
 
@@ -242,7 +245,7 @@ mod tests {
         let mine = SystemTime::UNIX_EPOCH;
         fs::remove_dir_all(root.join("task-50")).unwrap();
         File::open(root).unwrap().set_modified(mine).unwrap();
-        assert_eq!(shelf.look(root, &|_| false).unwrap(), 39, "a person has made room");
+        assert_eq!(shelf.look(root, &|_| false).unwrap(), 39, "an external change forces a rescan");
         assert_eq!(shelf.look(root, &|_| false).unwrap(), 0);
     }
 }

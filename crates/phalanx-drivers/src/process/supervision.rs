@@ -1,9 +1,12 @@
-//! The supervisor: a small process between the worker and one program, which outlives either for as long as it must.
+//! The supervisor: a small process between the worker and one program, which outlives either for as long as
+//! necessary.
 //!
-//! It is the parent of the program, so that the end of the program is never missed; it inherits what leaves the program's
-//! group, so that nothing escapes; and its standard input ends with the worker's process however that dies, so that
-//! nothing is left behind; of one that is kept, the next process of the worker is waited for. It has threads instead of a runtime: one that reads orders and never blocks, one for each of
-//! the program's three streams, and the main one, which waits for the program.
+//! The supervisor is the program's parent, so it never misses the exit. It is a subreaper, so processes that
+//! leave the program's group cannot escape. Its standard input closes when the worker's process dies for any
+//! reason, so nothing is left behind. For a kept program it then waits for the worker's next process.
+//!
+//! It uses threads instead of an async runtime: one that reads requests and never blocks, one for each of the
+//! program's standard streams, and the main thread, which waits for the program.
 
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
@@ -34,21 +37,21 @@ use super::tree::{Tree, sweep};
 use super::{cgroup, inheritance, terminal};
 use crate::output::Tail;
 
-/// How long the streams of a program that is gone may stay open in hands that are not below it.
+/// How long to wait for an exited program's streams to close if an unrelated process holds them open.
 const DRAIN: Duration = Duration::from_secs(2);
 
-/// In how large steps of time output is slowed.
+/// The time step of output rate limiting.
 pub(super) const OUTPUT_STEP: Duration = Duration::from_millis(50);
 
-/// Runs until the program has ended and all is told. Returns the exit code.
+/// Runs the supervisor until the program has exited and been reported. Returns the supervisor's exit code.
 pub(super) fn run(no_new_privileges: bool) -> i32 {
-    // It may outlive the worker, and must not hold what others wait for.
+    // The supervisor may outlive the worker, so it must not hold descriptors that others wait on.
     inheritance::close_files();
     let Ok(worker) = io::stdout().as_fd().try_clone_to_owned() else { return 1 };
     let sink = Arc::new(Sink::new(File::from(worker)));
     let mut orders = io::stdin();
     let Ok(Some(Order::Begin(begin))) = read::<Order>(&mut orders) else { return 1 };
-    // Before there is a second thread: all that this process starts inherits it.
+    // Set this before any thread is spawned, so that all descendants inherit it.
     let held = if no_new_privileges { set_no_new_privs(true) } else { Ok(()) };
     match held.map_err(io::Error::from).and_then(|()| supervise(&begin, &sink)) {
         Ok(ended) => sink.tell(&Told::Ended(ended)),
@@ -57,7 +60,7 @@ pub(super) fn run(no_new_privileges: bool) -> i32 {
     0
 }
 
-/// Where output goes: the log, and the worker while it is there.
+/// The destination of a program's output and reports: the log, and the worker while it is connected.
 pub(super) struct Sink {
     state: Mutex<SinkState>,
 }
@@ -68,7 +71,7 @@ struct SinkState {
     log_has_failed: bool,
     tells_output: bool,
     counts: [u64; 2],
-    /// How far the output was handed to a process of the worker.
+    /// The offset up to which output was sent to a worker process.
     told: u64,
     tail: Tail,
 }
@@ -110,7 +113,7 @@ impl Sink {
             let Some(log) = &mut state.log else { return };
             let (offset, written) = log.append(stream, bytes);
             let end = log.end();
-            // What the disk does not take is a gap of the log, and is told all the same.
+            // Output that cannot be written leaves a gap in the log but is still sent to the worker.
             if let Err(error) = written
                 && !std::mem::replace(&mut state.log_has_failed, true)
             {
@@ -127,12 +130,12 @@ impl Sink {
         });
     }
 
-    /// The next process of the worker is there: it hears how it stands, and from then on everything.
+    /// Attaches a restarted worker, sending it the current status and all later reports.
     pub(super) fn welcome(&self, worker: UnixStream, pid: i32, stdin: &Stdin) {
         self.with(|state| {
             let end = state.log.as_ref().map_or(0, LogWriter::end);
             state.worker = Some(Box::new(worker));
-            // Read here, since it changes under this lock only, while no order comes.
+            // Read this under the lock. While no requests arrive, it changes only under this lock.
             let stdin_waiting = stdin.waiting();
             state.tell(&Told::Here(Here {
                 pid,
@@ -146,12 +149,12 @@ impl Sink {
 }
 
 impl SinkState {
-    /// Says whether it was handed over.
+    /// Sends a report to the worker and returns whether that succeeded.
     fn tell(&mut self, told: &Told) -> bool {
         let Some(worker) = &mut self.worker else { return false };
         let written = encode(told).and_then(|frame| worker.write_all(&frame));
         if written.is_err() {
-            // Its process has died. Whether the program goes on is decided where the orders end.
+            // The worker's process has died. The request thread decides whether the program continues.
             self.worker = None;
         }
         written.is_ok()
@@ -159,17 +162,18 @@ impl SinkState {
 }
 
 fn supervise(begin: &Begin, sink: &Arc<Sink>) -> io::Result<Ended> {
-    // Held for as long as this process lives: a worker that clears old logs sees that this one is in use.
+    // Held for this process's lifetime, so that a worker that evicts old logs sees that this one is in use.
     let _in_use = super::folders::lock(&begin.folder)?;
     sink.open_log(begin);
     if is_abandoned(&begin.folder) {
-        return Err(io::Error::other("the worker's next process has given it up"));
+        return Err(io::Error::other("the restarted worker has abandoned the task"));
     }
     let listener = if begin.keeps { Some(listen(&begin.folder)?) } else { None };
     set_child_subreaper(Some(getpid()))?;
     let (terminal, mut child) = start(begin)?;
     let pid = i32::try_from(child.id()).ok().and_then(Pid::from_raw);
-    let tree = Arc::new(Tree::new(pid.ok_or_else(|| io::Error::other("the program has no number"))?));
+    let tree =
+        Arc::new(Tree::new(pid.ok_or_else(|| io::Error::other("the program has no valid process ID"))?));
     let worker = sink.clone();
     let watchdog = Watchdog::start(begin.deadlines, tree.clone(), move || worker.tell(&Told::Expired));
     sink.tell(&Told::Started { pid: tree.pid(), holds_deadlines: true });
@@ -186,7 +190,8 @@ fn supervise(begin: &Begin, sink: &Arc<Sink>) -> io::Result<Ended> {
         pumps.start(stderr, Stream::Stderr);
     }
     let stdin = Arc::new(Stdin::default());
-    let input = child.stdin.take().ok_or_else(|| io::Error::other("a new process has no standard input"))?;
+    let input =
+        child.stdin.take().ok_or_else(|| io::Error::other("the new process has no standard input"))?;
     let writes = feed(begin, input, terminal.as_ref(), &stdin, sink)?;
     let obedient = Obedient {
         writes,
@@ -216,7 +221,8 @@ fn supervise(begin: &Begin, sink: &Arc<Sink>) -> io::Result<Ended> {
     Ok(ended)
 }
 
-/// Starts the process that becomes the program, at the head of a group of its own. Of one with a terminal, that is here too.
+/// Spawns the launcher as the leader of a new process group. Also returns the terminal's master side, if the
+/// program has a terminal.
 fn start(begin: &Begin) -> io::Result<(Option<File>, Child)> {
     let mut command = Command::new(OWN_PROGRAM);
     command.arg0("phalanx-launch").arg(LAUNCH).env_clear().stdin(Stdio::piped());
@@ -225,18 +231,18 @@ fn start(begin: &Begin) -> io::Result<(Option<File>, Child)> {
         return Ok((None, child));
     };
     let (ours, theirs) = terminal::open(size)?;
-    // It leads a session, and so a group, once it has the terminal.
+    // The launcher starts a new session, and thus a new process group, when it takes the terminal.
     let child = command.stdout(theirs.try_clone()?).stderr(theirs).spawn()?;
     Ok((Some(ours), child))
 }
 
-/// Takes the streams of the program to their ends.
+/// The threads that read the program's output streams to their end.
 struct Pumps {
     sink: Arc<Sink>,
     outlet: Option<Arc<Outlet>>,
     step_bytes: u64,
     started: usize,
-    /// How many have something in hand, and so are not waiting for the program.
+    /// The number of threads that are processing output rather than waiting for the program.
     busy: Arc<AtomicUsize>,
     end: SyncSender<()>,
     ended: Receiver<()>,
@@ -268,7 +274,7 @@ impl Pumps {
                         }
                         in_step += length as u64;
                         if in_step >= step_bytes {
-                            // What it took to pass that on is a part of the step.
+                            // The time spent forwarding the output counts toward the step.
                             sleep(OUTPUT_STEP.saturating_sub(step_began.elapsed()));
                             (in_step, step_began) = (0, Instant::now());
                         }
@@ -278,13 +284,13 @@ impl Pumps {
                     Err(_) => break,
                 }
             }
-            // The caller that waited for it has given up.
+            // This fails if the main thread has stopped waiting.
             let _ = end.send(());
         });
     }
 
-    /// Waits until all are at their ends. A worker that takes its time is waited for; a stream that stays open in the hands
-    /// of a process that is not below the program is not.
+    /// Waits until all streams have ended. Waits for a slow worker, but not for a stream that an unrelated
+    /// process holds open.
     fn wait(self) {
         let mut open = self.started;
         while open > 0 {
@@ -297,8 +303,8 @@ impl Pumps {
     }
 }
 
-/// Writes to the program's standard input, or to its terminal: before that what its process needs to become the program.
-/// Returns the way to write more.
+/// Spawns the thread that writes the launcher's instructions and then the program's input, to standard input
+/// or the terminal. Returns the write queue if input is open.
 fn feed(
     begin: &Begin,
     mut input: ChildStdin,
@@ -358,7 +364,7 @@ fn finish(
         Ended { exit, stdout_bytes, stderr_bytes, last_lines, out_of_memory, told: state.told, expiry }
     });
     if begin.log_bytes_max > 0 {
-        // A disk that is full loses the end of the log, not the end of the task.
+        // On a full disk the exit status is missing from the log, but the task still receives it.
         let _ = write_end(&begin.folder, &ended);
     }
     Ok(ended)

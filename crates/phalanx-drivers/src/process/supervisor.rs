@@ -1,5 +1,5 @@
-//! The worker's end of a supervisor: starts it or finds it again, talks to it, and lets it kill its program when the task is
-//! dropped.
+//! The worker's handle to a supervisor: starts it or reconnects to it, exchanges messages, and has the
+//! program killed when the task is dropped.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -23,24 +23,25 @@ use super::record::Record;
 use super::{folders, launch, supervision};
 use crate::timeout::milliseconds;
 
-/// The program of the process that opens this, even after its file was replaced or removed.
+/// The path of the current process's executable, valid even if the file was replaced or removed.
 pub(super) const OWN_PROGRAM: &str = "/proc/self/exe";
 
-/// The first argument of a process that is to supervise, and of one that is to become a program.
+/// The first command-line argument that selects supervisor mode. `LAUNCH` selects launcher mode.
 const SUPERVISE: &str = "--phalanx-supervise";
 pub(super) const LAUNCH: &str = "--phalanx-launch";
 
-/// The second argument of a supervisor that is to gain no privileges, nor let its program gain any.
+/// The second command-line argument that prevents a supervisor and its program from gaining privileges.
 const NO_NEW_PRIVILEGES: &str = "--no-new-privileges";
 
-/// Whether this process has come through [`supervise_if_asked`].
+/// Whether this process has called [`supervise_if_asked`].
 static SUPERVISES: AtomicBool = AtomicBool::new(false);
 
-/// Makes the program that calls it able to supervise: call it first in `main`, before a runtime or a thread starts.
+/// Enables the calling program to act as a supervisor. Call this first in `main`, before starting a runtime
+/// or any thread.
 ///
-/// A worker starts a small process for each program that it runs, and that is another process of its own program with an
-/// argument that only this function knows. In such a process it does that work and never returns; in any other it
-/// returns at once.
+/// For each program that it runs, a worker starts another instance of its own executable with a special
+/// argument. In such an instance, this function runs the supervisor and never returns. Otherwise it returns
+/// immediately.
 pub fn supervise_if_asked() {
     let code = match std::env::args_os().nth(1) {
         Some(argument) if argument == SUPERVISE => {
@@ -57,12 +58,13 @@ pub fn supervise_if_asked() {
     std::process::exit(code);
 }
 
-/// What holds programs on behalf of a worker.
+/// The executable that supervises programs on behalf of a worker.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Supervisor {
-    /// The worker's own program, which calls [`supervise_if_asked`] first in its `main`.
+    /// The worker's own executable, which must call [`supervise_if_asked`] first in `main`.
     ThisProgram,
-    /// Another one that does, such as `phalanx-supervise` of this crate, by its absolute path.
+    /// The absolute path of another executable that calls [`supervise_if_asked`], such as this crate's
+    /// `phalanx-supervise`.
     Program(PathBuf),
 }
 
@@ -84,10 +86,10 @@ impl Supervisor {
     }
 }
 
-/// How a task's program is kept: by its context, which knows whether the task was told to stop.
+/// The context of a task whose program is kept, used to check whether the task was asked to stop.
 pub(super) type Keeper = Arc<TaskContext<Process>>;
 
-/// The deadlines of a task, as its supervisor takes them.
+/// Returns a task's deadlines in the supervisor's format.
 pub(super) fn deadlines(cx: &TaskContext<Process>, timeout: Option<Duration>) -> Deadlines {
     Deadlines {
         lease_ms: cx.lease().map(boot_time_ms),
@@ -96,14 +98,14 @@ pub(super) fn deadlines(cx: &TaskContext<Process>, timeout: Option<Duration>) ->
     }
 }
 
-/// A supervisor that runs. Dropped before the last word, its program is killed with all that it has started; unless it is
-/// kept, and the task was not told to stop: then the worker ends, and the program goes on.
+/// A handle to a running supervisor. Dropping it before the final report kills the program and its
+/// descendants. The exception is a kept program whose task was not asked to stop, which outlives the worker.
 pub(super) struct Supervised {
-    /// The process, if it is a child of this one.
+    /// The supervisor's process, if it is a child of this process.
     process: Option<Child>,
     orders: Box<dyn AsyncWrite + Send + Unpin>,
     told: Box<dyn AsyncRead + Send + Unpin>,
-    /// What the program writes, if it waits for its reader.
+    /// The program's output pipe, if the program is attached.
     output: Option<ChildStderr>,
     buffer: BytesMut,
     folder: PathBuf,
@@ -114,9 +116,9 @@ pub(super) struct Supervised {
 }
 
 impl Supervised {
-    /// Starts one, and gives it its work.
+    /// Spawns a supervisor and sends it its instructions.
     pub(super) async fn start(policy: &Policy, begin: Begin, keeper: Option<Keeper>) -> io::Result<Self> {
-        // It may outlive the worker, and must not hold what others wait for.
+        // The supervisor may outlive the worker, so it must not inherit a stream that others wait on.
         let errors = if begin.is_attached { Stdio::piped() } else { Stdio::null() };
         let mut process = Command::new(policy.supervisor.program())
             .arg0("phalanx-supervise")
@@ -127,11 +129,11 @@ impl Supervised {
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(errors)
-            // A signal from the worker's terminal is for the worker.
+            // A separate process group shields it from signals sent by the worker's terminal.
             .process_group(0)
             .spawn()?;
         let pipes = process.stdin.take().zip(process.stdout.take());
-        let (orders, told) = pipes.ok_or_else(|| io::Error::other("a new process has no pipes"))?;
+        let (orders, told) = pipes.ok_or_else(|| io::Error::other("the new process has no pipes"))?;
         let (folder, output) = (begin.folder.clone(), process.stderr.take());
         let mut supervised = Self {
             process: Some(process),
@@ -149,10 +151,11 @@ impl Supervised {
         Ok(supervised)
     }
 
-    /// Goes on with one that an earlier process of the worker has started.
+    /// Reconnects to a supervisor that an earlier worker process started.
     ///
     /// # Errors
-    /// No supervisor is there, or none that says how it stands. Nothing has changed.
+    ///
+    /// Fails without side effects if no supervisor is listening or it does not report its status.
     pub(super) async fn find(folder: &Path, keeper: Keeper) -> io::Result<(Self, Here)> {
         let open_folder = std::fs::File::open(folder)?;
         let stream = UnixStream::connect(folders::socket(&open_folder)).await?;
@@ -165,7 +168,7 @@ impl Supervised {
             buffer: BytesMut::new(),
             folder: folder.to_owned(),
             pid: None,
-            // Until it has said how it stands nothing is known of it, and nothing is to be killed.
+            // Until the supervisor reports its status, dropping the handle must not kill anything.
             is_over: true,
             holds_deadlines: false,
             keeper: Some(keeper),
@@ -180,22 +183,23 @@ impl Supervised {
         }
     }
 
-    /// What the program writes, if it waits for its reader; once.
+    /// Takes the output pipe of an attached program. Returns `None` on later calls.
     pub(super) fn take_output(&mut self) -> Option<ChildStderr> {
         self.output.take()
     }
 
-    /// Gives an order. A supervisor reads at once, whatever its program does. Not cancellation safe: drop the supervisor with
-    /// the future.
-    pub(super) async fn order(&mut self, order: &Order) -> io::Result<()> {
-        let frame = encode(order)?;
+    /// Sends a request. The supervisor reads it immediately, whatever its program is doing. Not cancellation
+    /// safe: if the future is dropped, drop the handle too.
+    pub(super) async fn order(&mut self, request: &Order) -> io::Result<()> {
+        let frame = encode(request)?;
         self.orders.write_all(&frame).await
     }
 
-    /// What it tells next. Cancellation safe.
+    /// Returns the supervisor's next report. Cancellation safe.
     ///
     /// # Errors
-    /// It has gone without a last word.
+    ///
+    /// Fails if the supervisor exits without a final report.
     pub(super) async fn next(&mut self) -> io::Result<Told> {
         loop {
             if let Some(told) = take(&mut self.buffer)? {
@@ -214,7 +218,7 @@ impl Supervised {
         }
     }
 
-    /// Sends the task's present lease and stop grace.
+    /// Sends the task's current lease and stop grace period.
     pub(super) async fn update_deadlines(&mut self, cx: &TaskContext<Process>) {
         let Deadlines { lease_ms, grace_ms, .. } = deadlines(cx, None);
         self.order_deadlines(&Order::Update { lease_ms, grace_ms }).await;
@@ -225,42 +229,45 @@ impl Supervised {
         self.order_deadlines(&Order::Stopping).await;
     }
 
-    /// An older supervisor would take an order that it cannot decode for the end of the worker.
+    /// Sends a deadline request if the supervisor supports it. An older supervisor would treat an undecodable
+    /// request as the worker's exit.
     async fn order_deadlines(&mut self, order: &Order) {
         if self.holds_deadlines {
-            // A supervisor that takes no order has gone.
+            // This fails only if the supervisor is gone.
             let _ = self.order(order).await;
         }
     }
 
-    /// Whether its program goes on when the worker ends.
+    /// Returns whether the program outlives the worker's process.
     pub(super) fn is_kept(&self) -> bool {
         self.keeper.is_some()
     }
 
-    /// Its program is not to be kept any more.
+    /// Stops keeping the program, so that it is killed when the worker's process exits.
     pub(super) async fn let_die(&mut self) {
         if self.keeper.take().is_some() {
-            // A supervisor that takes no order has gone.
+            // This fails only if the supervisor is gone.
             let _ = self.order(&Order::LetDie).await;
         }
     }
 
-    /// The task ends before its program has: the program is killed, also if it was to be kept.
+    /// Ensures that dropping the handle kills the program even if it is kept. Used when the task ends before
+    /// its program.
     pub(super) fn abandon(&mut self) {
         self.keeper = None;
     }
 
-    /// Waits for the end of the process, after its last word.
+    /// Waits for the supervisor to exit after its final report.
     pub(super) async fn wait(mut self) {
         match &mut self.process {
             Some(process) => _ = process.wait().await,
-            // Of a process that is no child of this one the end is that of its words.
+            // A supervisor that is not a child of this process has exited when its stream closes.
             None => while self.told.read_buf(&mut self.buffer).await.is_ok_and(|read| read > 0) {},
         }
     }
 
-    /// It has gone without a last word: its program was killed with it, and here is what its program has started.
+    /// Kills the program's process group after the supervisor has died. The program itself died with the
+    /// supervisor, but its children did not.
     pub(super) fn kill_group(&mut self) {
         self.is_over = true;
         if let Some(pid) = self.pid.and_then(Pid::from_raw) {
@@ -273,9 +280,10 @@ impl Drop for Supervised {
     fn drop(&mut self) {
         let is_kept = self.keeper.as_ref().is_some_and(|cx| !cx.is_told_to_stop());
         if !self.is_over && !is_kept {
-            // It reads this when its orders end, which is a moment later: a task that was dropped is no death of a worker.
+            // The supervisor checks this marker when its input closes a moment later, to distinguish a
+            // dropped task from a dead worker.
             folders::abandon(&self.folder);
-            // The task has ended, and is not to be there again.
+            // The task has ended and must not be resumed.
             Record::remove(&self.folder);
         }
     }

@@ -1,4 +1,4 @@
-//! Tells what a program writes as events, as far as its budget goes; also what it has written while no worker listened.
+//! Emits a program's output as rate-limited events, including output written while the worker was down.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -11,13 +11,13 @@ use super::log::{Limit, read_page};
 use super::protocol::Ended;
 use crate::output::Budget;
 
-/// How much of a log is read at one time.
+/// The number of log bytes read at a time.
 const READ_BYTES: usize = 256 << 10;
 
-/// What a task tells.
+/// The event emitter of a program's task.
 pub(super) struct Telling<'a> {
     cx: &'a TaskContext<Process>,
-    /// How much may be told; `None` where output is not told at all.
+    /// The rate limit for output events, or `None` if they are disabled.
     budget: Option<Budget>,
     live: Arc<Live>,
 }
@@ -31,19 +31,19 @@ impl<'a> Telling<'a> {
         Self { cx, budget: event_bytes_per_second_max.map(Budget::new), live }
     }
 
-    /// Whether ticks change nothing.
+    /// Returns whether the budget needs no refill.
     pub(super) fn is_at_rest(&self) -> bool {
         self.budget.as_ref().is_none_or(Budget::is_full)
     }
 
-    /// A tick has passed.
+    /// Refills the budget by one tick's share.
     pub(super) fn grow(&mut self) {
         if let Some(budget) = &mut self.budget {
             budget.grow();
         }
     }
 
-    /// Tells an event.
+    /// Emits an event.
     pub(super) async fn emit(&self, said: Said) -> Result<(), ProcessError> {
         match self.cx.emit(said).await {
             Ok(()) => Ok(()),
@@ -52,27 +52,27 @@ impl<'a> Telling<'a> {
         }
     }
 
-    /// The log goes so far now.
+    /// Records the log's new end offset.
     pub(super) fn note_end(&self, end: u64) {
         self.live.note_end(end);
     }
 
-    /// The disk does not take what comes next in the log.
+    /// Records that the log could not be written from its current end.
     pub(super) fn note_trouble(&self, why: String) {
         self.live.note_trouble(why);
     }
 
-    /// The program has failed its health check.
+    /// Records that the program failed its health check.
     pub(super) fn note_unhealthy(&self) {
         self.live.note_unhealthy();
     }
 
-    /// The program has ended so.
+    /// Records the program's exit.
     pub(super) fn note_ended(&self, ended: &Ended) {
         self.live.note_ended(ended);
     }
 
-    /// Tells a piece of output, or counts it as skipped.
+    /// Emits a chunk of output, or counts it as skipped if it exceeds the rate limit.
     pub(super) async fn output(&mut self, chunk: Chunk) -> Result<(), ProcessError> {
         let end = chunk.offset.saturating_add(chunk.bytes.len() as u64);
         self.note_end(end);
@@ -83,7 +83,7 @@ impl<'a> Telling<'a> {
         Ok(())
     }
 
-    /// Tells what was skipped.
+    /// Emits an event for the skipped range, if there is one.
     pub(super) async fn skipped(&mut self) -> Result<(), ProcessError> {
         match self.budget.as_mut().and_then(Budget::take_skipped) {
             Some((from, to)) => self.emit(Said::Skipped { from, to }).await,
@@ -91,8 +91,8 @@ impl<'a> Telling<'a> {
         }
     }
 
-    /// Tells what the log has from one offset to another. What it does not have any more is named as skipped; what the disk
-    /// does not give is not told.
+    /// Emits the logged output in `from..to`. Output that was rotated out is reported as skipped. Output that
+    /// cannot be read from disk is omitted.
     pub(super) async fn catch_up(&mut self, folder: &Path, from: u64, to: u64) -> Result<(), ProcessError> {
         let mut next = from;
         while next < to && self.budget.is_some() {
@@ -100,14 +100,14 @@ impl<'a> Telling<'a> {
             let folder = folder.to_owned();
             let read = self.cx.blocking(move || read_page(&folder, next, limit, Some(to))).await;
             let Ok(Ok(page)) = read else {
-                tracing::warn!(task = %self.cx.id(), "the log of a kept program cannot be read: a part is not told");
+                tracing::warn!(task = %self.cx.id(), "cannot read a kept program's log; some output is not emitted");
                 break;
             };
             if let Some(Gap { from, to }) = page.gap {
                 self.skipped().await?;
                 self.emit(Said::Skipped { from, to }).await?;
             }
-            // What is beyond comes by itself.
+            // Output past `to` arrives from the supervisor.
             for mut chunk in page.chunks.into_iter().take_while(|chunk| chunk.offset < to) {
                 chunk.bytes.truncate(usize::try_from(to - chunk.offset).unwrap_or(usize::MAX));
                 self.output(chunk).await?;

@@ -1,4 +1,5 @@
-//! A program's terminal: the supervisor holds one end, and the process that becomes the program makes the other its own.
+//! Pseudo-terminals for programs. The supervisor holds the master side, and the launcher makes the other side
+//! its controlling terminal.
 
 use std::fs::File;
 use std::io;
@@ -12,10 +13,10 @@ use rustix::termios::{Winsize, tcsetwinsize};
 
 use super::class::TerminalSize;
 
-/// The character that a person types to say that there is no more input.
+/// The end-of-file character, Ctrl-D.
 pub(super) const END_OF_INPUT: u8 = 4;
 
-/// Opens a terminal: the supervisor's end, and the program's.
+/// Opens a pseudo-terminal and returns the supervisor's side and the program's side.
 pub(super) fn open(size: TerminalSize) -> io::Result<(File, OwnedFd)> {
     let ours = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC)?;
     grantpt(&ours)?;
@@ -26,20 +27,20 @@ pub(super) fn open(size: TerminalSize) -> io::Result<(File, OwnedFd)> {
     Ok((File::from(ours), theirs))
 }
 
-/// Gives it another size; who runs in its foreground gets SIGWINCH.
+/// Resizes the terminal, which sends SIGWINCH to its foreground process group.
 pub(super) fn resize(ours: impl AsFd, size: TerminalSize) -> io::Result<()> {
     let size = Winsize { ws_row: size.rows, ws_col: size.columns, ws_xpixel: 0, ws_ypixel: 0 };
     Ok(tcsetwinsize(ours, size)?)
 }
 
-/// Makes the terminal at this process's standard output the one that controls it, and its standard input: it leads a session
-/// from now on, whose processes are sent SIGHUP when the supervisor's end is gone.
+/// Makes the terminal on standard output this process's controlling terminal and standard input. The process
+/// becomes a session leader, and the session gets SIGHUP when the supervisor's side closes.
 pub(super) fn take(user: Option<(u32, u32)>) -> io::Result<()> {
     setsid()?;
     let terminal = io::stdout();
     ioctl_tiocsctty(terminal.as_fd())?;
     if let Some((user, group)) = user {
-        // So that the program can open it by its name.
+        // Change the owner so that the program can open the terminal by name.
         std::os::unix::fs::fchown(terminal.as_fd(), Some(user), Some(group))?;
     }
     Ok(dup2_stdin(terminal.as_fd())?)

@@ -1,7 +1,7 @@
-//! The processes of one program: the first one, its group, and what has left the group.
+//! The processes of one program: the leader, its process group, and processes that have left the group.
 //!
-//! A number of a process is used again once the process has been waited for. So the first process is killed only while it
-//! has not been, and it is waited for only after its group was killed: until then no stranger can have its number.
+//! A process ID can be reused once the process is reaped. The leader is therefore signaled only before it is
+//! reaped, and reaped only after its group was killed. Until then no other process can have its ID.
 
 use std::fs;
 use std::io;
@@ -16,12 +16,12 @@ use rustix::process::{
     Pid, Signal, WaitId, WaitIdOptions, WaitOptions, kill_process, kill_process_group, wait, waitid,
 };
 
-/// How often processes that have left the group are looked for, and how long it takes between two looks: ten seconds in
-/// all. What goes on forking for longer, while it is killed, is not stopped by signals.
+/// The maximum number of scans for processes that have left the group, ten seconds in total. Processes that
+/// keep forking for longer cannot be stopped by signals.
 const SWEEPS_MAX: usize = 2_000;
 const SWEEP_INTERVAL: Duration = Duration::from_millis(5);
 
-/// A process that leads a group, and all below it.
+/// A process group leader and its descendants.
 #[derive(Debug)]
 pub(super) struct Tree {
     leader: Pid,
@@ -33,23 +33,24 @@ impl Tree {
         Self { leader, has_been_waited_for: Mutex::new(false) }
     }
 
-    /// The number of the leader and of its group.
+    /// Returns the leader's process ID, which is also the group's ID.
     pub(super) fn pid(&self) -> i32 {
         self.leader.as_raw_nonzero().get()
     }
 
-    /// Sends a signal to the group. Once the leader has been waited for, there is no process to send it to.
+    /// Sends a signal to the process group. Does nothing once the leader has been reaped.
     pub(super) fn signal(&self, signal: Signal) {
         let gone = self.has_been_waited_for.lock().unwrap_or_else(PoisonError::into_inner);
         if !*gone {
-            // One that is to have a terminal leads no group at first. Where no process is left in it the end is on its way.
+            // A launcher with a terminal does not lead a group at first. If the group is empty, the exit is
+            // imminent.
             if kill_process_group(self.leader, signal).is_err() {
                 let _ = kill_process(self.leader, signal);
             }
         }
     }
 
-    /// Kills the group, and its leader if that has joined another one.
+    /// Kills the process group, and also the leader in case it has joined another group.
     pub(super) fn kill(&self) {
         let gone = self.has_been_waited_for.lock().unwrap_or_else(PoisonError::into_inner);
         if !*gone {
@@ -58,8 +59,8 @@ impl Tree {
         }
     }
 
-    /// Waits until the leader has ended, and kills what is left of its group. Meanwhile it reaps the orphans that this process inherits,
-    /// as init would.
+    /// Waits for the leader to exit and kills the rest of its group. Meanwhile reaps inherited orphans, as
+    /// init would.
     pub(super) fn wait(&self) -> io::Result<ExitStatus> {
         let peek = WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
         loop {
@@ -79,8 +80,8 @@ impl Tree {
     }
 }
 
-/// Kills all children of this process, until there is none: as their reaper it inherits whatever has left the group.
-/// Says whether all are gone.
+/// Kills and reaps this process's children until none is left. As a subreaper it inherits every process that
+/// has left the group. Returns whether all are gone.
 pub(super) fn sweep() -> bool {
     for _ in 0..SWEEPS_MAX {
         for child in children() {
@@ -99,7 +100,7 @@ pub(super) fn sweep() -> bool {
     false
 }
 
-/// The children of all threads of this process.
+/// Returns the children of all threads of this process.
 fn children() -> Vec<Pid> {
     let Ok(threads) = fs::read_dir("/proc/self/task") else { return Vec::new() };
     let mut children = Vec::new();

@@ -1,22 +1,22 @@
-//! What a guest asks its task, since only that can do it.
+//! The requests that a guest's thread sends to its async task.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::oneshot;
 
-/// One question.
+/// A request from a guest for an operation that only its task can perform.
 #[derive(Debug)]
 pub(super) enum Ask {
-    /// Tell this event. The answer is whether it was taken.
+    /// Emit this event. The reply is whether it was accepted.
     Emit(Bytes, oneshot::Sender<bool>),
-    /// Wait so long for a command.
+    /// Wait up to this long for a command.
     Wait(Duration, oneshot::Sender<Waited>),
-    /// Answer the command. The answer is whether there was one.
+    /// Reply to the current command. The result is whether there was one.
     Reply(Bytes, oneshot::Sender<bool>),
 }
 
-/// What has come of a wait.
+/// The outcome of waiting for a command.
 #[derive(Debug)]
 pub(super) enum Waited {
     Command(Bytes),

@@ -1,4 +1,4 @@
-//! The contract of shipped code: what control nodes and workers tell each other.
+//! The WebAssembly job class and the messages exchanged between control nodes and workers.
 
 use bytes::Bytes;
 use phalanx_jobs::JobClass;
@@ -7,8 +7,9 @@ use serde::{Deserialize, Serialize};
 use super::error::WasmError;
 use super::signing::ModuleSignature;
 
-/// The job class of shipped code. A worker has it once its program has registered a [`WasmHost`](super::WasmHost). Use it
-/// through [`WasmClient`](super::WasmClient). Commands and events are a guest's own bytes.
+/// The job class for WebAssembly modules. A worker provides it once its application registers a
+/// [`WasmHost`](super::WasmHost). Use it through [`WasmClient`](super::WasmClient). Commands and events are
+/// opaque bytes that the guest defines.
 #[derive(Debug)]
 pub struct Wasm;
 
@@ -25,96 +26,96 @@ impl JobClass for Wasm {
     type Error = WasmError;
 }
 
-/// What a worker can be asked.
+/// A request to a worker's WebAssembly host.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum WasmRequest {
-    /// Which modules there are.
+    /// List the worker's modules.
     List,
-    /// Call a function and wait for what it returns.
+    /// Call a function and wait for its result.
     Call {
-        /// Which one.
+        /// The function to call.
         entry: Entry,
-        /// What it is given.
+        /// The function's input.
         input: Bytes,
     },
-    /// Make a version the default one.
+    /// Make a version the module's default.
     Switch {
-        /// Of this module.
+        /// The module's name.
         module: String,
-        /// This one.
+        /// The new default version.
         version: String,
     },
-    /// Make the default before the present one the default again.
+    /// Restore the module's previous default version.
     RollBack {
-        /// Of this module.
+        /// The module's name.
         module: String,
-        /// Only if this is the default now: so that a question that is asked twice does not go back two steps.
+        /// The expected current default, so that a repeated request does not roll back twice.
         from: String,
     },
-    /// Forget a version.
+    /// Remove a version of a module.
     Remove {
-        /// Of this module.
+        /// The module's name.
         module: String,
-        /// This one.
+        /// The version to remove.
         version: String,
     },
 }
 
-/// What a worker answers.
+/// The response to a [`WasmRequest`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum WasmReply {
-    /// The modules, in the order of their names.
+    /// The worker's modules, sorted by name.
     Modules(Vec<ModuleInfo>),
-    /// What the function has returned.
+    /// The function's result.
     Returned(Returned),
-    /// The version that is the default now.
+    /// The module's new default version.
     Default(String),
-    /// The version is forgotten.
+    /// The version was removed.
     Removed,
 }
 
-/// Work that is a task.
+/// The input of a WebAssembly task.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum WasmWork {
-    /// A module is pushed. Its bytes come as a transfer.
+    /// Push a module. Its bytes follow as a transfer.
     Push(Announced),
-    /// A function runs, tells events and is told commands.
+    /// Run a function that can emit events and receive commands.
     Run {
-        /// Which one.
+        /// The function to run.
         entry: Entry,
-        /// What it is given.
+        /// The function's input.
         input: Bytes,
     },
 }
 
-/// What such a task ends with.
+/// The output of a WebAssembly task.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum WasmOutput {
-    /// The module is there.
+    /// The module version was stored on the worker.
     Pushed(VersionInfo),
-    /// The function has returned.
+    /// The function returned this result.
     Returned(Returned),
 }
 
-/// A function of a module.
+/// A reference to an exported function of a module.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
     /// The module's name.
     pub module: String,
-    /// Its version; the default one if there is none here.
+    /// The module's version, or `None` for its default version.
     pub version: Option<String>,
     /// The name under which the function is exported.
     pub function: String,
 }
 
 impl Entry {
-    /// A function of the module's default version.
+    /// Refers to a function in the module's default version.
     #[must_use]
     pub fn new(module: &str, function: &str) -> Self {
         Self { module: module.to_owned(), version: None, function: function.to_owned() }
     }
 
-    /// The same of this version.
+    /// Selects a specific version of the module.
     #[must_use]
     pub fn version(mut self, version: &str) -> Self {
         self.version = Some(version.to_owned());
@@ -122,54 +123,55 @@ impl Entry {
     }
 }
 
-/// What a function has returned.
+/// The result of a guest function.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Returned {
-    /// The version that ran.
+    /// The version of the module that ran.
     pub version: String,
-    /// Its output.
+    /// The bytes that the function returned.
     pub output: Bytes,
-    /// How much fuel it has used, about one for each instruction; of a task, since it last waited for a command.
+    /// The fuel consumed, about one unit per instruction. For a task, counted since it last waited for a
+    /// command.
     pub fuel: u64,
 }
 
-/// What is going to be pushed, and who says so.
+/// The signed metadata of a module version, sent before its bytes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Announced {
     /// The module's name.
     pub module: String,
-    /// Its version.
+    /// The module's version.
     pub version: String,
-    /// The BLAKE3 hash of its bytes.
+    /// The BLAKE3 hash of the module's bytes.
     pub blake3: [u8; 32],
-    /// How many bytes it has.
+    /// The module's size in bytes.
     pub bytes: u64,
-    /// The signature over all of this. Without one a worker takes nothing.
+    /// The signature over the other fields. Workers reject unsigned modules.
     pub signature: Option<ModuleSignature>,
 }
 
-/// A module that a worker has.
+/// A module stored on a worker.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ModuleInfo {
-    /// Its name.
+    /// The module's name.
     pub module: String,
-    /// The versions that were the default, the oldest first; the last one is the default now.
+    /// The history of default versions, oldest first. The last one is the current default.
     pub defaults: Vec<String>,
-    /// All versions, in the order of their names.
+    /// All versions of the module, sorted by name.
     pub versions: Vec<VersionInfo>,
 }
 
-/// A version of a module that a worker has.
+/// A module version stored on a worker.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VersionInfo {
-    /// Its name.
+    /// The version's name.
     pub version: String,
-    /// The BLAKE3 hash of its bytes.
+    /// The BLAKE3 hash of the module's bytes.
     pub blake3: [u8; 32],
-    /// How many bytes it has.
+    /// The module's size in bytes.
     pub bytes: u64,
-    /// The name that the worker's policy has for the key that signed it.
+    /// The name of the signing key in the worker's policy.
     pub signer: String,
-    /// How many calls and tasks run in it now.
+    /// The number of calls and tasks currently running this version.
     pub running: u64,
 }

@@ -1,4 +1,4 @@
-//! Shipping code to a worker and running it there, from a control node.
+//! The client for pushing WebAssembly modules to a worker and running them.
 
 use std::time::Duration;
 
@@ -12,39 +12,43 @@ use super::class::{
 use super::error::WasmError;
 use super::signing::SignedModule;
 
-/// Why a worker did not do what it was asked for: [`CallError::Failed`] holds the word of the worker or of the guest, the
-/// others say whether something has happened.
+/// The error of a call to a worker's WebAssembly host. [`CallError::Failed`] holds the error from the worker
+/// or the guest. The other variants indicate whether the call may have taken effect.
 pub type WasmCallError = CallError<WasmError>;
 
-/// An answer of the wrong kind comes from a worker that does not speak this version.
+/// The error for a reply of the wrong kind, which comes from a worker with an incompatible version.
 const UNEXPECTED: WasmCallError = CallError::Unknown(Reason::Malformed);
 
-/// The shipped code of one worker. Cheap to clone; making and dropping it does nothing.
+/// A client for one worker's WebAssembly modules. Cheap to clone. Creating or dropping it has no side
+/// effects.
 #[derive(Clone)]
 pub struct WasmClient {
     worker: WorkerHandle,
-    /// The same worker, for what may be asked twice.
+    /// A handle to the same worker for idempotent requests, which may be retried.
     reader: WorkerHandle,
 }
 
 impl WasmClient {
-    /// That of this worker. How long a call may take is the handle's option, and the worker's policy.
+    /// Creates a client for `worker`. Calls are limited by the handle's deadline and by the worker's policy.
     #[must_use]
     pub fn new(worker: WorkerHandle) -> Self {
         let reader = worker.clone().with(CallOptions { idempotent: true, ..CallOptions::default() });
         Self { worker, reader }
     }
 
-    /// Pushes a module. It returns when the worker has verified, compiled and kept it; pushing the same again is done at
-    /// once. The first version of a module is its default; a later one only after [`WasmClient::switch`].
+    /// Pushes a module and returns once the worker has verified, compiled and stored it. Pushing the same
+    /// module again succeeds immediately. A module's first version becomes its default. Use
+    /// [`WasmClient::switch`] to make a later one the default.
     ///
-    /// Dropping the future may leave the module there or not, but never a part of it.
+    /// If the future is dropped, the module is stored either completely or not at all.
     ///
     /// # Errors
-    /// [`WasmError`] in [`CallError::Failed`], with nothing changed; after [`CallError::Unknown`] push it again.
+    ///
+    /// [`CallError::Failed`] with a [`WasmError`] if the worker rejects the module, in which case nothing has
+    /// changed. After [`CallError::Unknown`], push it again.
     pub async fn push(&self, module: &SignedModule) -> Result<VersionInfo, WasmCallError> {
         let task = self.worker.start::<Wasm>(WasmWork::Push(module.announced.clone())).await?;
-        // A worker that does not want the bytes says why as the task's end.
+        // If the worker rejects the bytes, the task's result carries the reason.
         let (_, output) = tokio::join!(task.send_bytes(module.bytes.clone()), task.output());
         match output.map_err(of_task)? {
             WasmOutput::Pushed(version) => Ok(version),
@@ -52,10 +56,13 @@ impl WasmClient {
         }
     }
 
-    /// Calls a function and waits for what it returns. It runs at most once; dropping the future, or its deadline, ends it.
+    /// Calls a function and waits for its result. The function runs at most once. It is stopped if the future
+    /// is dropped or the deadline passes.
     ///
     /// # Errors
-    /// [`WasmError`] in [`CallError::Failed`] says whether it has begun; the others as everywhere.
+    ///
+    /// [`CallError::Failed`] holds a [`WasmError`], whose variant indicates whether the guest started. The
+    /// other variants have their usual meaning.
     pub async fn call(&self, entry: Entry, input: impl Into<Bytes>) -> Result<Returned, WasmCallError> {
         let request = WasmRequest::Call { entry, input: input.into() };
         match self.worker.request::<Wasm>(request).await? {
@@ -64,20 +71,24 @@ impl WasmClient {
         }
     }
 
-    /// Starts a function as a task: it goes on without its caller, and through lost links; its events come to the control
-    /// node's handler of events for [`Wasm`]. Dropping the future, or what it returns, does not stop it.
+    /// Starts a function as a task, which survives the loss of its caller or of a link. Its events go to the
+    /// control node's event handler for [`Wasm`]. Dropping the future or the returned handle does not stop
+    /// it.
     ///
     /// # Errors
-    /// [`CallError`] says whether it may have started; what concerns the function itself is said by [`WasmTask::output`].
+    ///
+    /// The [`CallError`] indicates whether the task may have started. Errors of the function itself are
+    /// returned by [`WasmTask::output`].
     pub async fn start(&self, entry: Entry, input: impl Into<Bytes>) -> Result<WasmTask, WasmCallError> {
         let task = self.worker.start::<Wasm>(WasmWork::Run { entry, input: input.into() }).await?;
         Ok(WasmTask(task))
     }
 
-    /// The modules of the worker, in the order of their names. Dropping the future cancels the question.
+    /// Lists the worker's modules, sorted by name. Dropping the future cancels the request.
     ///
     /// # Errors
-    /// [`CallError`] says why there is no answer.
+    ///
+    /// [`CallError`] if the request fails.
     pub async fn list(&self) -> Result<Vec<ModuleInfo>, WasmCallError> {
         match self.reader.request::<Wasm>(WasmRequest::List).await? {
             WasmReply::Modules(modules) => Ok(modules),
@@ -85,20 +96,25 @@ impl WasmClient {
         }
     }
 
-    /// Makes a version the default one: each call that begins later runs it, and those that run go on as they are. Doing it
-    /// again changes nothing; dropping the future may leave it done or not.
+    /// Makes a version the module's default. Later calls use it, and running ones are unaffected. Idempotent.
+    /// If the future is dropped, the switch may or may not happen.
     ///
     /// # Errors
-    /// [`WasmError`] in [`CallError::Failed`], with nothing changed; the others say whether it may be done.
+    ///
+    /// [`CallError::Failed`] with a [`WasmError`] if the worker rejects the change, in which case nothing has
+    /// changed. The other variants indicate whether the change may have been made.
     pub async fn switch(&self, module: &str, version: &str) -> Result<(), WasmCallError> {
         let request = WasmRequest::Switch { module: module.to_owned(), version: version.to_owned() };
         self.worker.request::<Wasm>(request).await.map(drop)
     }
 
-    /// Makes the default before the present one, which is named, the default again; says which that is.
+    /// Restores the module's previous default version and returns its name. `from` must be the current
+    /// default.
     ///
     /// # Errors
-    /// As [`WasmClient::switch`]; [`WasmError::OtherDefault`] when another one is the default.
+    ///
+    /// [`WasmError::OtherDefault`] if `from` is not the current default. Otherwise the same as
+    /// [`WasmClient::switch`].
     pub async fn roll_back(&self, module: &str, from: &str) -> Result<String, WasmCallError> {
         let request = WasmRequest::RollBack { module: module.to_owned(), from: from.to_owned() };
         match self.worker.request::<Wasm>(request).await? {
@@ -107,39 +123,44 @@ impl WasmClient {
         }
     }
 
-    /// Forgets a version that does not run: the default one only if it is the last of its module.
+    /// Removes a version that is not running. The default version can be removed only if it is the module's
+    /// last.
     ///
     /// # Errors
-    /// As [`WasmClient::switch`].
+    ///
+    /// Same as [`WasmClient::switch`].
     pub async fn remove(&self, module: &str, version: &str) -> Result<(), WasmCallError> {
         let request = WasmRequest::Remove { module: module.to_owned(), version: version.to_owned() };
         self.worker.request::<Wasm>(request).await.map(drop)
     }
 }
 
-/// A function that runs as a task. Cheap to clone; dropping it leaves the function alone.
+/// A handle to a guest function that runs as a task. Cheap to clone. Dropping it does not stop the function.
 #[derive(Clone)]
 pub struct WasmTask(TaskHandle<Wasm>);
 
 impl WasmTask {
-    /// The task's name in the cluster.
+    /// Returns the task's cluster-wide ID.
     #[must_use]
     pub fn id(&self) -> &TaskId {
         self.0.id()
     }
 
-    /// Tells the function something, and waits for its answer. Commands arrive in their order, or not at all.
+    /// Sends a command to the function and waits for its reply. Commands arrive in order or not at all.
     ///
     /// # Errors
-    /// [`CallError`] says whether the function has it; [`Reason::NoReply`] in it when the function has let go of it.
+    ///
+    /// The [`CallError`] indicates whether the function may have received the command. Its reason is
+    /// [`Reason::NoReply`] if the function did not reply.
     pub async fn command(&self, command: impl Into<Bytes>) -> Result<Bytes, WasmCallError> {
         self.0.command(command.into()).await
     }
 
-    /// Waits for what the function returns, however long that takes. Cancellation safe.
+    /// Waits for the function's result without a timeout. Cancellation safe.
     ///
     /// # Errors
-    /// [`TaskError::Failed`] holds the word of the worker or of the guest.
+    ///
+    /// [`TaskError::Failed`] holds the error from the worker or the guest.
     pub async fn output(&self) -> Result<Returned, TaskError<WasmError>> {
         match self.0.output().await? {
             WasmOutput::Returned(returned) => Ok(returned),
@@ -147,17 +168,18 @@ impl WasmTask {
         }
     }
 
-    /// Tells the function to end, when it waits for a command, and ends it after `grace`. Returns when the worker has taken
-    /// that over.
+    /// Asks the function to stop the next time it waits for a command, and terminates it after `grace`.
+    /// Returns once the worker has accepted the stop.
     ///
     /// # Errors
-    /// [`CallError`] says whether the worker knows.
+    ///
+    /// The [`CallError`] indicates whether the worker may have received the stop.
     pub async fn stop(&self, grace: Duration) -> Result<(), WasmCallError> {
         self.0.stop(grace).await
     }
 }
 
-/// How a push has ended, which runs once as a call does.
+/// Converts a push task's error into a call error, because a push behaves like a single call.
 fn of_task(error: TaskError<WasmError>) -> WasmCallError {
     match error {
         TaskError::Failed(error) => CallError::Failed(error),

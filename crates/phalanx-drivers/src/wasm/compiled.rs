@@ -1,4 +1,4 @@
-//! A version of a module that can run: compiled here, from a source whose signature was checked before.
+//! A module version that was compiled on this worker after its signature was verified.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -11,7 +11,7 @@ use super::guest::{ALLOCATE, Guest, INITIALIZE, MEMORY};
 use super::machine::Machine;
 use super::names::shown;
 
-/// A version of a module.
+/// A compiled module version, ready to be instantiated.
 pub(super) struct Compiled {
     pub(super) announced: Announced,
     pub(super) signer: String,
@@ -26,7 +26,7 @@ impl std::fmt::Debug for Compiled {
 }
 
 impl Compiled {
-    /// Compiles a source, once it is known that it is what was announced. It blocks.
+    /// Verifies `source` against the announced length and hash, then compiles it. Blocks.
     pub(super) fn new(
         machine: &Machine,
         announced: Announced,
@@ -46,7 +46,7 @@ impl Compiled {
         Ok(Self { announced, signer: signer.to_owned(), instance, running: AtomicU64::new(0) })
     }
 
-    /// Whether there is such a function.
+    /// Checks that the module exports `name` as a function with the entry point signature.
     pub(super) fn check_function(&self, name: &str) -> Result<(), WasmError> {
         let Some(ExternType::Func(of)) = self.instance.module().get_export(name) else {
             return Err(WasmError::NoSuchFunction);
@@ -58,7 +58,7 @@ impl Compiled {
         }
     }
 
-    /// It runs, until this is dropped.
+    /// Counts this version as running until the returned guard is dropped.
     pub(super) fn begin(self: Arc<Self>) -> Running {
         self.running.fetch_add(1, Ordering::Relaxed);
         Running(self)
@@ -84,7 +84,7 @@ fn described(parameters: &[ValType], results: &[ValType]) -> String {
     format!("({}) -> {}", list(parameters), if results.is_empty() { "()".to_owned() } else { list(results) })
 }
 
-/// What every guest has, whatever it is for.
+/// Checks the exports that every guest must have.
 fn check_exports(module: &Module) -> Result<(), WasmError> {
     let missing = |export: &str| Err(WasmError::MissingExport { export: export.to_owned() });
     if !matches!(module.get_export(MEMORY), Some(ExternType::Memory(_))) {
@@ -98,15 +98,15 @@ fn check_exports(module: &Module) -> Result<(), WasmError> {
         _ => false,
     };
     if !is(ALLOCATE, &["i32"], &["i32"]) {
-        return missing("a function `phalanx_alloc` of the type (i32) -> i32");
+        return missing("a function `phalanx_alloc` of type (i32) -> i32");
     }
     if module.get_export(INITIALIZE).is_some() && !is(INITIALIZE, &[], &[]) {
-        return missing("`_initialize` as a function without parameters and results");
+        return missing("`_initialize` as a function with no parameters and no results");
     }
     Ok(())
 }
 
-/// A version that runs.
+/// A guard that counts a module version as running.
 #[derive(Debug)]
 pub(super) struct Running(pub(super) Arc<Compiled>);
 

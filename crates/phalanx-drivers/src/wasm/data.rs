@@ -1,11 +1,12 @@
-//! The small data of a module: all its versions and all its guests share it, and it goes with the worker's process.
+//! A module's in-memory key-value data, shared by all its versions and guests. It is lost when the worker's
+//! process exits.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 
 use bytes::Bytes;
 
-/// Keys and values, within bounds.
+/// A module's size-limited key-value store.
 #[derive(Debug, Default)]
 pub(super) struct Data(Mutex<Table>);
 
@@ -15,19 +16,19 @@ struct Table {
     bytes: usize,
 }
 
-/// How much there may be.
+/// The capacity limits of a module's key-value store.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Bounds {
     pub(super) bytes_max: usize,
     pub(super) keys_max: usize,
 }
 
-/// There is no room.
+/// The error for a write that would exceed the store's limits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Full;
 
 impl Data {
-    /// Held for one operation in memory.
+    /// Locks the table for one in-memory operation.
     fn with<T>(&self, work: impl FnOnce(&mut Table) -> T) -> T {
         work(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }
@@ -36,11 +37,11 @@ impl Data {
         self.with(|table| table.values.get(key).cloned())
     }
 
-    /// Sets a value, or changes nothing.
+    /// Sets a value, or fails without changes if a limit would be exceeded.
     pub(super) fn write(&self, bounds: Bounds, key: Vec<u8>, value: Bytes) -> Result<(), Full> {
         self.with(|table| {
             let before = table.values.get(&key).map(|value| key.len() + value.len());
-            // What is there is counted in `bytes`, so this does not go below nothing.
+            // The old value is included in `bytes`, so this cannot underflow.
             let bytes = table.bytes - before.unwrap_or(0) + key.len() + value.len();
             let is_one_more = before.is_none() && table.values.len() >= bounds.keys_max;
             if bytes > bounds.bytes_max || is_one_more {
@@ -52,7 +53,7 @@ impl Data {
         })
     }
 
-    /// Removes a key; says whether it was there.
+    /// Removes a key and returns whether it existed.
     pub(super) fn delete(&self, key: &[u8]) -> bool {
         self.with(|table| match table.values.remove(key) {
             Some(value) => {

@@ -1,192 +1,213 @@
-//! What can go wrong with shipped code, in words that say what to do.
+//! The errors of the WebAssembly driver.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::names::shortened;
 
-/// The longest text that an error carries, in bytes: what a compiler or a guest says, shortened.
+/// The maximum length in bytes of compiler or guest text included in an error.
 pub const TEXT_BYTES_MAX: usize = 512;
 
-/// Why a module was not taken, or a function has returned nothing. Before [`WasmError::OutOfFuel`] nothing has run and
-/// nothing has changed; from there on the guest has begun, and what it did to its data and told as events stands.
+/// An error from managing a module or running a function. For the variants before [`WasmError::OutOfFuel`],
+/// nothing has run or changed. From that variant on, the guest has started, and its data writes and events
+/// remain in effect.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum WasmError {
     /// The module has no signature.
-    #[error("the module is not signed: sign it with a key that the worker's policy names")]
+    #[error("the module is not signed: sign it with a key that the worker's policy allows")]
     NotSigned,
-    /// The worker's policy does not name the key.
-    #[error("the key {key} is none that the worker's policy names: sign with another one, or allow it there")]
+    /// The worker's policy does not allow the signing key.
+    #[error(
+        "the worker's policy does not allow the key {key}: sign with another key, or add this one to \
+         the policy"
+    )]
     UnknownKey {
-        /// The key, in hexadecimal.
+        /// The public key in hexadecimal.
         key: String,
     },
-    /// The signature is not one of this key over this name, version, hash and length.
-    #[error("the signature is of another module, another version or another key: sign it again")]
+    /// The signature does not match the key or the module's name, version, hash and length.
+    #[error("the signature does not match the module, its version or the key: sign it again")]
     BadSignature,
-    /// A name cannot be one.
+    /// A module or version name is invalid.
     #[error(
-        "the name {name:?} is refused: 1 to 64 of a-z, 0-9 and, not at its ends, `.`, `-`, `_`, `+` are allowed"
+        "invalid name {name:?}: use 1 to 64 characters from a-z and 0-9; `.`, `-`, `_` and `+` are \
+         allowed except at the start or end"
     )]
     Name {
-        /// The name (shortened).
+        /// The invalid name, possibly truncated.
         name: String,
     },
     /// The module is too large.
     #[error(
-        "a module of {bytes} bytes, where {bytes_max} are allowed: strip it, or raise `module_bytes_max`"
+        "the module ({bytes} bytes) exceeds the limit of {bytes_max} bytes: strip it, or raise \
+         `module_bytes_max`"
     )]
     TooLarge {
-        /// Its size in bytes.
+        /// The module's size in bytes.
         bytes: u64,
-        /// The cap.
+        /// The size limit in bytes.
         bytes_max: u64,
     },
-    /// There is no room for one more.
-    #[error("the worker has no room for it, by its {cap} of {max}: remove versions, or raise it there")]
+    /// Storing the version would exceed one of the worker's limits.
+    #[error("the module would exceed the worker's {cap} of {max}: remove versions, or raise the limit")]
     Full {
         /// The name of the limit.
         cap: String,
-        /// Its value.
+        /// The value of the limit.
         max: u64,
     },
-    /// Another content has this version already.
-    #[error("the worker has another content under this version: choose another version, or remove that one")]
+    /// This version already exists with different content.
+    #[error(
+        "this version already exists on the worker with different content: choose another version, or \
+         remove the existing one"
+    )]
     VersionTaken,
-    /// The transfer broke off, or none came.
-    #[error("the module did not arrive as a whole: push it again")]
+    /// The transfer was interrupted or never started.
+    #[error("the module's transfer was interrupted: push it again")]
     Interrupted,
-    /// What arrived is not what was announced.
-    #[error("what arrived is not what was signed: push it again")]
+    /// The received bytes do not match the announced length or hash.
+    #[error("the received module does not match its signed hash and length: push it again")]
     Corrupt,
-    /// It is no module that the worker can run.
-    #[error("it is no valid module: {text}")]
+    /// The bytes are not a module that the worker can run.
+    #[error("invalid module: {text}")]
     InvalidModule {
-        /// What the compiler says.
+        /// The compiler's error message.
         text: String,
     },
-    /// It wants something of its host that there is not, or that it was not granted.
-    #[error("it imports {import}, which the worker does not offer: leave it out, or grant it in its policy")]
+    /// The module imports a host function that does not exist or was not granted.
+    #[error(
+        "the module imports {import}, which the worker does not provide: remove the import, or grant it \
+         in the worker's policy"
+    )]
     UnknownImport {
-        /// Module and name of the import.
+        /// The import's module and name.
         import: String,
     },
-    /// It lacks something that its host needs.
-    #[error("it does not export {export}")]
+    /// The module lacks an export that the host requires.
+    #[error("the module does not export {export}")]
     MissingExport {
-        /// What, with its type.
+        /// A description of the missing export and its type.
         export: String,
     },
-    /// Compiling it takes too long.
-    #[error("it was not compiled within {time_ms} ms: make it smaller, or raise `compile_time`")]
+    /// Compiling the module took too long.
+    #[error("the module did not compile within {time_ms} ms: make it smaller, or raise `compile_time`")]
     CompileTooSlow {
-        /// The cap, in milliseconds.
+        /// The time limit in milliseconds.
         time_ms: u64,
     },
-    /// The worker's disk does not take it, or does not give it.
-    #[error("the worker's disk: {text}")]
+    /// A disk operation on the worker failed.
+    #[error("disk error on the worker: {text}")]
     Disk {
-        /// The words of the operating system.
+        /// The operating system's error message.
         text: String,
     },
-    /// There is no such module.
-    #[error("the worker has no module of that name: push it")]
+    /// The worker has no module with this name.
+    #[error("the worker has no module with that name: push it")]
     NoSuchModule,
-    /// There is no such version.
+    /// The worker does not have this version of the module.
     #[error("the worker has no such version of the module: push it")]
     NoSuchVersion,
     /// The module has no default version.
-    #[error("the module has no default version: name one, or switch to one")]
+    #[error("the module has no default version: specify a version, or switch to one")]
     NoDefault,
-    /// Another version than the one that was named is the default.
-    #[error("the default is {version} now, and stays so")]
+    /// The current default is not the version that the rollback expected.
+    #[error("the current default is {version}, so nothing was rolled back")]
     OtherDefault {
-        /// The default.
+        /// The current default version.
         version: String,
     },
-    /// There was no default before this one.
-    #[error("no default before this one is known: switch to a version by its name")]
+    /// The module has no previous default to roll back to.
+    #[error("the module has no previous default version: switch to a version by name")]
     NothingBefore,
-    /// The version is the default one, and there are others.
-    #[error("the version is the default one: switch to another one first")]
+    /// The version cannot be removed, because it is the default and other versions exist.
+    #[error("cannot remove the default version: switch to another one first")]
     IsDefault,
-    /// The version runs now.
-    #[error("the version runs {running} times now: let it end, or stop it")]
+    /// The version cannot be removed, because it is running.
+    #[error("the version is in use (running calls and tasks: {running}): wait for them to end, or stop them")]
     InUse {
-        /// How many calls and tasks run in it.
+        /// The number of calls and tasks running this version.
         running: u64,
     },
-    /// The module exports no function of that name.
-    #[error("the module exports no function of that name")]
+    /// The module exports no function with this name.
+    #[error("the module exports no function with that name")]
     NoSuchFunction,
-    /// The function has another type than `(i32, i32) -> i64`.
-    #[error("the function has the type {found}, where (i32, i32) -> i64 is needed")]
+    /// The function's type is not `(i32, i32) -> i64`.
+    #[error("the function has type {found}, but (i32, i32) -> i64 is required")]
     WrongSignature {
-        /// Its type.
+        /// The function's actual type.
         found: String,
     },
-    /// As many run already as may.
-    #[error("{running_max} of these run at the worker already: try again later")]
+    /// The worker already runs the maximum number of calls, tasks or pushes.
+    #[error(
+        "the worker has reached its limit of concurrent operations of this kind ({running_max}): try \
+         again later"
+    )]
     Busy {
-        /// The cap.
+        /// The concurrency limit.
         running_max: u64,
     },
-    /// The guest has used up its fuel.
-    #[error("it used up its fuel of {fuel_max}: make it do less, or raise `fuel_max`")]
+    /// The guest ran out of fuel.
+    #[error("the function ran out of fuel (limit: {fuel_max}): make it do less, or raise `fuel_max`")]
     OutOfFuel {
-        /// The cap.
+        /// The fuel limit per turn.
         fuel_max: u64,
     },
-    /// The guest's time is over.
-    #[error("it did not end within {time_ms} ms: make it do less, or raise its time in the policy")]
+    /// The guest exceeded its time limit.
+    #[error(
+        "the function did not finish within {time_ms} ms: make it do less, or raise its time limit in \
+         the policy"
+    )]
     TimedOut {
-        /// The cap, in milliseconds.
+        /// The time limit in milliseconds.
         time_ms: u64,
     },
-    /// The guest wants more memory than it may have.
-    #[error("it needs more than {bytes_max} bytes of memory: make it use less, or raise `memory_bytes_max`")]
+    /// The guest tried to exceed its memory limit.
+    #[error(
+        "the function needs more than {bytes_max} bytes of memory: make it use less, or raise \
+         `memory_bytes_max`"
+    )]
     OutOfMemory {
-        /// The cap.
+        /// The memory limit in bytes.
         bytes_max: u64,
     },
-    /// The guest wants a larger table than it may have.
-    #[error("it wants a table of more than {elements_max} elements: raise `table_elements_max`")]
+    /// The guest tried to exceed its table size limit.
+    #[error("the function needs a table of more than {elements_max} elements: raise `table_elements_max`")]
     TableTooLarge {
-        /// The cap.
+        /// The maximum number of table elements.
         elements_max: u64,
     },
-    /// The guest did what no program may.
-    #[error("it trapped: {text}")]
+    /// The guest caused a WebAssembly trap.
+    #[error("the function trapped: {text}")]
     Trapped {
-        /// How.
+        /// The description of the trap.
         text: String,
     },
-    /// The guest has named bytes that are not in its memory.
-    #[error("it named {bytes} bytes at {at} for its {what}, which are not in its memory")]
+    /// The guest passed a range that is outside its memory.
+    #[error("the function's {what} is outside its memory (address {at}, length {bytes})")]
     OutOfBounds {
-        /// For what.
+        /// The purpose of the range, such as `input` or `output`.
         what: String,
-        /// Where.
+        /// The start address of the range.
         at: u32,
-        /// How many.
+        /// The length of the range in bytes.
         bytes: u32,
     },
-    /// What the guest returns is too large.
-    #[error("an output of {bytes} bytes, where {bytes_max} are allowed")]
+    /// The guest's output is too large.
+    #[error("the function's output ({bytes} bytes) exceeds the limit of {bytes_max} bytes")]
     OutputTooLarge {
-        /// Its size in bytes.
+        /// The output's size in bytes.
         bytes: u64,
-        /// The cap.
+        /// The size limit in bytes.
         bytes_max: u64,
     },
-    /// The guest itself says that it has failed, with these bytes.
-    #[error("it failed: {}", shortened(&String::from_utf8_lossy(.0), TEXT_BYTES_MAX))]
+    /// The guest reported a failure with these bytes.
+    #[error("the function failed: {}", shortened(&String::from_utf8_lossy(.0), TEXT_BYTES_MAX))]
     Failed(Bytes),
-    /// Its caller no longer waits for it.
-    #[error("stopped, since its caller no longer waits")]
+    /// The guest was stopped because its caller is no longer waiting.
+    #[error("stopped because the caller is no longer waiting")]
     Stopped,
-    /// The worker's own half has a fault.
-    #[error("the worker's half of this panicked")]
+    /// The worker's host code panicked.
+    #[error("the worker's WebAssembly host panicked")]
     Panicked,
 }
 

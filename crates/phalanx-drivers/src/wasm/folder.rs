@@ -1,7 +1,8 @@
-//! Where modules are kept: one file for each version, with what was announced of it, and one that names the defaults.
+//! Persists modules in a directory: one file per version with its signed metadata, and one file for the
+//! default versions.
 //!
-//! A file is written beside its place, synced and renamed into it, so that it is there as a whole or not at all. What is read
-//! back is believed no more than what a peer sends: signature, length and hash are checked again.
+//! Each file is written under a temporary name, synced and renamed, so it is either complete or absent.
+//! Stored files are trusted no more than a peer: signature, length and hash are verified again on load.
 
 use std::fs::{self, File, TryLockError};
 use std::io::{self, Read, Write};
@@ -13,22 +14,22 @@ use super::names::BETWEEN;
 use super::policy::WasmPolicyError;
 use crate::private;
 
-/// Begins each file of a module: another layout gets another one.
+/// The magic bytes that start each module file and identify its format version.
 const MAGIC: &[u8; 16] = b"phalanx wasm 1\r\n";
-/// The longest announcement, in bytes: names, hash, key and signature.
+/// The maximum size of a module file's metadata in bytes: names, hash, key and signature.
 const HEAD_BYTES_MAX: usize = 1 << 10;
-/// The most bytes of the file of defaults: far more than the names of all modules and versions there can be.
+/// The maximum size of the defaults file. Far more than the names of all possible modules and versions need.
 const DEFAULTS_BYTES_MAX: u64 = 1 << 20;
-/// The most files that are looked at.
+/// The maximum number of directory entries that are scanned.
 const FILES_MAX: usize = 8_192;
 
 const EXTENSION: &str = "module";
 const DEFAULTS: &str = "defaults";
 const LOCK: &str = ".lock";
-/// Where each file is written before it is one. Changes come one after the other.
+/// The temporary file for writes. One is enough, because changes are serialized.
 const WRITING: &str = ".writing";
 
-/// The folder, which no other process uses.
+/// The module directory, locked against other processes.
 #[derive(Debug)]
 pub(super) struct Folder {
     path: PathBuf,
@@ -36,7 +37,7 @@ pub(super) struct Folder {
 }
 
 impl Folder {
-    /// Opens a folder, and makes it if it is not there.
+    /// Opens and locks the directory, creating it if necessary.
     pub(super) fn open(path: &Path) -> Result<Self, WasmPolicyError> {
         let path = path.to_owned();
         let folder =
@@ -55,14 +56,14 @@ impl Folder {
         Ok(Self { path, _lock: lock })
     }
 
-    /// Keeps a version.
+    /// Writes a module version to disk.
     pub(super) fn keep(&self, announced: &Announced, source: &[u8]) -> io::Result<()> {
         let head = postcard::to_stdvec(announced).map_err(io::Error::other)?;
         let length = u32::try_from(head.len()).map_err(io::Error::other)?.to_le_bytes();
         self.write(&name(&announced.module, &announced.version), &[MAGIC, &length, &head, source])
     }
 
-    /// Forgets a version.
+    /// Deletes a module version's file.
     pub(super) fn forget(&self, module: &str, version: &str) -> io::Result<()> {
         match fs::remove_file(self.path.join(name(module, version))) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
@@ -76,7 +77,7 @@ impl Folder {
         self.write(DEFAULTS, &[blake3::hash(&bytes).as_bytes(), &bytes])
     }
 
-    /// The defaults that were written down; none if there are none, or they cannot be read.
+    /// Reads the persisted default versions. Returns an empty map if the file is missing or unreadable.
     pub(super) fn defaults(&self) -> Defaults {
         let read = || {
             let bytes = self.read(DEFAULTS, DEFAULTS_BYTES_MAX).ok()?;
@@ -89,7 +90,7 @@ impl Folder {
         read().unwrap_or_default()
     }
 
-    /// The names of the files of modules, in order.
+    /// Returns the sorted names of all module files.
     pub(super) fn names(&self) -> io::Result<Vec<String>> {
         let mut names = Vec::new();
         for entry in fs::read_dir(&self.path)?.take(FILES_MAX) {
@@ -103,9 +104,9 @@ impl Folder {
         Ok(names)
     }
 
-    /// What a file says of itself, and the source in it. Whether that is true is not known yet.
+    /// Reads a module file's metadata and bytes without verifying its signature or hash.
     pub(super) fn module(&self, file: &str, source_bytes_max: u64) -> io::Result<(Announced, Vec<u8>)> {
-        let damaged = || io::Error::new(io::ErrorKind::InvalidData, "it is no file of a module");
+        let damaged = || io::Error::new(io::ErrorKind::InvalidData, "not a valid module file");
         let bytes = self.read(file, source_bytes_max.saturating_add(2 * HEAD_BYTES_MAX as u64))?;
         let rest = bytes.strip_prefix(MAGIC).ok_or_else(damaged)?;
         let (length, rest) = rest.split_first_chunk::<4>().ok_or_else(damaged)?;
@@ -115,7 +116,7 @@ impl Folder {
         }
         let (head, source) = rest.split_at(length);
         let announced: Announced = postcard::from_bytes(head).map_err(|_| damaged())?;
-        // Else one file could hide another.
+        // Check the file name, or one file could shadow another version.
         if name(&announced.module, &announced.version) != file {
             return Err(damaged());
         }
@@ -127,7 +128,10 @@ impl Folder {
         let file = File::open(&path)?;
         private::narrow(&file, &path);
         if file.metadata()?.len() > bytes_max {
-            return Err(io::Error::new(io::ErrorKind::FileTooLarge, format!("more than {bytes_max} bytes")));
+            return Err(io::Error::new(
+                io::ErrorKind::FileTooLarge,
+                format!("the file is larger than {bytes_max} bytes"),
+            ));
         }
         let mut bytes = Vec::new();
         file.take(bytes_max).read_to_end(&mut bytes)?;
@@ -139,7 +143,7 @@ impl Folder {
         let mut file = private::create(&writing)?;
         let written = parts.iter().try_for_each(|part| file.write_all(part)).and_then(|()| file.sync_all());
         if let Err(error) = written {
-            // What does not fit is of no use later.
+            // Remove the partly written file.
             let _ = fs::remove_file(&writing);
             return Err(error);
         }
@@ -147,9 +151,9 @@ impl Folder {
         self.sync()
     }
 
-    /// Waits until its names are on the disk.
+    /// Flushes the directory's entries to disk.
     fn sync(&self) -> io::Result<()> {
-        // Elsewhere a folder is no file that could be synced.
+        // Directories can be opened and synced only on Unix.
         if cfg!(unix) { File::open(&self.path)?.sync_all() } else { Ok(()) }
     }
 }

@@ -1,7 +1,6 @@
-//! What the host knows of a guest that runs: its limits, what it has left of them, and its memory.
+//! The host's state for a running guest: its limits, remaining budgets and memory access.
 //!
-//! What ends a guest before its last instruction is looked at with each tick, with each growth of its memory, and with each piece
-//! of fuel.
+//! A guest's limits are checked on each epoch tick, on each memory growth, and as it consumes fuel.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,24 +17,24 @@ use super::policy::WasmLimits;
 use super::stop::{Stop, Why};
 use super::ticker::Ticking;
 
-/// The memory that every guest has to export.
+/// The name of the memory that every guest must export.
 pub(super) const MEMORY: &str = "memory";
-/// The function by which a guest makes room for its input: `(i32 length) -> i32 address`.
+/// The name of the export with which a guest allocates space for its input: `(i32 length) -> i32 address`.
 pub(super) const ALLOCATE: &str = "phalanx_alloc";
-/// What some compilers want to be called first: `() -> ()`.
+/// The name of the optional initializer that some compilers export, called first: `() -> ()`.
 pub(super) const INITIALIZE: &str = "_initialize";
 
-/// How many tables a guest has: what compilers make is one.
+/// The maximum number of tables per guest. Compilers generate one.
 const TABLES_MAX: usize = 4;
 
-/// What the host knows of a guest that runs.
+/// The host's state for a running guest.
 pub(super) struct Guest {
     pub(super) limits: WasmLimits,
     pub(super) module: String,
     pub(super) version: String,
     pub(super) data: Arc<Data>,
     pub(super) task: Option<mpsc::Sender<Ask>>,
-    /// The command that it was told of, and has not let go of.
+    /// The command that the guest received most recently and can still read.
     pub(super) command: Option<Bytes>,
     events: Budget,
     lines: Budget,
@@ -44,7 +43,7 @@ pub(super) struct Guest {
     turn_end: u64,
 }
 
-/// Gives a guest its fuel and its time.
+/// Starts a turn by resetting the guest's fuel and time limit.
 pub(super) fn begin_turn(mut store: StoreContextMut<'_, Guest>) -> wasmtime::Result<()> {
     store.set_fuel(store.data().limits.fuel_max)?;
     store.set_epoch_deadline(1);
@@ -57,7 +56,7 @@ pub(super) fn no_memory() -> wasmtime::Error {
     wasmtime::Error::new(WasmError::MissingExport { export: MEMORY.to_owned() })
 }
 
-/// Bytes of a guest, if they are its own.
+/// Copies a range out of a guest's memory. Fails if it is out of bounds.
 pub(super) fn read(
     memory: Memory,
     store: impl wasmtime::AsContext,
@@ -70,7 +69,7 @@ pub(super) fn read(
     bytes.map(Bytes::copy_from_slice).ok_or_else(|| out_of_bounds(what, at, length))
 }
 
-/// Writes to a guest's memory, if there is that much of it.
+/// Copies bytes into a guest's memory. Fails if the range is out of bounds.
 pub(super) fn write(
     memory: Memory,
     store: impl AsContextMut,
@@ -86,12 +85,12 @@ fn out_of_bounds(what: &str, at: u32, bytes: u32) -> wasmtime::Error {
     wasmtime::Error::new(WasmError::OutOfBounds { what: what.to_owned(), at, bytes })
 }
 
-/// So many of something in a second.
+/// A per-second rate limit.
 #[derive(Debug)]
 struct Budget {
     per_second: u32,
     left: u32,
-    /// The tick from which on there is as much again.
+    /// The tick at which the budget is refilled.
     again: u64,
 }
 
@@ -100,7 +99,7 @@ impl Budget {
         Self { per_second, left: per_second, again: 0 }
     }
 
-    /// Takes one. Says how many are left, or that there is none.
+    /// Consumes one unit. Returns the remaining count, or `None` if the budget is exhausted.
     fn take(&mut self, ticking: &Ticking) -> Option<u32> {
         if ticking.now() >= self.again {
             (self.left, self.again) = (self.per_second, ticking.after(Duration::from_secs(1)));
@@ -134,17 +133,17 @@ impl Guest {
         }
     }
 
-    /// Takes one of the events that it may tell.
+    /// Consumes one unit of the guest's event budget.
     pub(super) fn take_event(&mut self) -> Option<u32> {
         self.events.take(&self.ticking)
     }
 
-    /// Takes one of the lines that it may log.
+    /// Consumes one unit of the guest's log line budget.
     pub(super) fn take_line(&mut self) -> Option<u32> {
         self.lines.take(&self.ticking)
     }
 
-    /// Whether it may go on.
+    /// Fails if the guest has been stopped or has run out of time.
     pub(super) fn check(&self) -> Result<(), WasmError> {
         let timed_out = |time: Duration| {
             let time_ms = u64::try_from(time.as_millis()).unwrap_or(u64::MAX);

@@ -1,7 +1,8 @@
-//! The host functions: all that a guest can reach. What they are granted by, take and say stands in `docs/reference/drivers.md`.
+//! The host functions, which are all that a guest can access. `docs/reference/drivers.md` documents their
+//! grants, parameters and results.
 //!
-//! Each names bytes in the guest's own memory. Bytes that are not there end the guest; what is there and too large, too
-//! much or out of place is answered with a number below zero, and nothing has happened.
+//! Data is passed as ranges in the guest's memory. An out-of-bounds range ends the guest. A valid range that
+//! is too large, over a limit, or not allowed in this context returns a negative code and has no effect.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -17,23 +18,23 @@ use super::guest::{Guest, MEMORY, begin_turn, no_memory, read, write};
 use super::names::shortened;
 use super::policy::Grant;
 
-/// Under which name guests import them.
+/// The import module name of the host functions.
 pub(super) const MODULE: &str = "phalanx";
 
-/// There is nothing: no command in this time, no such key.
+/// The return code when no command arrived in time or a key does not exist.
 const NONE: i32 = -1;
-/// It is too large.
+/// The return code when the data exceeds a size limit.
 const TOO_LARGE: i32 = -2;
-/// There are too many.
+/// The return code when a rate or capacity limit is reached.
 const FULL: i32 = -3;
-/// Only tasks have that.
+/// The return code when a task-only function is used in a call.
 const NO_TASK: i32 = -4;
-/// The task is to end.
+/// The return code when the task is stopping.
 const STOPPING: i32 = -5;
 
 type Host<'a> = Caller<'a, Guest>;
 
-/// Offers what is granted, and says the names.
+/// Links the granted host functions and returns their names.
 pub(super) fn offer(
     linker: &mut Linker<Guest>,
     grants: &BTreeSet<Grant>,
@@ -76,12 +77,12 @@ fn taken(host: &mut Host<'_>, what: &str, at: u32, length: u32) -> wasmtime::Res
     read(memory, &*host, what, at, length)
 }
 
-/// Gives a guest as much of it as it has room for, and says how long it is.
+/// Copies as much of `bytes` as fits into the guest's buffer, and returns the full length.
 fn given(host: &mut Host<'_>, what: &str, at: u32, room: u32, bytes: &Bytes) -> wasmtime::Result<i32> {
     let memory = memory(host)?;
     let length = bytes.len().min(room as usize);
     write(memory, host, what, at, &bytes[..length])?;
-    // Everything here is below a megabyte.
+    // All values are smaller than 1 MiB, so this always fits.
     Ok(i32::try_from(bytes.len()).unwrap_or(i32::MAX))
 }
 
@@ -100,7 +101,7 @@ fn log(mut host: Host<'_>, level: u32, at: u32, length: u32) -> wasmtime::Result
     let guest = host.data_mut();
     let Some(left) = guest.take_line() else { return Ok(()) };
     let text = String::from_utf8_lossy(&line);
-    // A guest writes no lines of its own into the log of others.
+    // Escape the text so that a guest cannot forge log lines.
     let text = shortened(&text, TEXT_BYTES_MAX).escape_debug();
     let (module, version) = (&guest.module, &guest.version);
     match level {
@@ -110,19 +111,23 @@ fn log(mut host: Host<'_>, level: u32, at: u32, length: u32) -> wasmtime::Result
         _ => tracing::debug!(module, version, "{text}"),
     }
     if left == 0 {
-        tracing::warn!(module, version, "a guest logs too much: the rest of this second is left out");
+        tracing::warn!(
+            module,
+            version,
+            "a guest exceeded its log rate limit; dropping its lines for the rest of this second"
+        );
     }
     Ok(())
 }
 
-/// Tells the task something and waits for its answer. The caller that waits for the task may have gone; then the guest ends.
+/// Sends a request to the guest's task and blocks for the reply. Ends the guest if the task is gone.
 fn ask<T>(
     host: &Host<'_>,
     task: &mpsc::Sender<Ask>,
-    ask: impl FnOnce(oneshot::Sender<T>) -> Ask,
+    make_request: impl FnOnce(oneshot::Sender<T>) -> Ask,
 ) -> wasmtime::Result<T> {
     let (sender, answer) = oneshot::channel();
-    let answer = match task.blocking_send(ask(sender)) {
+    let answer = match task.blocking_send(make_request(sender)) {
         Ok(()) => answer.blocking_recv().ok(),
         Err(_) => None,
     };
@@ -177,7 +182,7 @@ fn command_reply(mut host: Host<'_>, at: u32, length: u32) -> wasmtime::Result<i
     Ok(if is_sent { 0 } else { NONE })
 }
 
-/// A key that is longer than all there may be is not copied.
+/// Copies a key from the guest, or returns `None` without copying if it exceeds the data size limit.
 fn key(host: &mut Host<'_>, at: u32, length: u32) -> wasmtime::Result<Option<Bytes>> {
     if length as usize > host.data().limits.data_bytes_max {
         return Ok(None);

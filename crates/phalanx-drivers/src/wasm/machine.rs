@@ -1,4 +1,4 @@
-//! The engine of a worker: how guests are compiled, what they can import, and who counts their time.
+//! A worker's WebAssembly runtime: the compiler, the host function linker and the epoch ticker.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -10,16 +10,16 @@ use super::host;
 use super::policy::{Grant, WasmLimits, WasmPolicyError};
 use super::ticker::Ticker;
 
-/// How deep guests may call, in bytes of the thread's stack: a quarter of what threads have unless told otherwise.
+/// The maximum stack size of a guest in bytes: a quarter of a thread's default stack.
 const STACK_BYTES: usize = 512 << 10;
 
-/// What all guests of a worker share.
+/// The WebAssembly runtime shared by all guests of a worker.
 pub(super) struct Machine {
     pub(super) limits: WasmLimits,
     pub(super) linker: Linker<Guest>,
     pub(super) ticker: Ticker,
     engine: Engine,
-    /// The names of the host functions that there are.
+    /// The names of the linked host functions.
     offered: BTreeSet<&'static str>,
 }
 
@@ -27,11 +27,11 @@ impl Machine {
     pub(super) fn new(limits: WasmLimits, grants: &BTreeSet<Grant>) -> Result<Arc<Self>, WasmPolicyError> {
         let compiler = |error: wasmtime::Error| WasmPolicyError::Compiler(format!("{error:#}"));
         let mut config = Config::new();
-        // Both: fuel bounds what a guest does, epochs how long it takes, and by them it is ended from outside.
+        // Fuel limits how much a guest executes. Epochs limit its time and let it be stopped from outside.
         config.consume_fuel(true).epoch_interruption(true);
         config.max_wasm_stack(STACK_BYTES);
         config.wasm_memory64(false).wasm_multi_memory(false);
-        // The same code gives the same on every machine.
+        // Make results identical on every machine.
         config.relaxed_simd_deterministic(true);
         let engine = Engine::new(&config).map_err(compiler)?;
         let mut linker = Linker::new(&engine);
@@ -41,13 +41,13 @@ impl Machine {
         Ok(Arc::new(Self { limits, linker, ticker, engine, offered }))
     }
 
-    /// Compiles a source. It blocks, and cannot be interrupted.
+    /// Compiles a module. Blocks and cannot be interrupted.
     pub(super) fn compile(&self, source: &[u8]) -> wasmtime::Result<Module> {
-        // Never anything but the binary format, and never what was compiled elsewhere.
+        // Accept only the binary format, never text or precompiled code.
         Module::from_binary(&self.engine, source)
     }
 
-    /// The first import that there is no host function for.
+    /// Returns the first import for which no host function is linked.
     pub(super) fn unknown_import(&self, module: &Module) -> Option<String> {
         let is_offered = |import: &wasmtime::ImportType<'_>| {
             import.module() == host::MODULE && self.offered.contains(import.name())
@@ -59,6 +59,6 @@ impl Machine {
 
 impl std::fmt::Debug for Machine {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Machine").field("limits", &self.limits).finish_non_exhaustive()
+        f.debug_struct("WasmRuntime").field("limits", &self.limits).finish_non_exhaustive()
     }
 }

@@ -1,12 +1,13 @@
-//! Code that is shipped to workers while they run, as WebAssembly.
+//! Deploys WebAssembly modules to running workers and executes them.
 //!
-//! A module is pushed to a worker, by a caller that holds a key that the worker's policy names; its versions live side by side,
-//! one of them is the default, and the one before it is a word away. A function of it is called as a request, or runs as a task.
+//! A caller pushes a module that is signed with a key in the worker's policy. A module's versions exist side
+//! by side. One of them is the default, and one request rolls back to the previous default. A module's
+//! function is called as a request or runs as a task.
 //!
-//! Nothing is possible until the worker's own program says what, by a [`WasmPolicy`]. A guest has a memory of its own and
-//! the few host functions that it was granted: no files, no sockets, no clock, no environment. Its memory, its tables, its
-//! time and its fuel are bounded, and so is everything that it hands over. The worker compiles the source itself, and has
-//! checked its signature before; what a peer has compiled is never loaded.
+//! Nothing is allowed unless the application's [`WasmPolicy`] permits it. A guest (a running instance) has
+//! its own memory and only the host functions that it was granted: no files, sockets, clock or environment.
+//! Its memory, tables, time, fuel and output are all limited. The worker verifies the signature and then
+//! compiles the module itself. It never loads code that a peer has compiled.
 
 mod ask;
 mod catalogue;

@@ -1,12 +1,13 @@
-//! Names of modules and of versions. They become names of files, and stand in what is signed: so there are few characters,
-//! none of which any file system folds or forbids.
+//! Validates module and version names. They are signed and become file names, so they are restricted to
+//! characters that no file system folds or forbids.
 
 use super::error::WasmError;
 
-/// The longest name of a module, a version, a function or a signer, in bytes: they travel with each call and each list.
+/// The maximum length in bytes of a module, version, function or signer name. Names are sent with each call
+/// and listing.
 pub const NAME_BYTES_MAX: usize = 64;
 
-/// Stands between the two in the name of a file, and in neither of them.
+/// The separator between module and version in a file name. It cannot occur in either.
 pub(super) const BETWEEN: char = '@';
 
 fn is_plain(name: &str) -> bool {
@@ -18,7 +19,7 @@ fn is_plain(name: &str) -> bool {
         && name.bytes().all(is_inner)
 }
 
-/// Checks the names of a module and of its version.
+/// Validates a module name and a version name.
 pub(super) fn check(module: &str, version: &str) -> Result<(), WasmError> {
     match [module, version].into_iter().find(|name| !is_plain(name)) {
         Some(name) => Err(WasmError::Name { name: shown(name) }),
@@ -26,15 +27,15 @@ pub(super) fn check(module: &str, version: &str) -> Result<(), WasmError> {
     }
 }
 
-/// How much of a name of unknown origin is said in an error, in bytes.
+/// The maximum number of bytes of an untrusted name to include in an error.
 const SHOWN_BYTES_MAX: usize = 128;
 
-/// A name as errors say it.
+/// Truncates and escapes a name for an error message.
 pub(super) fn shown(name: &str) -> String {
     shortened(name, SHOWN_BYTES_MAX).escape_debug().collect()
 }
 
-/// The beginning of a text.
+/// Truncates `text` to at most `bytes_max` bytes at a character boundary.
 pub(super) fn shortened(text: &str, bytes_max: usize) -> &str {
     &text[..text.floor_char_boundary(bytes_max)]
 }

@@ -1,4 +1,5 @@
-//! What a worker allows: whose modules, how much of everything, which host functions. Nothing unless it is said.
+//! The policy for WebAssembly modules: trusted signers, resource limits and host functions. Everything is
+//! denied by default.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -11,74 +12,80 @@ use super::error::WasmError;
 use super::names::{self, NAME_BYTES_MAX};
 use super::signing::{SignerKey, unknown, verify};
 
-/// How many keys a policy names: more are a sign that one should stand for many.
+/// The maximum number of signing keys in a policy. Needing more suggests that a shared key should be used.
 pub const SIGNERS_MAX: usize = 64;
 
-/// The largest module that any limits allow, in bytes: it is in memory as a whole when it comes.
+/// The upper bound for the module size limit in bytes, because a module is held in memory while it is
+/// received.
 const MODULE_BYTES_CEILING: u64 = 64 << 20;
-/// The most modules, and versions of each, that any limits allow: the list of all of them is one message.
+/// The upper bound for the module count limit. With `VERSIONS_CEILING`, it keeps the full listing within one
+/// message.
 const MODULES_CEILING: usize = 128;
 const VERSIONS_CEILING: usize = 16;
-/// The largest output, event and answer that any limits allow: one message, without what is around it.
+/// The upper bound for the size of an output, event or reply: one message minus its envelope.
 const OUTPUT_CEILING: usize = PAYLOAD_BYTES_MAX - (4 << 10);
 
 /// A group of host functions that a guest may import.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Grant {
-    /// `log`: lines in the worker's own log.
+    /// `log`: write to the worker's log.
     Log,
-    /// `emit`: events of a task.
+    /// `emit`: emit events from a task.
     Emit,
-    /// `command_wait`, `command_read`, `command_reply`: commands to a task.
+    /// `command_wait`, `command_read`, `command_reply`: handle commands sent to a task.
     Commands,
-    /// `kv_read`, `kv_write`, `kv_delete`: small data of the module, which lives as long as the worker's process.
+    /// `kv_read`, `kv_write`, `kv_delete`: access the module's key-value data, which lasts until the worker's
+    /// process exits.
     Data,
 }
 
-/// How much of everything. What is above a ceiling counts as the ceiling.
+/// The resource limits for WebAssembly modules and guests. A limit above its ceiling is reduced to the
+/// ceiling.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct WasmLimits {
-    /// The largest module, in bytes of its source; at most 64 MiB.
+    /// The maximum size of a module in bytes, up to 64 MiB.
     pub module_bytes_max: u64,
-    /// How many modules there are; at most 128.
+    /// The maximum number of modules, up to 128.
     pub modules_max: usize,
-    /// How many versions each of them has; at most 16.
+    /// The maximum number of versions per module, up to 16.
     pub versions_max: usize,
-    /// How many bytes all sources have together; what they are compiled to is some times as large.
+    /// The maximum total size of all modules in bytes. Their compiled code is several times larger.
     pub sources_bytes_max: u64,
-    /// How long compiling one may take. What takes longer is refused, and goes on beside until it has ended.
+    /// The time limit for compiling a module. A slower module is rejected, but its compilation finishes in
+    /// the background.
     pub compile_time: Duration,
-    /// How many pushes there are at one time: each holds its module in memory.
+    /// The maximum number of concurrent pushes. Each holds its module in memory.
     pub pushes_max: usize,
-    /// How many calls run at one time: each has a thread.
+    /// The maximum number of concurrent calls. Each occupies a thread.
     pub calls_max: usize,
-    /// How many tasks run at one time: each has a thread, also while it waits for a command.
+    /// The maximum number of concurrent tasks. Each occupies a thread, even while it waits for a command.
     pub tasks_max: usize,
-    /// How much memory one guest has, in bytes.
+    /// The memory limit of one guest in bytes.
     pub memory_bytes_max: usize,
-    /// How many elements one of its tables has; there are at most four.
+    /// The maximum number of elements per table. A guest can have up to four tables.
     pub table_elements_max: usize,
-    /// How much it may do in one turn, about one for each instruction. A call is one turn; of a task, each wait for a
-    /// command begins another one.
+    /// The fuel limit of one turn, about one unit per instruction. A call is one turn. In a task, each wait
+    /// for a command starts a new turn.
     pub fuel_max: u64,
-    /// How long one turn may take.
+    /// The time limit of one turn: a call, or a task's execution between two waits for a command.
     pub turn_time: Duration,
-    /// How long a task may take as a whole, with all its waiting.
+    /// The total time limit of a task, including its waiting.
     pub task_time: Duration,
-    /// The largest output, event and answer to a command, in bytes; at most a megabyte less 4 KiB.
+    /// The maximum size of an output, event or command reply in bytes, up to 1 MiB minus 4 KiB.
     pub output_bytes_max: usize,
-    /// How many events a task tells in a second.
+    /// The maximum number of events that a task emits per second.
     pub events_per_second_max: u32,
-    /// How many lines a guest logs in a second; what is more is left out.
+    /// The maximum number of lines that a guest logs per second. Further lines are dropped.
     pub log_lines_per_second_max: u32,
-    /// How many bytes of keys and values a module keeps.
+    /// The maximum total size of a module's keys and values in bytes.
     pub data_bytes_max: usize,
-    /// How many keys it keeps.
+    /// The maximum number of keys in a module's key-value data.
     pub data_keys_max: usize,
 }
 
 impl Default for WasmLimits {
-    /// Small helpers: modules of 4 MiB and 64 MiB in all, 16 MiB of memory each, half a second a turn, an hour a task.
+    /// Returns limits suited to small modules: 4 MiB per module, 64 MiB in total, 16 MiB of memory per guest,
+    /// 500 ms per turn, and one hour per task.
     fn default() -> Self {
         Self {
             module_bytes_max: 4 << 20,
@@ -115,30 +122,30 @@ impl WasmLimits {
     }
 }
 
-/// Why a policy cannot be in force.
+/// An error in a [`WasmPolicy`] or in setting up the host for it.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum WasmPolicyError {
-    /// No key is allowed, so that nothing could ever be pushed.
-    #[error("the policy names no key: allow at least one signer")]
+    /// No signing key is allowed, so no module could be pushed.
+    #[error("the policy has no signing key: allow at least one signer")]
     NoSigner,
     /// There are more than [`SIGNERS_MAX`] keys.
-    #[error("the policy names more than {SIGNERS_MAX} keys")]
+    #[error("the policy has more than {SIGNERS_MAX} signing keys")]
     TooManySigners,
     /// The name of a signer is too long.
-    #[error("the name {0:?} of a signer is longer than {NAME_BYTES_MAX} bytes")]
+    #[error("the signer name {0:?} is longer than {NAME_BYTES_MAX} bytes")]
     SignerName(String),
-    /// The folder cannot be used.
-    #[error("the folder {path:?} for modules cannot be used: {text}")]
+    /// The module directory cannot be used.
+    #[error("cannot use the module directory {path:?}: {text}")]
     Folder {
-        /// Which one.
+        /// The path of the directory.
         path: PathBuf,
-        /// The words of the operating system.
+        /// The operating system's error message.
         text: String,
     },
-    /// Another worker uses the folder.
-    #[error("another worker uses the folder {path:?} for its modules: give each one of its own")]
+    /// Another worker is using the module directory.
+    #[error("another worker is using the module directory {path:?}: give each worker its own")]
     FolderInUse {
-        /// Which one.
+        /// The path of the directory.
         path: PathBuf,
     },
     /// The compiler does not work on this machine.
@@ -146,7 +153,8 @@ pub enum WasmPolicyError {
     Compiler(String),
 }
 
-/// What a worker allows. Begin with [`WasmPolicy::in_memory`] or [`WasmPolicy::kept_in`], which allow nothing.
+/// The signers, host functions and limits that a worker allows for WebAssembly modules. Start with
+/// [`WasmPolicy::in_memory`] or [`WasmPolicy::kept_in`], which allow nothing.
 #[derive(Debug, Clone)]
 pub struct WasmPolicy {
     pub(super) folder: Option<PathBuf>,
@@ -156,7 +164,7 @@ pub struct WasmPolicy {
 }
 
 impl WasmPolicy {
-    /// Modules are forgotten with the worker's process.
+    /// Creates a policy whose modules are held in memory and lost when the worker's process exits.
     #[must_use]
     pub fn in_memory() -> Self {
         Self {
@@ -167,35 +175,35 @@ impl WasmPolicy {
         }
     }
 
-    /// Modules are kept in this folder, which is made if it is not there and is for nothing else. At the next start they are
-    /// verified and compiled again.
+    /// Creates a policy whose modules are persisted in a dedicated directory, which is created if necessary.
+    /// They are verified and compiled again at each start.
     #[must_use]
     pub fn kept_in(folder: impl Into<PathBuf>) -> Self {
         Self { folder: Some(folder.into()), ..Self::in_memory() }
     }
 
-    /// The holder of the private half of this key may push modules. The name stands in lists.
+    /// Accepts modules signed with this key. `name` identifies the signer in listings.
     #[must_use]
     pub fn allow_signer(mut self, name: &str, key: SignerKey) -> Self {
         self.signers.insert(key, name.to_owned());
         self
     }
 
-    /// Guests may import these host functions.
+    /// Allows guests to import a group of host functions.
     #[must_use]
     pub fn grant(mut self, grant: Grant) -> Self {
         self.grants.insert(grant);
         self
     }
 
-    /// How much of everything; [`WasmLimits::default`] unless said otherwise.
+    /// Sets the resource limits. Default: [`WasmLimits::default`].
     #[must_use]
     pub fn limits(mut self, limits: WasmLimits) -> Self {
         self.limits = limits.within_ceilings();
         self
     }
 
-    /// Whether it can be in force.
+    /// Validates the policy's signers.
     pub(super) fn check(&self) -> Result<(), WasmPolicyError> {
         match self.signers.values().find(|name| name.len() > NAME_BYTES_MAX) {
             Some(name) => Err(WasmPolicyError::SignerName(names::shown(name))),
@@ -205,7 +213,8 @@ impl WasmPolicy {
         }
     }
 
-    /// Whether such a module may come, and who has signed it. Nothing of the module itself is needed for that.
+    /// Checks a module's signature, names and size, and returns the signer's name. Needs only the metadata,
+    /// not the module's bytes.
     pub(super) fn admit(&self, announced: &Announced) -> Result<&str, WasmError> {
         let signature = announced.signature.as_ref().ok_or(WasmError::NotSigned)?;
         let signer = self.signers.get(&signature.key).ok_or_else(|| unknown(&signature.key))?;
@@ -237,7 +246,7 @@ mod tests {
         assert_eq!(admit(&unknown.sign("a", "1", "").unwrap()), Err(WasmError::UnknownKey { key }));
         let large = known.sign("a", "1", "123456789").unwrap();
         assert_eq!(admit(&large), Err(WasmError::TooLarge { bytes: 9, bytes_max: 8 }));
-        // Another key's signature under a known key's name.
+        // A signature from another key that claims to be from the known key.
         let mut forged = unknown.sign("a", "1", "").unwrap();
         forged.announced.signature.as_mut().unwrap().key = known.key();
         assert_eq!(admit(&forged), Err(WasmError::BadSignature));

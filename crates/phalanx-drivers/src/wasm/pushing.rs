@@ -1,7 +1,8 @@
-//! A module that is pushed to this worker.
+//! Receives a module that is pushed to this worker.
 //!
-//! In this order: who says so, whether there is room, the bytes, their hash, compiling, keeping. So a caller that has no key
-//! that the policy names costs the worker one signature, and what breaks off leaves nothing.
+//! The steps are: verify the signature, check capacity, receive the bytes, verify their hash, compile, and
+//! store. A caller without an allowed key therefore costs the worker at most one signature check, and an
+//! interrupted push leaves nothing behind.
 
 use std::time::Duration;
 
@@ -13,10 +14,11 @@ use super::compiled::Compiled;
 use super::error::WasmError;
 use super::server::WasmHost;
 
-/// How long the next bytes are waited for: longer than a lost link needs to be noticed.
+/// How long to wait for the next chunk. Longer than it takes to detect a lost link.
 const IDLE_MAX: Duration = Duration::from_secs(30);
 
-/// Takes a module. Dropped, it leaves nothing, unless it is with the disk already.
+/// Receives, compiles and stores a module. Dropping the future leaves nothing behind, unless the write to
+/// disk has started.
 pub(super) async fn push(
     host: &WasmHost,
     cx: &TaskContext<Wasm>,
@@ -31,7 +33,7 @@ pub(super) async fn push(
     let compile_time = machine.limits.compile_time;
     let time_ms = u64::try_from(compile_time.as_millis()).unwrap_or(u64::MAX);
     let compiling = async {
-        // One at a time: it takes a processor as a whole, also when no caller waits for it any more.
+        // Compile one module at a time, because compilation occupies a core even after its caller has gone.
         let permit = host.compiles().acquire_owned().await.map_err(|_| WasmError::Stopped)?;
         let compiled = cx.blocking(move || {
             let _permit = permit;
@@ -44,7 +46,7 @@ pub(super) async fn push(
     cx.blocking(move || store.keep(compiled, &source)).await.unwrap_or(Err(WasmError::Panicked))
 }
 
-/// The bytes, as many as were announced.
+/// Receives the module's bytes, up to the announced length.
 async fn receive(cx: &TaskContext<Wasm>, bytes: u64) -> Result<Vec<u8>, WasmError> {
     let transfer = timeout(IDLE_MAX, cx.transfer()).await;
     let mut transfer = transfer.ok().flatten().ok_or(WasmError::Interrupted)?;
@@ -53,7 +55,7 @@ async fn receive(cx: &TaskContext<Wasm>, bytes: u64) -> Result<Vec<u8>, WasmErro
         let chunk = timeout(IDLE_MAX, transfer.next()).await.map_err(|_| WasmError::Interrupted)?;
         let Some(chunk) = chunk else { break };
         let chunk = chunk.map_err(|_| WasmError::Interrupted)?;
-        // The announced length is within the cap of the policy.
+        // The announced length was already checked against the policy's limit.
         if (source.len() + chunk.len()) as u64 > bytes {
             return Err(WasmError::Corrupt);
         }

@@ -1,4 +1,5 @@
-//! A guest as a task: it runs on a thread of its own, and asks the task for what only that has.
+//! Runs a guest as a call or a task. The guest has its own thread and sends its task requests for events and
+//! commands.
 
 use std::future::pending;
 use std::sync::Arc;
@@ -16,13 +17,13 @@ use super::execution::{self, Start};
 use super::server::WasmHost;
 use super::stop::Waiting;
 
-/// How many questions of a guest wait: it asks one at a time.
+/// The capacity of a guest's request channel. A guest makes one request at a time.
 const ASKS_MAX: usize = 1;
 
-/// The shortest wait for a command: so that a guest which only waits leaves the machine to others.
+/// The minimum wait for a command, so that a polling guest does not monopolize a core.
 const WAIT_MIN: Duration = Duration::from_millis(1);
 
-/// Runs a guest as a task until it has ended.
+/// Runs a guest as a task until it ends.
 pub(super) async fn run(
     host: &WasmHost,
     cx: &TaskContext<Wasm>,
@@ -40,7 +41,8 @@ pub(super) async fn run(
         let _permit = permit;
         execution::run(&machine, start)
     });
-    // Says so before anything else is let go of: a guest whose question is dropped looks why.
+    // Record the timeout before dropping anything, because a guest whose request is dropped checks for the
+    // reason.
     let time_is_over = async {
         sleep(host.machine().limits.task_time).await;
         waiting.time_out();
@@ -50,7 +52,7 @@ pub(super) async fn run(
     let mut is_over = false;
     let mut asks = Some(asks);
     loop {
-        // A guest that has been answered asks the next question, until it has ended.
+        // Serve the guest's requests one at a time until it ends.
         let answered = async {
             match asks.as_mut() {
                 Some(asks) => match asks.recv().await {
@@ -67,13 +69,14 @@ pub(super) async fn run(
             () = answered => {}
         }
         if is_over {
-            // With it go the questions that wait: their guest sees that there is no answer, and why.
+            // Dropping the receiver fails any pending request. The guest then finds the timeout as the
+            // reason.
             asks = None;
         }
     }
 }
 
-/// The task's half of the questions.
+/// The task's handler for its guest's requests.
 struct Answering<'a> {
     cx: &'a TaskContext<Wasm>,
     command: Option<CommandReply<Wasm>>,
@@ -81,14 +84,14 @@ struct Answering<'a> {
 }
 
 impl Answering<'_> {
-    /// The guest that has asked may be gone: then it needs no answer.
+    /// Handles one request. Send errors are ignored, because the guest may be gone.
     async fn answer(&mut self, ask: Ask) {
         match ask {
             Ask::Emit(event, answer) => {
                 let _ = answer.send(self.cx.emit(event).await.is_ok());
             }
             Ask::Wait(time, answer) => {
-                // A command that was let go of gets no answer.
+                // Waiting again abandons the previous command without a reply.
                 self.command = None;
                 let waited = self.wait(time.max(WAIT_MIN)).await;
                 let _ = answer.send(waited);
@@ -125,7 +128,7 @@ impl Answering<'_> {
     }
 }
 
-/// Runs a guest as a call. Dropped, it ends the guest.
+/// Runs a guest as a call. Dropping the future stops the guest.
 pub(super) async fn call(
     host: &WasmHost,
     cx: &phalanx_jobs::RequestContext,

@@ -1,4 +1,4 @@
-//! The worker's half of shipped code.
+//! The worker-side handler of the WebAssembly driver.
 
 use std::sync::Arc;
 
@@ -13,8 +13,9 @@ use super::store::Store;
 use super::{pushing, running};
 use crate::explain::explained;
 
-/// The worker's half: register it with `.job::<Wasm>(WasmHost::open(…)?)`. Nothing is allowed beyond its policy. A caller that
-/// may ask the worker may call each function, switch and remove; what runs at all is decided by the keys of the policy.
+/// The worker-side handler for WebAssembly modules, which allows only what its policy permits. Register it
+/// with `.job::<Wasm>(WasmHost::open(…)?)`. Any caller that may send requests to the worker can call
+/// functions and switch or remove versions. The policy's signing keys determine which code can run at all.
 #[derive(Debug)]
 pub struct WasmHost {
     policy: WasmPolicy,
@@ -27,12 +28,13 @@ pub struct WasmHost {
 }
 
 impl WasmHost {
-    /// Puts a policy in force, starts the thread that counts the time of guests, and compiles what was kept: that blocks for
-    /// as long as it takes. A module that is damaged, or that the policy does not allow any more, is left out and stays on the
-    /// disk; the log says which, and why.
+    /// Creates a host that enforces `policy`, starts the thread that times guests, and compiles the stored
+    /// modules. Blocks until they are compiled. A module that is corrupt or no longer allowed is skipped with
+    /// a logged warning and stays on disk.
     ///
     /// # Errors
-    /// [`WasmPolicyError`] says what to change; nothing is in force.
+    ///
+    /// Returns a [`WasmPolicyError`] if the policy is invalid or its directory cannot be used.
     pub fn open(policy: WasmPolicy) -> Result<Self, WasmPolicyError> {
         policy.check()?;
         let limits = policy.limits;
@@ -66,7 +68,7 @@ impl WasmHost {
         self.compiles.clone()
     }
 
-    /// Changes the store, which may wait for the disk.
+    /// Applies a change to the store on a blocking thread, because it may wait for the disk.
     async fn change<T: Send + 'static>(
         &self,
         cx: &RequestContext,

@@ -1,8 +1,9 @@
-//! Who says that a module may run: an Ed25519 signature over its purpose, its name, its version, its hash and its length.
+//! Module signing: an Ed25519 signature over a purpose string and the module's name, version, hash and
+//! length.
 //!
-//! What is signed begins with a purpose that nothing else here has, and each part of unknown length follows its length. So a
-//! signature is good for one content under one name and version, and for nothing else; and it can be checked before the
-//! first byte of the module has come.
+//! The signed message starts with a unique purpose string, and each variable-length field is length-prefixed.
+//! A signature is therefore valid only for one content under one name and version. It can be verified before
+//! any of the module's bytes arrive.
 
 use std::fmt::{self, Write as _};
 use std::str::FromStr;
@@ -16,22 +17,23 @@ use super::class::Announced;
 use super::error::WasmError;
 use super::names;
 
-/// Begins all that is signed. Another kind of message gets another purpose.
+/// The domain separator that starts each signed message. Other kinds of message must use a different one.
 const PURPOSE: &[u8] = b"phalanx wasm module 1\0";
 
-/// The public half of a signing key.
+/// The public key of a module signer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct SignerKey(pub [u8; 32]);
 
-/// A key that is none.
+/// An error from parsing a signing key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum KeyError {
-    /// A public key is 64 hexadecimal digits.
-    #[error("a public key is 64 hexadecimal digits")]
+    /// The public key is not 64 hexadecimal digits.
+    #[error("a public key must be 64 hexadecimal digits")]
     NotHexadecimal,
-    /// It is no Ed25519 key in PKCS #8.
+    /// The data is not an Ed25519 private key in PKCS #8 format.
     #[error(
-        "it is no Ed25519 private key in PKCS #8, as `openssl genpkey -algorithm ed25519 -outform der` makes"
+        "not an Ed25519 private key in PKCS #8 format, as created by `openssl genpkey -algorithm \
+         ed25519 -outform der`"
     )]
     NotPkcs8,
 }
@@ -58,16 +60,16 @@ impl FromStr for SignerKey {
     }
 }
 
-/// A signature, and whose.
+/// A module's signature and the key that made it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ModuleSignature {
-    /// The key that a worker has to know.
+    /// The signer's public key, which the worker's policy must allow.
     pub key: SignerKey,
-    /// The signature, 64 bytes.
+    /// The 64-byte Ed25519 signature.
     pub signature: Bytes,
 }
 
-/// A private key that signs modules. It has no place at a worker.
+/// A private key for signing modules. Workers do not need it and should not have it.
 pub struct Signer(Ed25519KeyPair);
 
 impl fmt::Debug for Signer {
@@ -77,13 +79,14 @@ impl fmt::Debug for Signer {
 }
 
 impl Signer {
-    /// The key of this seed: 32 secret random bytes (RFC 8032).
+    /// Derives a key from a seed of 32 secret random bytes (RFC 8032).
     #[must_use]
     pub fn from_seed(seed: &[u8; 32]) -> Self {
-        Self(Ed25519KeyPair::from_seed_unchecked(seed).expect("any 32 bytes are a seed of Ed25519"))
+        Self(Ed25519KeyPair::from_seed_unchecked(seed).expect("any 32 bytes are a valid Ed25519 seed"))
     }
 
-    /// A key that there was not before, and its seed: keep that secret, and [`Signer::from_seed`] gives the key again.
+    /// Generates a new key and returns it with its seed. Keep the seed secret; [`Signer::from_seed`]
+    /// recreates the key from it.
     #[must_use]
     pub fn generate(entropy: &dyn Entropy) -> (Self, [u8; 32]) {
         let mut seed = [0; 32];
@@ -91,15 +94,16 @@ impl Signer {
         (Self::from_seed(&seed), seed)
     }
 
-    /// The key in a file of other tools, in PKCS #8 (DER).
+    /// Parses a private key in PKCS #8 (DER) format, as written by other tools.
     ///
     /// # Errors
-    /// [`KeyError::NotPkcs8`].
+    ///
+    /// [`KeyError::NotPkcs8`] if `der` is not an Ed25519 key in that format.
     pub fn from_pkcs8(der: &[u8]) -> Result<Self, KeyError> {
         Ed25519KeyPair::from_pkcs8_maybe_unchecked(der).map(Self).map_err(|_| KeyError::NotPkcs8)
     }
 
-    /// The public half, for [`WasmPolicy::allow_signer`](super::WasmPolicy::allow_signer).
+    /// Returns the public key, for use with [`WasmPolicy::allow_signer`](super::WasmPolicy::allow_signer).
     #[must_use]
     pub fn key(&self) -> SignerKey {
         let mut key = [0; 32];
@@ -110,7 +114,8 @@ impl Signer {
     /// Signs a module under a name and a version.
     ///
     /// # Errors
-    /// [`WasmError::Name`].
+    ///
+    /// [`WasmError::Name`] if the module or version name is invalid.
     pub fn sign(
         &self,
         module: &str,
@@ -127,17 +132,18 @@ impl Signer {
 /// A module that is ready to be pushed. Cheap to clone.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SignedModule {
-    /// What a worker is told first.
+    /// The module's metadata and signature, sent to the worker first.
     pub announced: Announced,
-    /// Its bytes.
+    /// The module in the WebAssembly binary format.
     pub bytes: Bytes,
 }
 
 impl SignedModule {
-    /// A module without a signature: for one that was made elsewhere, to be put into `announced`.
+    /// Creates a module without a signature, so that an externally made one can be put into `announced`.
     ///
     /// # Errors
-    /// [`WasmError::Name`].
+    ///
+    /// [`WasmError::Name`] if the module or version name is invalid.
     pub fn unsigned(module: &str, version: &str, bytes: impl Into<Bytes>) -> Result<Self, WasmError> {
         names::check(module, version)?;
         let bytes = bytes.into();
@@ -152,7 +158,7 @@ impl SignedModule {
     }
 }
 
-/// What is signed.
+/// Builds the message that is signed for a module.
 fn message(announced: &Announced) -> Vec<u8> {
     let mut message = PURPOSE.to_vec();
     for name in [&announced.module, &announced.version] {
@@ -164,13 +170,13 @@ fn message(announced: &Announced) -> Vec<u8> {
     message
 }
 
-/// Whether the signature is one of this key over all that is announced.
+/// Verifies that `signature` is valid for its key and the announced metadata.
 pub(super) fn verify(announced: &Announced, signature: &ModuleSignature) -> Result<(), WasmError> {
     let key = UnparsedPublicKey::new(&ED25519, signature.key.0);
     key.verify(&message(announced), &signature.signature).map_err(|_| WasmError::BadSignature)
 }
 
-/// The key of an error, which the worker tells the caller that has sent it.
+/// Returns the error for a signing key that the policy does not allow.
 pub(super) fn unknown(key: &SignerKey) -> WasmError {
     let mut text = String::new();
     // Writing to a string cannot fail.
@@ -221,7 +227,7 @@ mod tests {
             assert_eq!(text.parse::<SignerKey>(), Err(KeyError::NotHexadecimal));
         }
         assert_eq!(Signer::from_pkcs8(b"no key").err(), Some(KeyError::NotPkcs8));
-        // As openssl writes it: the seed behind a fixed head (RFC 8410).
+        // The format that openssl writes: a fixed header followed by the seed (RFC 8410).
         let mut der = vec![0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 0x22, 4, 0x20];
         der.extend_from_slice(&[1; 32]);
         assert_eq!(Signer::from_pkcs8(&der).unwrap().key(), key);

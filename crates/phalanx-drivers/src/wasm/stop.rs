@@ -1,4 +1,4 @@
-//! The word by which a guest that runs is ended from outside. It looks at it with each tick.
+//! The flag that stops a running guest from outside. The guest checks it on each tick.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
@@ -7,16 +7,16 @@ const GO_ON: u8 = 0;
 const STOPPED: u8 = 1;
 const TIMED_OUT: u8 = 2;
 
-/// Why a guest is ended.
+/// The reason why a guest is stopped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Why {
-    /// No caller waits for it any more.
+    /// No caller is waiting for the guest any more.
     Stopped,
-    /// Its time as a whole is over.
+    /// The task's total time limit has expired.
     TimedOut,
 }
 
-/// The guest's end of it.
+/// The guest's side of the stop flag.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Stop(Arc<AtomicU8>);
 
@@ -30,7 +30,7 @@ impl Stop {
     }
 }
 
-/// Held by the caller that waits for the guest: dropped, it ends the guest.
+/// A guard held by the caller that waits for a guest. Dropping it stops the guest.
 #[derive(Debug, Default)]
 pub(super) struct Waiting(Stop);
 
@@ -39,7 +39,7 @@ impl Waiting {
         self.0.clone()
     }
 
-    /// Its time as a whole is over.
+    /// Stops the guest because its task's total time limit has expired.
     pub(super) fn time_out(&self) {
         self.0.0.store(TIMED_OUT, Ordering::Relaxed);
     }
@@ -47,7 +47,7 @@ impl Waiting {
 
 impl Drop for Waiting {
     fn drop(&mut self) {
-        // What was said before stands.
+        // Keep a reason that was set earlier.
         let _ = self.0.0.compare_exchange(GO_ON, STOPPED, Ordering::Relaxed, Ordering::Relaxed);
     }
 }

@@ -1,7 +1,8 @@
-//! Counts time for guests: one thread, which moves the engine's epoch on while a guest runs, and sleeps while none does.
+//! Times guests with one thread that advances the engine's epoch while any guest runs, and sleeps otherwise.
 //!
-//! It is a thread of its own, since a handler that blocks the threads for user code must not give a guest more time. And it
-//! counts rather than reads a clock: on a machine that is too busy a guest has a little more time, never less.
+//! The thread is dedicated, so that a handler that blocks the user code threads cannot give a guest more
+//! time. It counts ticks instead of reading a clock, so on an overloaded machine a guest gets slightly more
+//! time, never less.
 
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -11,10 +12,10 @@ use std::time::Duration;
 
 use wasmtime::Engine;
 
-/// How long an epoch is: a guest that is to end goes on for so long at most.
+/// The length of an epoch, which bounds how long a stopped guest keeps running.
 const TICK: Duration = Duration::from_millis(10);
 
-/// Moves the epoch on while there is a [`Ticking`]. Its thread ends when it is dropped.
+/// Advances the epoch while any [`TickGuard`] exists. Its thread exits after the ticker is dropped.
 #[derive(Debug)]
 pub(super) struct Ticker(Arc<Shared>);
 
@@ -32,7 +33,7 @@ struct State {
 }
 
 impl Ticker {
-    /// Starts the thread.
+    /// Starts the ticker thread.
     pub(super) fn start(engine: Engine) -> io::Result<Self> {
         let shared = Arc::new(Shared::default());
         let ticking = shared.clone();
@@ -46,7 +47,7 @@ impl Ticker {
         Ok(Self(shared))
     }
 
-    /// A guest runs, until this is dropped.
+    /// Keeps the ticker running until the returned guard is dropped.
     pub(super) fn begin(&self) -> Ticking {
         self.0.change(|state| state.running += 1);
         Ticking(self.0.clone())
@@ -65,7 +66,7 @@ impl Shared {
         self.changed.notify_one();
     }
 
-    /// Waits until a guest runs; false when there will be none any more.
+    /// Waits until a guest is running. Returns `false` once the ticker is dropped and no guest is left.
     fn wait(&self) -> bool {
         let state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         let idle = |state: &mut State| state.running == 0 && !state.is_over;
@@ -74,20 +75,20 @@ impl Shared {
     }
 }
 
-/// A guest that runs.
+/// A guard that keeps the ticker running for one guest and reads the tick count.
 #[derive(Debug)]
 pub(super) struct Ticking(Arc<Shared>);
 
 impl Ticking {
-    /// How many ticks there have been.
+    /// Returns the number of ticks so far.
     pub(super) fn now(&self) -> u64 {
         self.0.ticks.load(Ordering::Relaxed)
     }
 
-    /// When so much time will have gone by: not sooner.
+    /// Returns the tick at which at least `time` will have passed.
     pub(super) fn after(&self, time: Duration) -> u64 {
         let ticks = time.as_millis().div_ceil(TICK.as_millis());
-        // The present tick is a part of one.
+        // Add one, because part of the current tick has already elapsed.
         self.now().saturating_add(u64::try_from(ticks).unwrap_or(u64::MAX)).saturating_add(1)
     }
 }

@@ -1,4 +1,4 @@
-//! What a worker lets be done with its Docker daemon: nothing, until its program says what.
+//! The policy that limits what callers may do with a worker's Docker daemon. Everything is denied by default.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
@@ -11,40 +11,44 @@ use super::limits::Limits;
 use super::reference::{Pattern, Reference};
 use super::run::{ARGUMENTS_MAX, Mount, MountSource, PARTS_MAX, Run, TEXT_BYTES_MAX};
 
-/// Defaults, each with its reason: as many containers as a small machine runs side by side.
+/// The default limit on concurrent containers: what a small machine can run.
 const CONTAINERS_MAX: u32 = 16;
-/// Processes of one container: what a large program needs; a fork bomb ends there.
+/// The default process limit per container: enough for a large program, but stops a fork bomb.
 const PROCESSES_MAX: u32 = 1_024;
-/// Output as events in a second: what a person or a build server reads.
+/// The default rate limit for output events, in bytes per second: as much as a person or a build server
+/// reads.
 const EVENT_BYTES_PER_SECOND: u64 = 1 << 20;
-/// The daemon's own log of one container: what an operator at the machine looks at.
+/// The default size limit of the daemon's log of one container: enough for an operator to inspect on the
+/// machine.
 const LOG_BYTES_MAX: u64 = 10 << 20;
-/// How long a daemon may be away while a container runs: it is restarted for an update.
+/// The default time that the daemon may be unreachable while a container runs. Allows for a restart during an
+/// update.
 const DAEMON_AWAY_MAX: Duration = Duration::from_secs(30);
 
-/// The network that gives nothing away.
+/// The name of the network that gives a container no connectivity.
 pub(super) const NO_NETWORK: &str = "none";
 
-/// What may be done with a mount.
+/// The access that containers may have to a mount.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Access {
-    /// It can be read.
+    /// Read-only access.
     Read,
-    /// It can be read and written.
+    /// Read and write access.
     ReadWrite,
 }
 
-/// What becomes of containers of an earlier boot of this worker, when it starts.
+/// The action that a starting worker takes on containers from its earlier boots.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum OnOrphans {
-    /// They are removed, but for those that have ended and were to be kept.
+    /// Remove the containers, except those that have exited and were to be kept.
     #[default]
     Remove,
-    /// They are left alone, run on, and are listed to callers that ask. Their tasks have ended as lost.
+    /// Leave the containers running and list them on request. Their tasks have ended as lost.
     Report,
 }
 
-/// What a worker lets be done with its Docker daemon. A new one allows no image, and so nothing.
+/// The limits on what callers may do with a worker's Docker daemon. A new policy allows no image, so nothing
+/// can run.
 #[derive(Debug, Clone)]
 pub struct Policy {
     pub(super) socket: PathBuf,
@@ -67,43 +71,46 @@ pub struct Policy {
     pub(super) on_orphans: OnOrphans,
 }
 
-/// Why a policy cannot be put in force.
+/// An error in a Docker [`Policy`].
 #[derive(Debug, thiserror::Error)]
 pub enum PolicyError {
-    /// A pattern of images is none.
+    /// An image pattern is malformed.
     #[error(
-        "{0:?} is no pattern of images: write it as `alpine`, `alpine:3.*`, `registry.example/team/*`, with a digest, or `*`"
+        "invalid image pattern {0:?}: use a form such as `alpine`, `alpine:3.*`, \
+         `registry.example/team/*`, a name with a digest, or `*`"
     )]
     Image(String),
-    /// A network is another container's.
-    #[error("the network {0:?} belongs to another container: allow a network of the daemon")]
+    /// An allowed network is not a plain network name, for example `container:NAME`.
+    #[error(
+        "cannot allow the network {0:?}: use the name of a Docker network, not another container's network"
+    )]
     Network(String),
-    /// A folder is not there.
-    #[error("the folder {folder} cannot be used: {source}; make it, or name another one")]
+    /// An allowed directory cannot be resolved.
+    #[error("cannot use the directory {folder}: {source}; create it, or specify another one")]
     Folder {
-        /// Which one.
+        /// The directory's path.
         folder: PathBuf,
-        /// Why.
+        /// The underlying I/O error.
         source: std::io::Error,
     },
-    /// The name of a volume is none.
-    #[error("{0:?} is no name of a volume: letters, digits, `_`, `.` and `-`, two characters or more")]
+    /// A volume name is malformed.
+    #[error("invalid volume name {0:?}: use at least two characters from letters, digits, `_`, `.` and `-`")]
     Volume(String),
 }
 
-/// What a run was found to be.
+/// The resolved settings of a run that has passed the policy check.
 #[derive(Debug)]
 pub(super) struct Permit {
     pub(super) image: Reference,
     pub(super) limits: Limits,
-    /// With the real paths of folders.
+    /// The mounts, with host paths canonicalized.
     pub(super) mounts: Vec<Mount>,
-    /// Where ports are published.
+    /// The host address on which ports are published.
     pub(super) address: IpAddr,
 }
 
 impl Policy {
-    /// Allows nothing yet with the daemon at this socket, `/var/run/docker.sock` as a rule.
+    /// Creates a policy that allows nothing, for the daemon at `socket` (usually `/var/run/docker.sock`).
     pub fn new(socket: impl Into<PathBuf>) -> Self {
         Self {
             socket: socket.into(),
@@ -127,132 +134,136 @@ impl Policy {
         }
     }
 
-    /// Allows images: `alpine`, `alpine:3.*`, `registry.example/team/*`, `app@sha256:…`, or `*` for all. `*` stands for any
-    /// characters behind the registry. A pattern without a tag means all tags and digests; one with a tag means no digests.
-    /// What runs is then the business of the users who can push there.
+    /// Allows images that match a pattern: `alpine`, `alpine:3.*`, `registry.example/team/*`, `app@sha256:…`,
+    /// or `*` for all. `*` matches any characters after the registry. A pattern without a tag matches all
+    /// tags and digests. A pattern with a tag matches no digests. Anyone who can push a matching image
+    /// controls what runs.
     #[must_use]
     pub fn allow_image(mut self, pattern: impl Into<String>) -> Self {
         self.images.push(pattern.into());
         self
     }
 
-    /// Lets the daemon pull allowed images from their registries, with the daemon's own rights there. Default: only what is
-    /// there, or is sent.
+    /// Allows pulling permitted images with the daemon's own access to their registries. By default, only
+    /// local and uploaded images can be used.
     #[must_use]
     pub fn allow_pull(mut self) -> Self {
         self.may_pull = true;
         self
     }
 
-    /// Takes image archives of so many bytes by transfer. The sender of one chooses what is behind the allowed names in it;
-    /// with names that are not allowed it is refused. Default: none.
+    /// Allows uploading image archives of up to `archive_bytes_max` bytes. The sender controls the content of
+    /// the allowed image names in the archive. An archive with other names is rejected. Default: no archives.
     #[must_use]
     pub fn allow_archives(mut self, archive_bytes_max: u64) -> Self {
         self.archive_bytes_max = Some(archive_bytes_max);
         self
     }
 
-    /// What a container may use at most. Default: 1,024 processes, and else no limit.
+    /// Sets the maximum resource limits of a container. Default: 1,024 processes and no other limit.
     #[must_use]
     pub fn limits(mut self, limits: Limits) -> Self {
         self.limits = limits;
         self
     }
 
-    /// Allows a network of the daemon, by its name. `host` is the machine's own: with it a container reaches what listens on
-    /// loopback here. Default: `none`.
+    /// Allows a Docker network by name. With `host`, a container can reach services that listen on the host's
+    /// loopback interface. Default: only `none`.
     #[must_use]
     pub fn allow_network(mut self, network: impl Into<String>) -> Self {
         self.networks.insert(network.into());
         self
     }
 
-    /// Lets containers publish these ports of the machine, at this address. Default: none.
+    /// Allows containers to publish host ports in this range on `address`. Default: no ports.
     #[must_use]
     pub fn allow_ports(mut self, address: IpAddr, ports: RangeInclusive<u16>) -> Self {
         self.ports = Some((address, ports));
         self
     }
 
-    /// Lets containers mount this folder of the machine and all below it. Who is root in a container is root there, and who may
-    /// make links in it should be trusted with the whole disk. Default: none.
+    /// Allows containers to mount this host directory and everything below it. Root in a container has root
+    /// access to the directory, and anyone who can create links in it should be trusted with the whole disk.
+    /// Default: no directories.
     #[must_use]
     pub fn allow_folder(mut self, folder: impl Into<PathBuf>, access: Access) -> Self {
         self.folders.push((folder.into(), access));
         self
     }
 
-    /// Lets containers mount this volume of the daemon, which is made where it is not there. Default: none.
+    /// Allows containers to mount this Docker volume, which is created if it does not exist. Default: no
+    /// volumes.
     #[must_use]
     pub fn allow_volume(mut self, volume: impl Into<String>, access: Access) -> Self {
         self.volumes.insert(volume.into(), access);
         self
     }
 
-    /// Lets commands be run in containers that run. Default: no.
+    /// Allows executing commands in running containers. Denied by default.
     #[must_use]
     pub fn allow_exec(mut self) -> Self {
         self.may_exec = true;
         self
     }
 
-    /// Allows privileged containers: each of them has the machine, as root. Default: no.
+    /// Allows privileged containers, which have root access to the host. Denied by default.
     #[must_use]
     pub fn allow_privileged(mut self) -> Self {
         self.may_be_privileged = true;
         self
     }
 
-    /// How many containers may be kept when they have ended. Default: none.
+    /// Sets how many containers may be kept after they exit. Default: 0.
     #[must_use]
     pub fn kept_max(mut self, kept_max: u32) -> Self {
         self.kept_max = kept_max;
         self
     }
 
-    /// How many tasks of this class run at one time. Default: 16.
+    /// Sets how many Docker tasks may run concurrently. Default: 16.
     #[must_use]
     pub fn containers_max(mut self, containers_max: u32) -> Self {
         self.containers_max = containers_max;
         self
     }
 
-    /// How many bytes of output of one container are told as events in a second. Default: 1 MiB. The offsets of the rest are
-    /// told.
+    /// Sets how many bytes of a container's output are emitted as events per second. For the excess, only the
+    /// offsets are reported. Default: 1 MiB.
     #[must_use]
     pub fn event_bytes_per_second_max(mut self, bytes: u64) -> Self {
         self.event_bytes_per_second_max = bytes;
         self
     }
 
-    /// The bytes of the daemon's own log of one container. Default: 10 MiB.
+    /// Sets the size limit of the daemon's log of each container, in bytes. Default: 10 MiB.
     #[must_use]
     pub fn log_bytes_max(mut self, bytes: u64) -> Self {
         self.log_bytes_max = bytes;
         self
     }
 
-    /// How long the daemon may be away while a container runs, before its task ends. Default: 30 seconds.
+    /// Sets how long the daemon may be unreachable before the task of a running container fails. Default: 30
+    /// seconds.
     #[must_use]
     pub fn daemon_away_max(mut self, away_max: Duration) -> Self {
         self.daemon_away_max = away_max;
         self
     }
 
-    /// What becomes of containers of an earlier boot. Default: they are removed.
+    /// Sets the action taken on containers from earlier boots. Default: [`OnOrphans::Remove`].
     #[must_use]
     pub fn on_orphans(mut self, on_orphans: OnOrphans) -> Self {
         self.on_orphans = on_orphans;
         self
     }
 
-    /// Checks the policy, and finds the real paths of its folders. Looks at the disk.
+    /// Validates the policy and canonicalizes its directories. Blocks on file system access.
     pub(super) fn in_force(mut self) -> Result<Self, PolicyError> {
         for image in &self.images {
             let pattern = Pattern::parse(image).ok_or_else(|| PolicyError::Image(image.clone()))?;
             self.patterns.push(pattern);
         }
-        // `container:…` is the network of another container, no matter who owns it.
+        // `container:…` would join the network of any other container, whoever owns it.
         if let Some(network) = self.networks.iter().find(|name| !is_object_name(name)) {
             return Err(PolicyError::Network(network.clone()));
         }
@@ -266,7 +277,7 @@ impl Policy {
         Ok(self)
     }
 
-    /// The full reference of an image that is allowed.
+    /// Returns the full reference of an image if the policy allows it.
     pub(super) fn image(&self, image: &str) -> Result<Reference, DockerError> {
         let not_allowed = || DockerError::ImageNotAllowed(super::error::shortened(image));
         let reference = Reference::parse(image).ok_or_else(not_allowed)?;
@@ -274,23 +285,23 @@ impl Policy {
         is_allowed.then_some(reference).ok_or_else(not_allowed)
     }
 
-    /// Whether images may be pulled.
+    /// Checks that the policy allows pulling images.
     pub(super) fn pull(&self) -> Result<(), DockerError> {
-        allowed(self.may_pull, "to pull images")
+        allowed(self.may_pull, "pulling images")
     }
 
-    /// Whether commands may be run in containers.
+    /// Checks that the policy allows executing commands in containers.
     pub(super) fn exec(&self) -> Result<(), DockerError> {
-        allowed(self.may_exec, "to run commands in containers")
+        allowed(self.may_exec, "running commands in containers")
     }
 
-    /// Looks whether this may be run here. Looks at the disk.
+    /// Checks a run against the policy. Blocks on file system access.
     pub(super) fn check(&self, run: &Run) -> Result<Permit, DockerError> {
         let image = self.image(&run.image)?;
         check_texts(run)?;
         allowed(self.networks.contains(&run.network), &format!("the network {:?}", run.network))?;
         allowed(self.may_be_privileged || !run.privileged, "privileged containers")?;
-        allowed(self.kept_max > 0 || !run.keep, "containers that are kept")?;
+        allowed(self.kept_max > 0 || !run.keep, "keeping containers")?;
         let address = self.ports.as_ref().map_or(Ipv4Addr::LOCALHOST.into(), |(address, _)| *address);
         for port in &run.ports {
             let is_allowed = self.ports.as_ref().is_some_and(|(_, ports)| ports.contains(&port.host_port));
@@ -299,7 +310,9 @@ impl Policy {
         let mounts = run.mounts.iter().map(|mount| self.mount(mount)).collect::<Result<_, _>>()?;
         let limits = self.limits.min(run.limits);
         if limits.has_zero() {
-            return Err(DockerError::Invalid("a limit of 0, which the daemon takes for none".to_owned()));
+            return Err(DockerError::Invalid(
+                "a limit is 0, which the daemon treats as unlimited".to_owned(),
+            ));
         }
         Ok(Permit { image, limits, mounts, address })
     }
@@ -308,7 +321,7 @@ impl Policy {
         let target = Path::new(&mount.target);
         if !target.is_absolute() || target.components().any(|part| part == Component::ParentDir) {
             return Err(DockerError::Invalid(format!(
-                "a mount at {:?}: name an absolute path",
+                "the mount target {:?} must be an absolute path without `..`",
                 mount.target
             )));
         }
@@ -321,8 +334,9 @@ impl Policy {
                 MountSource::Volume(name.clone())
             }
             MountSource::Host(path) => {
-                // The same words for what is not there and what is not allowed: else a caller could feel his way.
-                let refused = || DockerError::Refused(format!("the folder {path:?}"));
+                // Missing and forbidden paths get the same error, so that callers cannot probe the file
+                // system.
+                let refused = || DockerError::Refused(format!("the directory {path:?}"));
                 let real = Path::new(path).canonicalize().map_err(|_| refused())?;
                 let mut roots = self.folders.iter();
                 let is_allowed = Path::new(path).is_absolute()
@@ -339,14 +353,14 @@ fn allowed(is_allowed: bool, what: &str) -> Result<(), DockerError> {
     if is_allowed { Ok(()) } else { Err(DockerError::Refused(super::error::shortened(what))) }
 }
 
-/// Whether this is a name of a network or volume: the daemon's own rule.
+/// Returns whether `name` is a valid network or volume name by the daemon's rules.
 fn is_object_name(name: &str) -> bool {
     let is_first = |first: u8| first.is_ascii_alphanumeric();
     let is_other = |byte: u8| byte.is_ascii_alphanumeric() || b"_.-".contains(&byte);
     name.len() >= 2 && name.bytes().next().is_some_and(is_first) && name.bytes().all(is_other)
 }
 
-/// Whether all the texts can be given to a container.
+/// Validates the strings of a run and its numbers of mounts and ports.
 fn check_texts(run: &Run) -> Result<(), DockerError> {
     let arguments = || run.entrypoint.iter().flatten().chain(run.command.iter().flatten());
     let other =
@@ -361,32 +375,32 @@ fn check_texts(run: &Run) -> Result<(), DockerError> {
     Ok(())
 }
 
-/// Whether these words can be given to a program.
+/// Checks that arguments and environment variables are within the size limits and contain no NUL byte.
 pub(super) fn check_words<'a>(
     count: usize,
     texts: impl Iterator<Item = &'a String>,
 ) -> Result<(), DockerError> {
     let invalid = |what: String| Err(DockerError::Invalid(what));
     if count > ARGUMENTS_MAX {
-        return invalid(format!("more than {ARGUMENTS_MAX} arguments and variables"));
+        return invalid(format!("more than {ARGUMENTS_MAX} arguments and environment variables"));
     }
     let mut bytes = 0;
     for text in texts {
         if text.contains('\0') {
-            return invalid("a zero byte in a text".to_owned());
+            return invalid("a string contains a NUL byte".to_owned());
         }
         bytes += text.len();
     }
     if bytes > TEXT_BYTES_MAX {
-        return invalid(format!("more than {TEXT_BYTES_MAX} bytes of texts"));
+        return invalid(format!("arguments, environment variables and paths exceed {TEXT_BYTES_MAX} bytes"));
     }
     Ok(())
 }
 
-/// Whether these are names of variables.
+/// Validates the names of environment variables.
 pub(super) fn check_names<'a>(mut names: impl Iterator<Item = &'a String>) -> Result<(), DockerError> {
     match names.find(|name| name.is_empty() || name.contains('=')) {
-        Some(name) => Err(DockerError::Invalid(format!("a variable of the name {name:?}"))),
+        Some(name) => Err(DockerError::Invalid(format!("{name:?} is not a valid environment variable name"))),
         None => Ok(()),
     }
 }

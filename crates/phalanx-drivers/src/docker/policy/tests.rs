@@ -1,4 +1,4 @@
-//! What a policy refuses, part by part: it is all that stands between a caller and the root of the machine.
+//! Tests each check of the policy, which is all that separates a caller from root access to the host.
 
 use super::*;
 use crate::docker::run::{Port, Protocol};
@@ -36,7 +36,7 @@ fn an_allowed_image_runs_and_gives_nothing_else_away() {
     assert_eq!(permit.limits.processes, Some(PROCESSES_MAX));
     for (run, word) in [
         (Run::new(IMAGE).privileged(), "privileged"),
-        (Run::new(IMAGE).keep(), "kept"),
+        (Run::new(IMAGE).keep(), "keeping"),
         (Run::new(IMAGE).network("bridge"), "bridge"),
         (Run::new(IMAGE).network("host"), "host"),
         (Run::new(IMAGE).network("container:other"), "container:other"),
@@ -62,7 +62,7 @@ fn folders_are_allowed_with_all_below_and_nothing_beside() {
     let mount = |path: &Path| Run::new(IMAGE).mount_read_only(MountSource::Host(text(path)), "/m");
     let permit = read.clone().in_force().unwrap().check(&mount(&root.join("inner/../inner"))).unwrap();
     let real = root.canonicalize().unwrap().join("inner");
-    assert_eq!(permit.mounts[0].source, MountSource::Host(text(&real)), "the real path is what is mounted");
+    assert_eq!(permit.mounts[0].source, MountSource::Host(text(&real)), "the canonical path is mounted");
     for outside in ["", "root-beside", "root/..", "root/link", "root/absent"] {
         refusal(&read, &mount(&folder.path().join(outside)));
     }

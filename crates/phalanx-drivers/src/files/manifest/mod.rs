@@ -1,6 +1,7 @@
-//! What a file or folder consists of: the list of its entries, and the order in which their bytes travel.
+//! The manifest of a copy: the list of its entries, in the order in which their bytes are sent.
 //!
-//! All files of a list, one after the other, are one row of bytes; so a place in it says how far everything has come.
+//! The files of a manifest are concatenated into one *content stream*, so a single offset describes the
+//! progress of a copy.
 
 use std::collections::BTreeSet;
 
@@ -12,64 +13,67 @@ use super::path::{PATH_BYTES_MAX, RelativePath, shown};
 /// The BLAKE3 hash of a file.
 pub type Digest = [u8; 32];
 
-/// How many files and folders one call sends or gets.
+/// The maximum number of files and directories in one copy.
 pub const ENTRIES_MAX: usize = 100_000;
 
-/// How many bytes a list has on the way: [`ENTRIES_MAX`] entries with paths of common length.
+/// The maximum size of an encoded manifest in bytes: enough for [`ENTRIES_MAX`] entries with typical paths.
 pub const LIST_BYTES_MAX: usize = 16 << 20;
 
-/// One file or folder, or one symbolic link: a file whose bytes are what it points to, with the type of a link in its mode and a `/`
-/// behind its path, by which earlier versions refuse it. What cannot be copied is listed like that too, without bytes.
+/// A file, directory or symbolic link in a manifest.
+///
+/// A link is listed as a file whose content is its target, with the link type in its mode and a trailing `/`
+/// on its path, which makes earlier versions reject it. An entry that cannot be copied is listed in the same
+/// way, without content.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
-    /// Its path below the top; the top itself has the empty one.
+    /// The path relative to the top of the copy. Empty for the top entry itself.
     pub path: String,
-    /// Its permission bits, and those of its type where it is no usual file.
+    /// The permission bits, plus the file type bits for a link or special file.
     pub mode: u32,
-    /// What it is.
+    /// Whether the entry is a file or a directory.
     pub kind: EntryKind,
 }
 
-/// What an entry is.
+/// The kind of a manifest entry.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum EntryKind {
-    /// A folder.
+    /// A directory.
     Folder,
     /// A file.
     File {
-        /// Its size in bytes.
+        /// The file's size in bytes.
         bytes: u64,
-        /// Its hash, where it is known beforehand.
+        /// The file's hash, if it is known in advance.
         blake3: Option<Digest>,
     },
 }
 
-/// The bits of a mode that tell the type, as `stat` has them.
+/// The mask of a mode's file type bits, as in `stat`.
 const TYPE: u32 = 0o170_000;
-/// Those of a symbolic link.
+/// The file type bits of a symbolic link.
 const LINK: u32 = 0o120_000;
-/// Those of a pipe, which stand for all that is neither a file nor a folder nor a link.
+/// The file type bits of a FIFO, used for anything that is not a file, directory or link.
 const OTHER: u32 = 0o010_000;
 
-/// Why something is not copied with the folder that it is in.
+/// The reason why an entry is skipped when its directory is copied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Unfit {
-    /// A link that leads out of the folder.
+    /// A link that points outside the directory.
     Link,
     /// A pipe, a socket or a device.
     Other,
-    /// Its name is not UTF-8, or kept for other uses.
+    /// A name that is reserved or not UTF-8.
     Name,
 }
 
 impl Entry {
-    /// A symbolic link.
+    /// Creates the entry for a symbolic link.
     pub(super) fn link(path: &str, target: &str) -> Self {
         let kind = EntryKind::File { bytes: target.len() as u64, blake3: None };
         Self { path: format!("{path}/"), mode: LINK | 0o777, kind }
     }
 
-    /// What is not copied.
+    /// Creates a placeholder for an entry that is skipped.
     pub(super) fn unfit(path: &str, why: Unfit) -> Self {
         let mode = match why {
             Unfit::Link => LINK,
@@ -79,7 +83,7 @@ impl Entry {
         Self { path: format!("{path}/"), mode, kind: EntryKind::File { bytes: 0, blake3: None } }
     }
 
-    /// Where it is to be.
+    /// Returns the entry's path without the trailing `/` that marks links and skipped entries.
     pub(super) fn place(&self) -> &str {
         self.path.strip_suffix('/').unwrap_or(&self.path)
     }
@@ -88,21 +92,21 @@ impl Entry {
         self.path.ends_with('/') && self.mode & TYPE == LINK && self.bytes() > 0
     }
 
-    /// Why it is not copied, if it is not.
+    /// Returns the reason why the entry is skipped, or `None` if it is copied.
     pub(super) fn left_out(&self) -> Option<FilesError> {
         let path = shown(self.place());
         match self.mode & TYPE {
             _ if !self.path.ends_with('/') || self.kind == EntryKind::Folder || self.bytes() > 0 => None,
             LINK => Some(FilesError::SymbolicLink { path }),
             0 => {
-                let why = "its name is not UTF-8, or kept for other uses: rename it".to_owned();
+                let why = "its name is reserved or not UTF-8: rename it".to_owned();
                 Some(FilesError::Path { path, why })
             }
             _ => Some(FilesError::NotAFile { path }),
         }
     }
 
-    /// How many bytes it adds to the row.
+    /// Returns the number of bytes that the entry adds to the content stream.
     pub(super) fn bytes(&self) -> u64 {
         match self.kind {
             EntryKind::Folder => 0,
@@ -111,7 +115,7 @@ impl Entry {
     }
 }
 
-/// What a policy allows of one call.
+/// The size limits of one copy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Limits {
     pub(super) file_bytes_max: u64,
@@ -120,21 +124,22 @@ pub(super) struct Limits {
 }
 
 impl Limits {
-    /// No more than the format allows.
+    /// No limits beyond those of the manifest format.
     pub(super) const NONE: Self =
         Self { file_bytes_max: u64::MAX, bytes_max: u64::MAX, entries_max: ENTRIES_MAX };
 }
 
-/// A list that holds together.
+/// A validated list of the entries of a copy.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Manifest {
     entries: Vec<Entry>,
-    /// Where each entry ends in the row of bytes.
+    /// The end offset of each entry in the content stream.
     ends: Vec<u64>,
 }
 
 impl Manifest {
-    /// Checks a list: the top first, folders before what is in them, each path once and none that leads out.
+    /// Validates a list of entries: the top entry comes first, each directory precedes its contents, and no
+    /// path is repeated or leads outside.
     ///
     /// # Errors
     /// [`FilesError::List`], [`FilesError::Path`], [`FilesError::TooMany`], [`FilesError::TooLarge`].
@@ -145,7 +150,7 @@ impl Manifest {
         let refuse = |why: &str| FilesError::List { why: why.to_owned() };
         match entries.first() {
             Some(top) if top.path.is_empty() => {}
-            _ => return Err(refuse("it does not begin with its top")),
+            _ => return Err(refuse("it does not start with the top-level entry")),
         }
         let (mut folders, mut files) = (BTreeSet::new(), BTreeSet::new());
         let (mut ends, mut end) = (Vec::with_capacity(entries.len()), 0_u64);
@@ -154,19 +159,19 @@ impl Manifest {
             let is_good_link = entry.is_link() && entry.bytes() <= PATH_BYTES_MAX as u64;
             let is_known = !entry.path.ends_with('/') || entry.left_out().is_some() || is_good_link;
             if !is_known {
-                return Err(refuse("a symbolic link points to no path"));
+                return Err(refuse("a symbolic link has an invalid target"));
             }
             let parent = path.split().map(|(parent, _)| parent.to_vec());
             let has_parent = parent.is_none_or(|parent| folders.contains(&parent));
             if !has_parent {
-                return Err(refuse("something comes before its folder"));
+                return Err(refuse("an entry precedes its parent directory"));
             }
             let names = path.names().to_vec();
-            // What is left out takes no place: several names may look alike.
+            // Skipped entries may share a path, because different invalid names can convert to the same text.
             if entry.left_out().is_none() {
                 let is_new = !folders.contains(&names) && !files.contains(&names);
                 if !is_new {
-                    return Err(refuse("a path is named twice"));
+                    return Err(refuse("a path is listed twice"));
                 }
                 match entry.kind {
                     EntryKind::Folder => folders.insert(names),
@@ -178,7 +183,7 @@ impl Manifest {
             if entry.bytes() > limits.file_bytes_max {
                 return Err(too_large(entry.bytes(), limits.file_bytes_max));
             }
-            end = end.checked_add(entry.bytes()).ok_or_else(|| refuse("it has too many bytes"))?;
+            end = end.checked_add(entry.bytes()).ok_or_else(|| refuse("its total size is too large"))?;
             if end > limits.bytes_max {
                 return Err(too_large(end, limits.bytes_max));
             }
@@ -191,23 +196,24 @@ impl Manifest {
         &self.entries
     }
 
-    /// How many bytes all files have.
+    /// Returns the total size of all files in bytes.
     pub(super) fn bytes(&self) -> u64 {
         self.ends.last().copied().unwrap_or(0)
     }
 
-    /// Whether its top is a folder.
+    /// Returns whether the top entry is a directory.
     pub(super) fn is_folder(&self) -> bool {
         self.entries.first().is_some_and(|top| top.kind == EntryKind::Folder)
     }
 
-    /// How many of its entries are files.
+    /// Returns the number of files, including links but not skipped entries.
     pub(super) fn files(&self) -> u64 {
         let is_file = |entry: &&Entry| entry.kind != EntryKind::Folder && entry.left_out().is_none();
         self.entries.iter().filter(is_file).count() as u64
     }
 
-    /// Where an entry begins in the row of bytes; where the row ends, for what is behind the last one.
+    /// Returns an entry's start offset in the content stream, or the stream's length if `index` is past the
+    /// last entry.
     pub(super) fn start(&self, index: usize) -> u64 {
         match index.checked_sub(1) {
             Some(before) => self.ends.get(before).copied().unwrap_or_else(|| self.bytes()),
@@ -215,13 +221,14 @@ impl Manifest {
         }
     }
 
-    /// Which entry has the byte at a place of the row, and where in it. `None` at the end.
+    /// Returns the index of the entry that contains `offset` and the offset within that entry, or `None` at
+    /// the end of the content stream.
     pub(super) fn locate(&self, offset: u64) -> Option<(usize, u64)> {
         let index = self.ends.partition_point(|end| *end <= offset);
         (index < self.entries.len()).then(|| (index, offset - self.start(index)))
     }
 
-    /// The same with the hashes of its files.
+    /// Returns the manifest with the file hashes filled in.
     pub(super) fn with_digests(mut self, digests: &[Digest]) -> Self {
         for (entry, digest) in self.entries.iter_mut().zip(digests) {
             if let EntryKind::File { blake3, .. } = &mut entry.kind {
@@ -231,17 +238,18 @@ impl Manifest {
         self
     }
 
-    /// Its bytes on the way.
+    /// Serializes the manifest for sending.
     pub(super) fn encode(&self) -> Vec<u8> {
         postcard::to_stdvec(&self.entries).unwrap_or_default()
     }
 
-    /// A list from its bytes. What is beyond the cap is not decoded.
+    /// Deserializes and validates a manifest. The entry limit is checked before any entry is decoded.
     ///
     /// # Errors
-    /// As [`Manifest::new`].
+    ///
+    /// Same as [`Manifest::new`].
     pub(super) fn decode(bytes: &[u8], limits: Limits) -> Result<Self, FilesError> {
-        let refuse = || FilesError::List { why: "it does not decode".to_owned() };
+        let refuse = || FilesError::List { why: "it cannot be decoded".to_owned() };
         let (count, mut rest) = postcard::take_from_bytes::<u64>(bytes).map_err(|_| refuse())?;
         if count > limits.entries_max as u64 {
             return Err(FilesError::TooMany { entries_max: limits.entries_max as u64 });
@@ -255,7 +263,7 @@ impl Manifest {
         if rest.is_empty() { Self::new(entries, limits) } else { Err(refuse()) }
     }
 
-    /// The hash of everything: of a file its own, of a folder that of its list.
+    /// Returns the hash of the whole copy: the hash of a single file, or of a directory's manifest.
     pub(super) fn digest(&self) -> Digest {
         match self.entries.as_slice() {
             [Entry { kind: EntryKind::File { blake3: Some(digest), .. }, .. }] => *digest,
@@ -263,8 +271,8 @@ impl Manifest {
         }
     }
 
-    /// The name of what is to be staged for it. Equal names mean an equal list for an equal place; whether
-    /// the content is equal too is compared.
+    /// Returns the name of the staging directory for this manifest and destination. Equal names imply the
+    /// same manifest and destination. The content is compared separately.
     pub(super) fn stage_name(&self, place: &[&str]) -> String {
         let mut hasher = blake3::Hasher::new();
         for part in place {
@@ -276,8 +284,9 @@ impl Manifest {
     }
 }
 
-/// One hash for everything before a place of the row: of each file that is done its hash, and of the one that is not the hash
-/// of what is. What has no bytes does not count, since it may be done at both sides of the same place.
+/// Computes one hash for the content before an offset, from the hashes of the completed files and of the
+/// current file's prefix. Empty entries are ignored, because at the same offset they may or may not be
+/// completed.
 pub(super) fn so_far(manifest: &Manifest, digests: &[Digest], prefix: Option<Digest>) -> Digest {
     let done = manifest.entries.iter().zip(digests).filter(|(entry, _)| entry.bytes() > 0);
     let mut hasher = blake3::Hasher::new();
@@ -287,22 +296,22 @@ pub(super) fn so_far(manifest: &Manifest, digests: &[Digest], prefix: Option<Dig
     *hasher.finalize().as_bytes()
 }
 
-/// How far the row of bytes was read or written, and hashed.
+/// The position up to which a content stream has been read or written, with its hash state.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Cursor {
     within: u64,
     hasher: blake3::Hasher,
-    /// Of each entry before the present one; a folder has zeroes.
+    /// The hashes of the entries before the current one. Directories have an all-zero hash.
     digests: Vec<Digest>,
 }
 
 impl Cursor {
-    /// The number of the present entry.
+    /// Returns the index of the current entry.
     pub(super) fn index(&self) -> usize {
         self.digests.len()
     }
 
-    /// How many bytes of the present entry are done.
+    /// Returns the offset within the current entry.
     pub(super) fn within(&self) -> u64 {
         self.within
     }
@@ -315,29 +324,29 @@ impl Cursor {
         manifest.entries().get(self.index())
     }
 
-    /// More bytes of the present entry.
+    /// Hashes more bytes of the current entry and advances past them.
     pub(super) fn feed(&mut self, bytes: &[u8]) {
         self.hasher.update(bytes);
         self.within += bytes.len() as u64;
     }
 
-    /// The hash of what is done of the present entry.
+    /// Returns the hash of the current entry up to the cursor.
     pub(super) fn prefix(&self) -> Digest {
         *self.hasher.finalize().as_bytes()
     }
 
-    /// One hash for everything that is done.
+    /// Returns the combined hash of all content before the cursor.
     pub(super) fn so_far(&self, manifest: &Manifest) -> Digest {
         so_far(manifest, &self.digests, (self.within > 0).then(|| self.prefix()))
     }
 
-    /// The present entry is done.
+    /// Completes the current entry and moves to the next.
     pub(super) fn next(&mut self, is_folder: bool) {
         self.digests.push(if is_folder { [0; 32] } else { self.prefix() });
         self.again();
     }
 
-    /// The present entry begins anew.
+    /// Moves the cursor back to the start of the current entry.
     pub(super) fn again(&mut self) {
         self.hasher.reset();
         self.within = 0;

@@ -1,4 +1,4 @@
-//! What a list may be, and where its bytes are.
+//! Tests manifest validation and offsets.
 
 use proptest::prelude::*;
 

@@ -1,8 +1,9 @@
-//! What has arrived so far.
+//! The staging area for incoming copies.
 //!
-//! Files are written under numbers into a folder beside their destination, hashed as they come, and synced. Only when all
-//! of them are whole does anything happen at the destination: each file is renamed into it. What broke off before is
-//! found again by the name of its list, hashed anew, compared, and gone on with.
+//! Files are written to a staging directory near their destination, named by entry index. They are hashed as
+//! they arrive and synced. The destination is not touched until all files are complete, and then each one is
+//! renamed into place. An interrupted copy is found by a name derived from its manifest, hashed again,
+//! compared with the source, and resumed.
 
 mod placing;
 
@@ -15,27 +16,28 @@ use super::error::{At, FilesError};
 use super::manifest::{Cursor, Entry, EntryKind, Manifest};
 use super::path::{PARTIALS, RelativePath, shown};
 
-/// How many transfers that broke off a root keeps; beyond it the oldest are deleted. Who goes on does so within minutes.
+/// The number of interrupted copies that a root keeps before the oldest are deleted. Callers that resume do
+/// so within minutes.
 const PARTIALS_MAX: usize = 64;
 
-/// How many names in the folder of partials are looked at.
+/// The maximum number of entries listed in the directory of partial copies.
 const PARTIALS_SEEN_MAX: usize = 4_096;
 
-/// How many bytes are hashed at one time.
+/// The read size for hashing staged files.
 const HASH_BYTES: usize = 1 << 20;
 
-/// What file systems give out at one time.
+/// The typical file system block size, which is the granularity of holes.
 const BLOCK_BYTES: usize = 4 << 10;
-/// A block without anything.
+/// A block of zeros.
 const HOLE: &[u8] = &[0; BLOCK_BYTES];
 
-/// How often the folder is made again that another call has just removed.
+/// How many times to retry creating a staging directory whose parent another call has just removed.
 const OPEN_TRIES: usize = 3;
 
-/// Where a folder is put together whose destination is not there yet.
+/// The subdirectory of the stage in which a new destination directory is assembled.
 const TREE: &str = "tree";
 
-/// What has arrived of one list.
+/// The staged content of one manifest.
 #[derive(Debug)]
 pub(super) struct Stage {
     root: Dir,
@@ -43,17 +45,18 @@ pub(super) struct Stage {
     dir: Dir,
     manifest: Manifest,
     cursor: Cursor,
-    /// The file of the present entry, once it is open.
+    /// The staged file of the current entry, once it is open.
     file: Option<File>,
     is_scanned: bool,
     resumed_bytes: u64,
 }
 
 impl Stage {
-    /// Opens what has arrived under that name, or begins it. No other transfer has it until this value is dropped.
+    /// Opens or creates the stage `name` and locks it until the returned value is dropped.
     ///
     /// # Errors
-    /// [`FilesError::InUse`] while another transfer has it.
+    ///
+    /// [`FilesError::InUse`] if another transfer holds the lock.
     pub(super) fn open(root: &Dir, name: &str, manifest: Manifest) -> Result<Self, FilesError> {
         let mut tries = OPEN_TRIES;
         let dir = loop {
@@ -91,17 +94,18 @@ impl Stage {
         &self.cursor
     }
 
-    /// How far everything has arrived.
+    /// Returns the number of content bytes staged.
     pub(super) fn offset(&self) -> u64 {
         self.cursor.offset(&self.manifest)
     }
 
-    /// How much of it was there when this call began.
+    /// Returns the number of bytes that were already staged when this call started.
     pub(super) fn resumed_bytes(&self) -> u64 {
         self.resumed_bytes
     }
 
-    /// Hashes what is there already, but no more than `budget` bytes. Says whether that is done.
+    /// Hashes previously staged content, reading at most `budget` bytes. Returns whether the scan is
+    /// complete.
     pub(super) fn scan(&mut self, budget: u64) -> Result<bool, FilesError> {
         let mut left = budget;
         while !self.is_scanned {
@@ -122,7 +126,7 @@ impl Stage {
         Ok(true)
     }
 
-    /// Hashes on in the present file. Says whether there was budget for all of it.
+    /// Continues hashing the current staged file. Returns `false` if the budget ran out first.
     fn scan_file(&mut self, entry: &Entry, left: &mut u64) -> Result<bool, FilesError> {
         let number = self.cursor.index().to_string();
         if self.file.is_none() {
@@ -161,7 +165,7 @@ impl Stage {
         Ok(true)
     }
 
-    /// Opens a file to go on with it. What was whole has its own mode already, which perhaps lets no user write it.
+    /// Opens a staged file for resuming. A completed file already has its final mode, which may be read-only.
     fn reopen(&self, number: &str) -> Result<File, FilesError> {
         match self.dir.file_to_write(number) {
             Err(FilesError::Denied { .. }) => {
@@ -178,7 +182,7 @@ impl Stage {
         self.dir.remove_file(&self.cursor.index().to_string())
     }
 
-    /// Forgets what has arrived.
+    /// Discards the staged content and starts again from offset 0.
     pub(super) fn restart(&mut self) -> Result<(), FilesError> {
         self.empty()?;
         (self.cursor, self.file, self.is_scanned, self.resumed_bytes) = (Cursor::default(), None, true, 0);
@@ -192,15 +196,17 @@ impl Stage {
         Ok(())
     }
 
-    /// Takes the next bytes of the row.
+    /// Appends the next bytes of the content stream.
     ///
     /// # Errors
-    /// [`FilesError::Corrupt`] where a file has another hash than was announced, [`FilesError::DiskFull`], and others. The
-    /// place is then where it was before the file; what has arrived stays until it is discarded.
+    ///
+    /// [`FilesError::Corrupt`] if a file's hash differs from the manifest, [`FilesError::DiskFull`], and
+    /// other I/O errors. The position is then the same as before that file. Staged content is kept until it
+    /// is discarded.
     pub(super) fn write(&mut self, mut bytes: &[u8]) -> Result<(), FilesError> {
         loop {
             let Some(entry) = self.cursor.present(&self.manifest).cloned() else {
-                let why = "more bytes came than it has".to_owned();
+                let why = "more bytes arrived than it declares".to_owned();
                 return if bytes.is_empty() { Ok(()) } else { Err(FilesError::List { why }) };
             };
             if entry.kind == EntryKind::Folder {
@@ -236,7 +242,7 @@ impl Stage {
         Ok(())
     }
 
-    /// The present file is whole.
+    /// Sets the mode of the completed current file, syncs it, and moves to the next entry.
     fn finish_file(&mut self, entry: &Entry) -> Result<(), FilesError> {
         if let Some(file) = self.file.take() {
             let mode = mode_of(entry.mode).as_raw_mode();
@@ -248,18 +254,19 @@ impl Stage {
         Ok(())
     }
 
-    /// Whether everything has arrived.
+    /// Returns whether all content has been staged.
     pub(super) fn is_whole(&mut self) -> Result<bool, FilesError> {
-        // What has no bytes arrives without any.
+        // An empty write creates any remaining empty files.
         self.write(&[])?;
         Ok(self.cursor.present(&self.manifest).is_none())
     }
 
-    /// Puts what has arrived in its place. The folders on the way are made.
+    /// Moves the staged content to `path`, creating missing parent directories.
     ///
     /// # Errors
-    /// [`FilesError::Interrupted`] when not everything has arrived; with others what had arrived is deleted. A folder that
-    /// was there before may have some of the files then, each of them whole.
+    ///
+    /// [`FilesError::Interrupted`] if the content is incomplete. After any other error the staged content is
+    /// deleted, and an existing destination directory may contain some of the files, each of them complete.
     pub(super) fn commit(mut self, path: &RelativePath) -> Result<(), FilesError> {
         if !self.is_whole()? {
             return Err(FilesError::Interrupted);
@@ -269,23 +276,24 @@ impl Stage {
         placed.and(discarded)
     }
 
-    /// Deletes what has arrived.
+    /// Deletes the staged content.
     pub(super) fn discard(self) -> Result<(), FilesError> {
         self.empty()?;
         let partials = self.root.folder(PARTIALS)?;
         partials.remove_folder(&self.name)?;
-        // Another call may have something in it.
+        // This fails if another copy still has a stage there.
         let _ = self.root.remove_folder(PARTIALS);
         Ok(())
     }
 }
 
-/// Writes the next bytes of a file, which stands at `within`. Whole blocks of zeroes become holes, so that a sparse file stays one.
+/// Appends bytes to a file positioned at `within`. Full blocks of zeros become holes, so that sparse files
+/// stay sparse.
 fn write_sparse(file: &mut File, within: u64, bytes: &[u8]) -> io::Result<()> {
     let (mut left, mut at) = (bytes, within);
     while !left.is_empty() {
         let is_hole = |bytes: &[u8]| bytes == HOLE;
-        // The first block may have begun already.
+        // The write may start in the middle of a block.
         let first = (BLOCK_BYTES - (at % BLOCK_BYTES as u64) as usize).min(left.len());
         let mut end = first;
         let makes_hole = is_hole(&left[..first]);
@@ -305,7 +313,7 @@ fn write_sparse(file: &mut File, within: u64, bytes: &[u8]) -> io::Result<()> {
     Ok(())
 }
 
-/// Whether the present file has the hash that was announced.
+/// Returns whether the current file matches its hash in the manifest, if the manifest has one.
 fn is_right(cursor: &Cursor, entry: &Entry) -> bool {
     match entry.kind {
         EntryKind::File { blake3: Some(expected), .. } => cursor.prefix() == expected,
@@ -313,7 +321,7 @@ fn is_right(cursor: &Cursor, entry: &Entry) -> bool {
     }
 }
 
-/// Deletes the oldest of what broke off, beyond what is kept. What a transfer has open stays.
+/// Deletes the oldest interrupted copies beyond the limit. Stages that are locked by a transfer are kept.
 fn evict(partials: &Dir, wanted: &str) -> Result<(), FilesError> {
     let names = partials.names(PARTIALS_SEEN_MAX)?;
     if names.len() < PARTIALS_MAX || names.iter().any(|name| name.text == wanted) {
@@ -330,7 +338,7 @@ fn evict(partials: &Dir, wanted: &str) -> Result<(), FilesError> {
     folders.sort_by(|one, other| (one.0, &one.1).cmp(&(other.0, &other.1)));
     let surplus = (folders.len() + 1).saturating_sub(PARTIALS_MAX);
     for (_, name, folder) in folders.into_iter().take(surplus) {
-        tracing::info!(name, "deleting the oldest transfer that broke off: others came since");
+        tracing::info!(name, "deleting the oldest interrupted transfer to make space for newer ones");
         partials.remove_all(&name)?;
         drop(folder);
     }

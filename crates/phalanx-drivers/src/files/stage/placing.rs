@@ -1,4 +1,5 @@
-//! How what has arrived becomes the destination: each file is renamed into it, and folders get their modes last.
+//! Moves staged content to its destination. Each file is renamed into place, and directory modes are set
+//! last.
 
 use std::io::Read;
 
@@ -9,7 +10,7 @@ use crate::files::manifest::EntryKind;
 use crate::files::path::{RelativePath, shown, stays_inside};
 
 impl Stage {
-    /// Whether what comes can be put there, as far as that can be known beforehand.
+    /// Checks in advance, as far as possible, that the copy can be moved to `path`.
     pub(in crate::files) fn check_place(&self, path: &RelativePath) -> Result<(), FilesError> {
         let Some((folders, name)) = path.split() else {
             let is_folder = self.manifest.is_folder();
@@ -32,7 +33,7 @@ impl Stage {
         }
     }
 
-    /// Puts what is whole there.
+    /// Moves the completed content to `path`.
     pub(super) fn place(&self, path: &RelativePath) -> Result<(), FilesError> {
         let Some((folders, name)) = path.split() else {
             self.fill(&self.root.again()?)?;
@@ -47,14 +48,14 @@ impl Stage {
         parent.sync(name)
     }
 
-    /// A folder that is not there appears as a whole; one that is there is filled file by file.
+    /// Installs a directory. A new directory appears atomically, and an existing one is filled file by file.
     fn place_folder(&self, parent: &Dir, name: &str) -> Result<(), FilesError> {
         match parent.find(name)? {
             Found::Nothing => {
                 let tree = self.dir.make_folder(TREE, 0o700)?;
                 self.fill(&tree)?;
                 self.dir.rename(TREE, parent, name)?;
-                // Last, since a folder that may not be written cannot be moved.
+                // Set the mode last, because a read-only directory cannot be moved.
                 self.finish_folder(&tree)
             }
             Found::Folder => {
@@ -67,7 +68,8 @@ impl Stage {
         }
     }
 
-    /// Makes the link whose target has arrived as a file of that number, so many folders below the top. Any peer may have sent it, so it must stay there.
+    /// Creates a symbolic link, `depth` directories below the top, whose target was staged as file `number`.
+    /// The sender is not trusted, so the target must stay inside the copy.
     fn place_link(&self, number: usize, depth: usize, parent: &Dir, name: &str) -> Result<(), FilesError> {
         let number = number.to_string();
         let mut target = String::new();
@@ -80,7 +82,7 @@ impl Stage {
         self.dir.rename(&number, parent, name)
     }
 
-    /// Gives the folder that holds everything its own mode.
+    /// Sets the mode of the top directory.
     fn finish_folder(&self, top: &Dir) -> Result<(), FilesError> {
         let entries = self.manifest.entries().iter();
         for entry in entries.filter(|entry| entry.kind == EntryKind::Folder && entry.path.is_empty()) {
@@ -90,8 +92,8 @@ impl Stage {
         Ok(())
     }
 
-    /// Puts everything into a folder, and leaves that one's own mode for [`finish_folder`](Self::finish_folder). Folders that are there
-    /// already may be read-only until all is in them.
+    /// Moves all entries into `top`, leaving its own mode to [`finish_directory`](Self::finish_directory).
+    /// Existing read-only directories are made writable until they are filled.
     fn fill(&self, top: &Dir) -> Result<(), FilesError> {
         if self.manifest.is_folder() {
             top.let_owner_write()?;
@@ -111,7 +113,7 @@ impl Stage {
                 EntryKind::File { .. } => self.dir.rename(&number.to_string(), &parent, name)?,
             }
         }
-        // From the inside out: a folder that may not be written any more has all its names by then.
+        // Set modes from the inside out, so that each directory is complete before it becomes read-only.
         for entry in self.manifest.entries().iter().rev() {
             if entry.kind == EntryKind::Folder && !entry.path.is_empty() {
                 let folder = top.walk(RelativePath::parse(&entry.path)?.names())?;

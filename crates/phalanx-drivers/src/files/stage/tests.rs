@@ -1,4 +1,4 @@
-//! What is read from one folder and staged in another, in any pieces and however often it breaks off, is the same.
+//! Tests that staged content equals the source for any chunking and any number of interruptions.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -14,7 +14,7 @@ use super::super::manifest::Limits;
 use super::super::source::Source;
 use super::*;
 
-/// Two folders of a test's own: one to read, one to write.
+/// A test's temporary source and destination directories.
 struct Two {
     temp: TempDir,
 }
@@ -94,12 +94,12 @@ proptest! {
         for (length, breaks_off) in pieces {
             let before = stage.offset();
             let ours = stage.cursor().so_far(&manifest);
-            prop_assert_eq!(ours, source.so_far(before).unwrap(), "also where it was hashed before");
-            prop_assert_eq!(ours, unread.so_far(before).unwrap(), "and where it was not");
+            prop_assert_eq!(ours, source.so_far(before).unwrap(), "the digest matches an already hashed source");
+            prop_assert_eq!(ours, unread.so_far(before).unwrap(), "the digest matches a source that is not hashed yet");
             stage.write(&source.read(before, length).unwrap()).unwrap();
             let offset = stage.offset();
             prop_assert_eq!(offset, manifest.bytes().min(before + length as u64));
-            prop_assert!(!two.to("new").exists(), "nothing is there before all is");
+            prop_assert!(!two.to("new").exists(), "the destination does not exist before the commit");
             if breaks_off {
                 drop(stage);
                 stage = two.stage(&manifest).unwrap();
@@ -116,7 +116,7 @@ proptest! {
     }
 }
 
-/// A worker that goes on from another place than before still hashes all of it.
+/// A source that resumes from an earlier offset still hashes each byte exactly once.
 #[test]
 fn pieces_that_overlap_are_hashed_once() {
     let two = Two::new(&BTreeMap::from([("a/one", vec![1; 10]), ("z", (0..30).collect())]));
@@ -145,7 +145,7 @@ fn what_is_not_what_was_announced_is_found() {
     assert!(!stage.is_whole().unwrap());
     assert_eq!(stage.write(b"x6789"), Err(FilesError::Corrupt { path: String::new() }));
     drop(stage);
-    // A later transfer does not go on with it.
+    // A later transfer does not resume from the corrupt data.
     let mut stage = two.stage(&manifest).unwrap();
     assert!(stage.scan(u64::MAX).unwrap());
     assert_eq!(stage.offset(), 0);
@@ -165,7 +165,7 @@ fn what_is_not_whole_is_not_put_in_its_place() {
     assert!(!two.to("f").exists());
     let mut stage = two.stage(&manifest).unwrap();
     stage.scan(u64::MAX).unwrap();
-    assert_eq!(stage.offset(), 5, "and is kept");
+    assert_eq!(stage.offset(), 5, "the partial content is kept");
     stage.restart().unwrap();
     assert_eq!((stage.offset(), stage.resumed_bytes()), (0, 0));
 }
@@ -209,7 +209,7 @@ fn a_link_where_something_is_staged_is_not_followed() {
     assert!(matches!(stage.scan(u64::MAX), Err(FilesError::SymbolicLink { .. })));
     assert_eq!(fs::read(outside.join("f")).unwrap(), b"outside");
     stage.discard().unwrap();
-    assert!(outside.join("f").exists(), "a link is removed, not what it points to");
+    assert!(outside.join("f").exists(), "the link is removed, not its target");
 }
 
 #[test]
@@ -230,7 +230,7 @@ fn of_what_broke_off_the_oldest_goes() {
     let _other = Stage::open(&to, "another", other).unwrap();
     assert!(!named(0).exists() && !named(10).exists());
     assert!(named(11).exists() && named(PARTIALS_MAX + 9).exists());
-    assert!(partials.join(&held.name).exists(), "what somebody has stays");
+    assert!(partials.join(&held.name).exists(), "a locked stage is kept");
 }
 
 #[test]
@@ -259,7 +259,7 @@ fn what_is_no_file_is_not_read() {
     assert_eq!(two.source("top").left_out().count(), 1);
 }
 
-/// All that travels of a source.
+/// Returns all bytes that would be sent for a source.
 fn travelling(source: &mut Source) -> Vec<u8> {
     let mut all = Vec::new();
     loop {
@@ -277,7 +277,7 @@ fn what_is_not_hashed_beforehand_is_compared_at_the_end() {
     let mut source = two.source_as_it_is("top");
     let manifest = source.manifest().clone();
     let good = travelling(&mut source);
-    assert_eq!(source.bytes_read(), 40, "it is read once");
+    assert_eq!(source.bytes_read(), 40, "the source is read once");
     assert_eq!(good.len(), 40 + 32 * manifest.entries().len());
     let place = RelativePath::parse("new").unwrap();
     let arrival = || {
@@ -290,7 +290,7 @@ fn what_is_not_hashed_beforehand_is_compared_at_the_end() {
     lacking.take(&good[..good.len() - 32]).unwrap();
     assert_eq!(lacking.commit(&place), Err(FilesError::Corrupt { path: "z".to_owned() }));
     let mut changed = arrival();
-    assert_eq!(changed.offset(), 0, "what was corrupt is gone");
+    assert_eq!(changed.offset(), 0, "the corrupt content was deleted");
     let mut bad = good.clone();
     bad[0] ^= 1;
     changed.take(&bad).unwrap();
@@ -301,7 +301,7 @@ fn what_is_not_hashed_beforehand_is_compared_at_the_end() {
     longer.discard().unwrap();
     assert!(!two.to("new").exists());
 
-    // In any pieces, and over two calls.
+    // Send in arbitrary chunks, across two calls.
     let mut first = arrival();
     first.take(&good[..35]).unwrap();
     drop(first);
@@ -319,7 +319,8 @@ fn what_is_not_hashed_beforehand_is_compared_at_the_end() {
     assert_eq!(files(&two.to("new")), files(&two.temp.path().join("from/top")));
 }
 
-/// Whether this process is an ordinary user's. To root modes mean nothing, so that root starts the test again as another user.
+/// Returns whether this process is unprivileged. Root ignores file modes, so as root this reruns `test` as
+/// `nobody` and returns `false`.
 fn is_nobody(test: &str) -> bool {
     const NOBODY: u32 = 65_534;
     if fs::metadata("/proc/self").unwrap().uid() != 0 {
@@ -351,7 +352,7 @@ fn set_mode(path: &Path, mode: u32) {
 
 #[test]
 fn what_is_read_only_is_gone_on_with_and_put_in_its_place() {
-    if !is_nobody("what_is_read_only_is_gone_on_with_and_put_in_its_place") {
+    if !is_nobody("read_only_content_is_resumed_and_installed") {
         return;
     }
     let two = Two::new(&BTreeMap::from([("a/one", b"0123".to_vec()), ("z", b"4567".to_vec())]));
@@ -370,13 +371,13 @@ fn what_is_read_only_is_gone_on_with_and_put_in_its_place() {
     stage.commit(&RelativePath::parse("new").unwrap()).unwrap();
     assert_eq!(files(&two.to("new")), files(&top));
     assert!(!two.to(PARTIALS).exists());
-    // Once more, over what is read-only there now.
+    // Copy again, over the now read-only destination.
     let mut stage = two.stage(&manifest).unwrap();
     assert!(stage.scan(u64::MAX).unwrap());
     stage.write(b"01234567").unwrap();
     stage.commit(&RelativePath::parse("new").unwrap()).unwrap();
     assert_eq!(files(&two.to("new")), files(&top));
-    // So that the test's own folder can be removed.
+    // Make the directories writable so that the temporary directory can be removed.
     for top in [top, two.to("new")] {
         ["", "a", "a/b", "empty"].iter().for_each(|folder| set_mode(&top.join(folder), 0o755));
     }
@@ -384,7 +385,7 @@ fn what_is_read_only_is_gone_on_with_and_put_in_its_place() {
 
 #[test]
 fn a_folder_that_may_not_be_written_is_removed() {
-    if !is_nobody("a_folder_that_may_not_be_written_is_removed") {
+    if !is_nobody("read_only_directory_is_removed") {
         return;
     }
     let two = Two::new(&BTreeMap::from([("a/one", b"1".to_vec())]));

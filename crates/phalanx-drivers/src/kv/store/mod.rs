@@ -1,4 +1,4 @@
-//! The worker's half of small data.
+//! The worker-side handler of the key-value store.
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -12,39 +12,40 @@ use super::folder::Folder;
 use super::limits::KvLimits;
 use super::table::Table;
 
-/// The worker's half: register it with `.job::<Kv>(KvStore::new(…))`. A caller that may ask the worker may read and
-/// write all of it.
+/// A worker's key-value store. Register it with `.job::<Kv>(KvStore::new(…))`. Any caller that may send
+/// requests to the worker can read and write every key.
 #[derive(Debug)]
 pub struct KvStore {
-    /// Held for one operation in memory, never while anything is awaited.
+    /// The in-memory table. Locked for one operation at a time and never across an await.
     table: Arc<Mutex<Table>>,
-    /// Where it outlives the process, held by the one that changes something.
+    /// The directory that persists the store, if any. Locked for the duration of each change.
     folder: Option<Arc<tokio::sync::Mutex<Folder>>>,
 }
 
-/// Why a change was not made.
+/// The failure of a change to a persistent store.
 enum Refused {
-    /// The caller can do otherwise.
+    /// The store rejected the change, and the caller can correct it.
     Own(KvError),
-    /// The disk has failed.
+    /// The disk operation failed.
     Disk(KvDiskError),
 }
 
 impl KvStore {
-    /// An empty store, which ends with the process. The entropy names this life of it.
+    /// Creates an empty in-memory store. `entropy` generates the instance identifier used in versions.
     #[must_use]
     pub fn new(limits: KvLimits, entropy: &dyn Entropy) -> Self {
         Self::over(Table::new(limits.within_ceilings(), entropy.bits64()), None)
     }
 
-    /// A store that keeps everything in a folder, and begins with what is there. It makes the folder where there is none, and takes no other
-    /// process beside it. A change that was answered is on the disk.
+    /// Opens a store that is persisted in a directory and loads its contents. The directory is created if
+    /// necessary and locked against other processes. Each change is on disk before it is acknowledged.
     ///
-    /// What an earlier process has kept stays, even beyond the limits: then only changes are taken that keep to them. Versions are new in
-    /// each life, so that none of before fits.
+    /// Existing data is kept even if it exceeds `limits`. In that case only changes that respect the limits
+    /// are accepted. All values get new versions, so no version from an earlier process matches.
     ///
     /// # Errors
-    /// [`KvOpenError`] says which file or folder cannot be read, and what to do. Nothing there has changed.
+    ///
+    /// [`KvOpenError`] if the directory or one of its files cannot be read. The stored data is unchanged.
     pub fn open(
         folder: impl Into<PathBuf>,
         limits: KvLimits,
@@ -77,7 +78,8 @@ fn answer(table: &mut Table, request: KvRequest) -> Result<KvReply, KvError> {
     }
 }
 
-/// Changes the folder, and then the table: readers see what a restart would find. No other change comes in between.
+/// Applies a change to the directory and then to the table, so that readers see only what a restart would
+/// find. The caller must exclude other changes.
 fn change(table: &Mutex<Table>, folder: &Folder, request: KvRequest) -> Result<KvReply, Refused> {
     let kept = match &request {
         KvRequest::Put { key, value, condition } => {
@@ -104,9 +106,9 @@ impl JobHandler<Kv> for KvStore {
         let Some(folder) = self.folder.as_ref().filter(|_| is_change) else {
             return answer(&mut lock(&self.table), request);
         };
-        // Those that wait take no thread.
+        // Take the lock asynchronously, so that waiting changes do not occupy threads.
         let (folder, table) = (folder.clone().lock_owned().await, self.table.clone());
-        // A caller that goes away does not stop it half way.
+        // The blocking work completes even if the caller goes away.
         let changed = cx.blocking(move || change(&table, &folder, request)).await;
         match changed {
             Ok(Ok(reply)) => Ok(reply),

@@ -1,4 +1,4 @@
-//! Small data that is kept in a folder, whatever becomes of the process and the disk.
+//! Tests the persistent key-value store against restarts, full disks and corruption.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -34,7 +34,7 @@ fn get(store: &KvStore, key: &str) -> Option<String> {
     Some(String::from_utf8(found.value.to_vec()).unwrap())
 }
 
-/// The files of keys.
+/// Returns the paths of the value files in a directory.
 fn files(folder: &Path) -> Vec<PathBuf> {
     let files = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
     files.filter(|file| file.extension().is_some()).collect()
@@ -60,7 +60,7 @@ fn what_was_answered_is_there_in_the_next_life() {
     assert_eq!(
         there,
         [Some("night".to_owned()), None, Some(String::new())],
-        "lower limits take nothing away"
+        "lower limits do not discard data"
     );
     assert!(matches!(put(&store, "more", "x"), Err(Refused::Own(KvError::KeysFull { keys_max: 1 }))));
     let KvUsage { keys, bytes, .. } = lock(&store.table).usage();
@@ -72,12 +72,14 @@ fn a_full_disk_changes_nothing_and_is_told() {
     let folder = tempfile::tempdir().unwrap();
     let store = open(folder.path()).unwrap();
     assert!(put(&store, "mode", "day").is_ok());
-    // The next file lies on a device that is always full.
+    // Redirect the next write to a device that is always full.
     symlink("/dev/full", folder.path().join(".writing")).unwrap();
-    let Err(Refused::Disk(refused)) = put(&store, "mode", "night") else { panic!("there is no room") };
+    let Err(Refused::Disk(refused)) = put(&store, "mode", "night") else {
+        panic!("the write should fail on a full disk")
+    };
     assert!(refused.to_string().contains("nothing has changed: No space left"), "{refused}");
     assert_eq!(get(&store, "mode").unwrap(), "day");
-    assert!(put(&store, "other", "x").is_ok(), "once there is room it goes on");
+    assert!(put(&store, "other", "x").is_ok(), "writes succeed again once there is space");
     drop(store);
     assert_eq!(get(&open(folder.path()).unwrap(), "mode").unwrap(), "day");
 }
@@ -93,7 +95,10 @@ fn a_process_that_ends_between_two_writes_leaves_the_old_value() {
         fs::write(folder.path().join(".writing"), &whole[..written]).unwrap();
         let store = open(folder.path()).unwrap();
         assert_eq!(get(&store, "mode").unwrap(), "day");
-        assert!(written % 16 != 0 || put(&store, "mode", "day").is_ok(), "what was begun is in no way");
+        assert!(
+            written % 16 != 0 || put(&store, "mode", "day").is_ok(),
+            "a partial temporary file does not block writes"
+        );
     }
 }
 
@@ -111,12 +116,12 @@ fn no_damage_passes_for_data_or_for_none() {
     for bytes in broken.chain([[&whole[..], b"x"].concat()]) {
         fs::write(&file, &bytes).unwrap();
         let error = open(folder.path()).unwrap_err();
-        assert!(error.to_string().contains(file.to_str().unwrap()), "it names the file: {error}");
-        assert_eq!(fs::read(&file).unwrap(), bytes, "and leaves it");
+        assert!(error.to_string().contains(file.to_str().unwrap()), "the error names the file: {error}");
+        assert_eq!(fs::read(&file).unwrap(), bytes, "the corrupt file is left unchanged");
     }
     fs::write(&file, [b"phalanx kv 2\r\n", &whole[14..]].concat()).unwrap();
     assert!(matches!(open(folder.path()), Err(KvOpenError::Later { .. })));
     fs::write(&file, &whole).unwrap();
     fs::copy(&file, folder.path().join("copy.value")).unwrap();
-    assert!(open(folder.path()).is_err(), "a key has one file");
+    assert!(open(folder.path()).is_err(), "a key must have only one file");
 }

@@ -1,6 +1,6 @@
-//! The table behind a worker's small data: what is kept, under which version, within which bounds.
+//! The in-memory table of the key-value store: values, versions and limits.
 //!
-//! It is a value without I/O: the handler around it does no more than ask it.
+//! The table performs no I/O. The handler only forwards requests to it.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -10,14 +10,14 @@ use bytes::Bytes;
 use super::class::{Condition, KvError, KvUsage, Listed, Page, Version, Versioned};
 use super::limits::{KvLimits, PAGE_BYTES_MAX, PAGE_KEYS_MAX};
 
-/// What is kept of one key.
+/// The stored value of one key and its version number.
 #[derive(Debug, Clone)]
 struct Kept {
     number: u64,
     value: Bytes,
 }
 
-/// Keys, values and versions. Each call either does all it is asked for or nothing.
+/// An in-memory table of versioned keys and values. Each operation is atomic.
 #[derive(Debug)]
 pub struct Table {
     limits: KvLimits,
@@ -28,30 +28,32 @@ pub struct Table {
 }
 
 impl Table {
-    /// An empty table. `life` tells its versions from those of another table: draw it at random.
+    /// Creates an empty table. `life` distinguishes its versions from those of other tables and should be
+    /// random.
     #[must_use]
     pub fn new(limits: KvLimits, life: u64) -> Self {
         Self { limits, life, last: 0, bytes: 0, kept: BTreeMap::new() }
     }
 
-    /// The value of a key, and its version.
+    /// Returns a key's value and version, or `None` if the key does not exist.
     #[must_use]
     pub fn get(&self, key: &str) -> Option<Versioned> {
         let kept = self.kept.get(key)?;
         Some(Versioned { version: self.version(kept.number), value: kept.value.clone() })
     }
 
-    /// Sets a value, and says its version.
+    /// Sets a value if `condition` holds, and returns its new version.
     ///
     /// # Errors
-    /// [`KvError`]; nothing has changed then.
+    ///
+    /// [`KvError`] if the condition or a limit is violated. The table is unchanged.
     pub fn put(&mut self, key: &str, value: Bytes, condition: Condition) -> Result<Version, KvError> {
         self.may_put(key, &value, condition)?;
         self.set(key.to_owned(), value);
         Ok(self.version(self.last))
     }
 
-    /// Whether [`put`](Self::put) would set this value now.
+    /// Checks whether [`put`](Self::put) would currently succeed.
     pub(super) fn may_put(&self, key: &str, value: &Bytes, condition: Condition) -> Result<(), KvError> {
         self.check(key, condition)?;
         self.limits.check(key, value)?;
@@ -64,24 +66,25 @@ impl Table {
         Ok(())
     }
 
-    /// Sets a value without a look at the limits: it is within them, or within those of the life that has kept it.
+    /// Sets a value without checking the limits. The value was either checked already or loaded from disk.
     pub(super) fn set(&mut self, key: String, value: Bytes) {
         self.last += 1;
         self.bytes = self.bytes_with(&key, &value);
         self.kept.insert(key, Kept { number: self.last, value });
     }
 
-    /// How many bytes there are once the key has this value.
+    /// Returns what the table's total size would be with `key` set to `value`.
     fn bytes_with(&self, key: &str, value: &Bytes) -> u64 {
         let before = self.kept.get(key).map_or(0, |kept| size(key, &kept.value));
-        // What is there is counted in `bytes`, so this does not go below nothing.
+        // The old value is included in `bytes`, so this cannot underflow.
         self.bytes - before + size(key, value)
     }
 
-    /// Removes a key. Says whether it was there.
+    /// Removes a key if `condition` holds, and returns whether it existed.
     ///
     /// # Errors
-    /// [`KvError::Conflict`]; nothing has changed then.
+    ///
+    /// [`KvError::Conflict`] if the condition does not hold. The table is unchanged.
     pub fn delete(&mut self, key: &str, condition: Condition) -> Result<bool, KvError> {
         self.check(key, condition)?;
         let Some(kept) = self.kept.remove(key) else { return Ok(false) };
@@ -89,17 +92,18 @@ impl Table {
         Ok(true)
     }
 
-    /// Whether [`delete`](Self::delete) would remove something now.
+    /// Returns whether [`delete`](Self::delete) would currently remove the key.
     pub(super) fn may_delete(&self, key: &str, condition: Condition) -> Result<bool, KvError> {
         self.check(key, condition)?;
         Ok(self.kept.contains_key(key))
     }
 
-    /// The keys that begin with `prefix` and come after `after`, in their order, as far as one page goes.
+    /// Returns one sorted page of the keys that start with `prefix` and sort after `after`.
     #[must_use]
     pub fn list(&self, prefix: &str, after: Option<&str>, keys_max: u32) -> Page {
         let room = usize::try_from(keys_max).unwrap_or(usize::MAX).clamp(1, PAGE_KEYS_MAX);
-        // A place before the prefix counts as its begin; one behind it finds nothing.
+        // If `after` sorts before the prefix, start at the prefix. If it sorts past the prefix range, the
+        // page is empty.
         let from = match after {
             Some(after) if after >= prefix => Bound::Excluded(after),
             _ => Bound::Included(prefix),
@@ -121,7 +125,7 @@ impl Table {
         page
     }
 
-    /// How much is kept, and of how much.
+    /// Returns the table's usage and limits.
     #[must_use]
     pub fn usage(&self) -> KvUsage {
         KvUsage {

@@ -1,4 +1,4 @@
-//! The table against a plain map that follows the same rules in the most obvious way.
+//! Compares the table with a simple map-based model of the same rules.
 
 use std::collections::BTreeMap;
 
@@ -19,14 +19,14 @@ enum Act {
     List(String, Option<String>, u32),
 }
 
-/// A condition in terms of what the run has seen.
+/// A condition expressed relative to the test's history.
 #[derive(Debug, Clone, Copy)]
 enum Cond {
     Always,
     Absent,
-    /// The version that the key has now, if it has one.
+    /// The key's current version, if it has one.
     Present,
-    /// The n-th version that was ever given.
+    /// The n-th version ever issued.
     Seen(usize),
 }
 
@@ -88,7 +88,7 @@ impl Model {
         let bytes: u64 = then.iter().map(|(key, (_, value))| (key.len() + value.len()) as u64).sum();
         match said {
             Ok(version) => {
-                assert!(self.holds(key, condition), "set against its condition");
+                assert!(self.holds(key, condition), "the value was set although its condition does not hold");
                 assert!(
                     !key.is_empty() && key.len() <= 3 && value.len() <= 8 && bytes <= 40 && then.len() <= 6
                 );

@@ -1,11 +1,13 @@
-//! Output that waits for its reader: the program writes no faster than it is read elsewhere, and nothing of it rests on the disk.
+//! Lossless, flow-controlled output of attached programs. The program writes no faster than its remote reader
+//! reads, and delivery does not depend on the disk.
 //!
-//! It goes from the supervisor over a pipe to the worker's process, and from there as transfers to the [`Output`] of who asks: a
-//! pipe's worth waits in the machine, and each stream on the way has its window. Whatever lies in between may fail. So the worker
-//! keeps what its reader has not confirmed, the reader counts what it has got, and asks anew from there on.
+//! Output goes from the supervisor through a pipe to the worker's process, and from there in transfers to the
+//! caller's [`Output`]. The pipe and each stream's window provide the buffering. Any hop may fail, so the
+//! worker retains unconfirmed output, and the reader counts what it has received and requests the rest again.
 //!
-//! All of them see one sequence of records, and a *place* is a number of its bytes. A transfer brings [`TURN_BYTES_MAX`] of these
-//! at most: that it has arrived is the confirmation, and the next one begins where it has ended.
+//! All parties see one sequence of records, and a *position* is a byte offset in it. A transfer carries at
+//! most [`TRANSFER_BYTES_MAX`] bytes. Its completion confirms them, and the next transfer starts where it
+//! ended.
 
 mod outlet;
 mod reader;
@@ -20,20 +22,23 @@ pub(super) use outlet::Outlet;
 pub use reader::{Output, OutputError};
 pub(super) use serve::{refuse, serve};
 
-/// How much a transfer brings: what a worker keeps at most of output that was not confirmed. With a tenth of a second to and fro it
-/// is still some thirty megabytes in a second.
+/// The size limit of one transfer, and therefore of the unconfirmed output that a worker retains. Allows
+/// about 30 MB/s at a round-trip time of 100 ms.
 const TURN_BYTES_MAX: u64 = 4 << 20;
 
-/// The variable that says that a program waits for its reader. [`Run`] is the same in all versions; no program can have a variable of
-/// such a name, so that a worker of 0.1.0 or 0.1.1 refuses it as invalid, and runs nothing.
+/// The pseudo environment variable that marks a program as attached. The serialized [`Run`] is the same in
+/// all versions. No real variable can have this name, so workers of version 0.1.0 and 0.1.1 reject the run as
+/// invalid.
 const ATTACHED: &str = "=attached";
 
 impl Run {
-    /// Lets it wait for the reader of its output, as at a pipe: [`Program::output`](super::Program::output) gives all of it, however slow
-    /// the reader and however full the worker's disk. Without a reader for a minute it goes on alone, and what it writes is in its
-    /// log only.
+    /// Makes the program wait for the reader of its output, as with a pipe.
+    /// [`Program::output`](super::Program::output) then delivers all of it, even if the reader is slow or the
+    /// worker's disk is full. After a minute without a reader, the program continues, and its output goes
+    /// only to its log.
     ///
-    /// It is kept among the [variables](Run::environment), and no variable of the program. A worker of 0.1.0 or 0.1.1 refuses it with
+    /// The setting is stored among the [environment variables](Run::environment) but is not passed to the
+    /// program. Workers of version 0.1.0 and 0.1.1 reject it with
     /// [`ProcessError::Invalid`](super::ProcessError::Invalid).
     #[must_use]
     pub fn attached(mut self) -> Self {
@@ -41,19 +46,19 @@ impl Run {
         self
     }
 
-    /// Takes that out of the variables. Says whether it was there.
+    /// Removes the attached marker from the environment variables and returns whether it was set.
     pub(super) fn take_attached(&mut self) -> bool {
         self.environment.remove(ATTACHED).is_some()
     }
 }
 
-/// The first byte of a note: another version of this crate may ask in another way.
+/// The format version, sent as the first byte of a fetch note.
 const NOTE_VERSION: u8 = 1;
 
-/// What a reader wants.
+/// A reader's request for output, sent as the note of a fetch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 struct Wanted {
-    /// From this place on; what is before it has arrived.
+    /// The position to read from. Confirms everything before it.
     from: u64,
 }
 
@@ -70,7 +75,7 @@ impl Wanted {
     }
 }
 
-/// The last record: how the program has ended, and what it has written in all.
+/// The last record: the program's exit status and total output size.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 struct End {
     exit: Exit,
@@ -82,7 +87,7 @@ struct End {
 mod tests {
     use super::*;
 
-    /// Workers and readers of neighbouring versions say this to each other.
+    /// Workers and readers of adjacent versions exchange this format.
     #[test]
     fn the_wire_format_is_pinned() {
         assert_eq!(Wanted { from: 300 }.to_note(), [1, 0xac, 0x02]);

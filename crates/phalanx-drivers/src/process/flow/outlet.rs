@@ -1,4 +1,4 @@
-//! The supervisor's end: what the program writes goes into a pipe to the worker's process, as fast as that takes it.
+//! The supervisor's end of attached output, which writes to a pipe as fast as the worker's process reads it.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -12,26 +12,27 @@ use super::record::{Kind, record};
 use crate::process::class::Stream;
 use crate::process::protocol::Ended;
 
-/// The way to the reader. It is the standard error of the supervisor, which has nothing to say there.
+/// The pipe to the worker that carries attached output. It is the supervisor's otherwise unused standard
+/// error.
 pub(in crate::process) struct Outlet(Mutex<Option<File>>);
 
 impl Outlet {
-    /// Takes the standard error over: what the process itself would say there goes nowhere.
+    /// Takes over standard error as the outlet and redirects the process's own error output to `/dev/null`.
     pub(in crate::process) fn take() -> io::Result<Self> {
         let pipe = io::stderr().as_fd().try_clone_to_owned()?;
         dup2_stderr(File::options().write(true).open("/dev/null")?)?;
         Ok(Self(Mutex::new(Some(File::from(pipe)))))
     }
 
-    /// Passes a piece of output on, after `note`, and waits until the pipe has room. Both streams share it: their order is that of the
-    /// log. Without a reader it takes no time.
+    /// Calls `note`, then writes a chunk of output, blocking while the pipe is full. Both happen under one
+    /// lock, so the order across streams matches the log. Does not block if the reader is gone.
     pub(in crate::process) fn pass(&self, stream: Stream, bytes: &[u8], note: impl FnOnce()) {
         let mut pipe = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         note();
         write(&mut pipe, &record(stream.into(), bytes));
     }
 
-    /// Says how the program has ended, and closes the pipe.
+    /// Writes the end record and closes the pipe.
     pub(in crate::process) fn end(&self, ended: &Ended) {
         let &Ended { exit, stdout_bytes, stderr_bytes, .. } = ended;
         let end = postcard::to_stdvec(&End { exit, stdout_bytes, stderr_bytes }).unwrap_or_default();
@@ -41,7 +42,7 @@ impl Outlet {
     }
 }
 
-/// Writes it, or learns that the reader has gone.
+/// Writes to the pipe, and closes it if the reader is gone.
 fn write(pipe: &mut Option<File>, bytes: &[u8]) {
     if pipe.as_mut().is_some_and(|pipe| pipe.write_all(bytes).is_err()) {
         *pipe = None;

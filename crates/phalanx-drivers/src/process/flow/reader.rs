@@ -1,4 +1,4 @@
-//! The end that reads: it asks for the output, and asks anew where a link breaks.
+//! The caller's end of attached output, which fetches the output and resumes after a lost link.
 
 use std::time::Duration;
 
@@ -10,39 +10,39 @@ use super::record::{Malformed, Piece, Records};
 use super::{End, Wanted};
 use crate::process::class::{Chunk, Exit, Process};
 
-/// How long the worker is looked for while links and owners change.
+/// How long to keep retrying while links and owners change.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// The pause before it is asked again.
+/// The delay between retries.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// Why the output of a program does not go on.
+/// An error from reading the output of an attached program.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum OutputError {
-    /// The program's task has ended, or gives its output to another reader. How the task has ended says more.
-    #[error("the program's task has ended, or gives its output to another reader")]
+    /// The program's task has ended or is serving another reader. The task's result has more details.
+    #[error("the program's task has ended or is sending its output to another reader")]
     Over,
-    /// The worker does not give it, in its own words.
+    /// The worker refused to send the output, for this reason.
     #[error("{0}")]
     Refused(String),
-    /// The worker was not reached for half a minute.
-    #[error("the output of the program does not come: {0}")]
+    /// The transfer failed permanently, or the worker was unreachable for 30 seconds.
+    #[error("cannot receive the program's output: {0}")]
     Lost(TransferError),
-    /// More or fewer bytes have come than the program has written.
-    #[error("{written} bytes were written, and {received} have come")]
+    /// The number of bytes received differs from the number that the program wrote.
+    #[error("the program's output is incomplete (bytes written: {written}, received: {received})")]
     Incomplete {
-        /// By the program.
+        /// The number of bytes that the program wrote.
         written: u64,
-        /// Here.
+        /// The number of bytes received.
         received: u64,
     },
-    /// What has come is no output.
-    #[error("the worker sends what is no output of a program")]
+    /// The received data is not a valid output stream.
+    #[error("the worker sent malformed program output")]
     Malformed,
 }
 
-/// Whether a worker that does not answer so may do a moment later: links and owners change.
+/// Returns whether a retry may succeed, because links and owners change.
 fn may_pass(error: &TransferError) -> bool {
     match error {
         TransferError::LinkLost => true,
@@ -65,20 +65,21 @@ impl From<Malformed> for OutputError {
     }
 }
 
-/// The output of a program that [waits for its reader](super::super::Run::attached): whole, in order, and no faster than
-/// it is read. Dropped before its end, it leaves the program without a reader: after a minute that goes on alone.
+/// A reader for the output of an [attached](super::super::Run::attached) program. Output is complete, in
+/// order and flow-controlled. If the reader is dropped early, the program continues without one after at most
+/// a minute.
 pub struct Output {
     task: TaskHandle<Process>,
     fetch: Option<Fetch>,
     records: Records,
-    /// What has come and was not taken yet.
+    /// The received bytes that have not been decoded yet.
     bytes: Bytes,
     counts: [u64; 2],
     end: Option<End>,
     notice: Option<String>,
-    /// Whether it was said already: each transfer begins with it.
+    /// Whether the notice has been recorded. Every transfer repeats it.
     was_noticed: bool,
-    /// Since when nothing has come for want of a link.
+    /// When the link was lost, if nothing has been received since.
     lost_since: Option<Instant>,
     is_over: bool,
 }
@@ -99,22 +100,25 @@ impl Output {
         }
     }
 
-    /// Waits until the worker gives the output: the program runs then. Cancellation safe.
+    /// Waits until the worker starts sending output, which means that the program is running. Cancellation
+    /// safe.
     ///
     /// # Errors
-    /// [`OutputError`]: nothing comes.
+    ///
+    /// [`OutputError`] if the worker does not send the output.
     pub async fn begin(&mut self) -> Result<(), OutputError> {
         match self.piece().await? {
-            // Only a greeting comes first.
+            // Every transfer starts with a greeting.
             Some(Piece::Greeting(_)) => Ok(()),
             _ => Err(OutputError::Malformed),
         }
     }
 
-    /// What the program writes next; `None` after the last of it, when as much has come as it has written. Cancellation safe.
+    /// Returns the next chunk of output, or `None` once all of it has been received. Cancellation safe.
     ///
     /// # Errors
-    /// [`OutputError`], once; what came before it is not the whole.
+    ///
+    /// Yields an [`OutputError`] once if the output is incomplete, and `None` afterwards.
     pub async fn next(&mut self) -> Option<Result<Chunk, OutputError>> {
         while !self.is_over {
             match self.piece().await {
@@ -134,24 +138,24 @@ impl Output {
         None
     }
 
-    /// How the program has ended, after [`Output::next`] has said `None`.
+    /// Returns the program's exit status, available after [`Output::next`] has returned `None`.
     #[must_use]
     pub fn exit(&self) -> Option<Exit> {
         self.end.map(|end| end.exit)
     }
 
-    /// How many bytes have come, of both streams.
+    /// Returns the number of bytes received from stdout and stderr together.
     #[must_use]
     pub fn received(&self) -> u64 {
         self.counts.iter().sum()
     }
 
-    /// What a person should know of the program's log, once: that the worker's disk does not take it.
+    /// Returns, at most once, a warning for the user that the worker cannot write the program's log to disk.
     pub fn take_notice(&mut self) -> Option<String> {
         self.notice.take()
     }
 
-    /// The next piece; `None` at the end.
+    /// Returns the next decoded item, or `None` at the end.
     async fn piece(&mut self) -> Result<Option<Piece>, OutputError> {
         loop {
             if let Some(piece) = self.records.take(&mut self.bytes)? {
@@ -175,10 +179,10 @@ impl Output {
                     (self.bytes, self.lost_since) = (bytes, None);
                     continue;
                 }
-                // The worker knows that all has come.
+                // The transfer completed, so the worker knows that everything arrived.
                 None if self.end.is_some() => return Ok(None),
                 None => {}
-                // It does not, or has not waited for it, and nothing is missing here.
+                // The worker missed the confirmation or did not wait for it, but all output has arrived.
                 Some(Err(error)) if self.end.is_some() && error != TransferError::Corrupt => return Ok(None),
                 Some(Err(error)) => self.handle_loss(error).await?,
             }
@@ -186,7 +190,7 @@ impl Output {
         }
     }
 
-    /// Asks for what has not come.
+    /// Starts a fetch from the current position.
     async fn ask(&mut self) -> Result<(), OutputError> {
         let wanted = Wanted { from: self.records.place() };
         match self.task.fetch(wanted.to_note()).await {
@@ -199,7 +203,7 @@ impl Output {
         }
     }
 
-    /// Waits a moment where it may pass.
+    /// Waits for the retry delay after a transient error, or returns the final error.
     async fn handle_loss(&mut self, error: TransferError) -> Result<(), OutputError> {
         match error {
             TransferError::Abandoned

@@ -1,19 +1,19 @@
-//! The records that output travels in, and how they are taken out of bytes that come in any pieces.
+//! The record format of attached output, and an incremental decoder for it.
 
 use bytes::{Buf, Bytes, BytesMut};
 
 use crate::process::class::Stream;
 
-/// The kind, and the length of what follows.
+/// The size of a record header: the kind and the content length.
 const HEADER_BYTES: usize = 5;
 
-/// The length before a greeting.
+/// The size of a greeting's length prefix.
 const LENGTH_BYTES: usize = 4;
 
-/// The longest text that is no output: a greeting, or the end.
+/// The maximum size of a greeting or of a control (non-output) record.
 const WORDS_BYTES_MAX: usize = 4 << 10;
 
-/// What a record is. A reader passes over kinds that it does not know.
+/// The kind of a record. Readers skip unknown kinds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub(super) enum Kind {
@@ -31,7 +31,7 @@ impl From<Stream> for Kind {
     }
 }
 
-/// The bytes of a record.
+/// Encodes a record.
 pub(super) fn record(kind: Kind, content: &[u8]) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(HEADER_BYTES + content.len());
     bytes.push(kind as u8);
@@ -40,37 +40,38 @@ pub(super) fn record(kind: Kind, content: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// What a worker says at the begin of each transfer, before the records: nothing, or what a person should know. It takes no place.
+/// Encodes the greeting that precedes the records of each transfer. Its text is empty or a warning for the
+/// user. It does not count toward positions.
 pub(super) fn greeting(text: &str) -> Vec<u8> {
     let text = &text.as_bytes()[..text.len().min(WORDS_BYTES_MAX)];
     let length = u32::try_from(text.len()).unwrap_or(u32::MAX);
     [&length.to_le_bytes()[..], text].concat()
 }
 
-/// Something out of a transfer.
+/// An item decoded from a transfer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Piece {
     Greeting(Bytes),
-    /// A part of what the program has written.
+    /// A chunk of the program's output.
     Output(Stream, Bytes),
     End(Bytes),
 }
 
-/// Bytes that are no records.
+/// The error for bytes that are not valid records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Malformed;
 
-/// Where a reader is in the records.
+/// The decoder's state within the record sequence.
 #[derive(Debug, Clone, Copy, Default)]
 enum Within {
-    /// Between two, or in a header.
+    /// Between two records or inside a header.
     #[default]
     Between,
     Output(Stream, usize),
     Words(u8, usize),
 }
 
-/// Where a reader is in a greeting.
+/// The decoder's state within a transfer's greeting.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 enum Greeted {
     #[default]
@@ -79,31 +80,32 @@ enum Greeted {
     Yes,
 }
 
-/// Takes records out of transfers. Output is not put together again: it is handed on as it comes.
+/// An incremental decoder for records. Output is passed on as it arrives, without reassembling records.
 #[derive(Debug, Default)]
 pub(super) struct Records {
     greeted: Greeted,
-    /// The begin of a greeting.
+    /// The part of the greeting received so far.
     greeting: BytesMut,
     within: Within,
-    /// The begin of a header or of words. It stays when a transfer ends: the worker does not send again what has arrived.
+    /// A partly received header or control record. Kept across transfers, because the worker does not resend
+    /// received bytes.
     begun: BytesMut,
     place: u64,
 }
 
 impl Records {
-    /// The place right behind all that was taken, also within a header.
+    /// Returns the position just past all consumed bytes, which may be inside a header.
     pub(super) fn place(&self) -> u64 {
         self.place
     }
 
-    /// Another transfer begins, at [`place`](Self::place).
+    /// Prepares for a new transfer that starts at [`position`](Self::position).
     pub(super) fn begin(&mut self) {
         self.greeted = Greeted::No;
         self.greeting.clear();
     }
 
-    /// Takes the next piece out of `bytes`; `None` when all of them are used.
+    /// Decodes the next item from `bytes`. Returns `None` once all bytes are consumed.
     pub(super) fn take(&mut self, bytes: &mut Bytes) -> Result<Option<Piece>, Malformed> {
         while !bytes.is_empty() {
             match (self.greeted, self.within) {
@@ -156,7 +158,7 @@ impl Records {
         Ok(None)
     }
 
-    /// Takes a header or words. Gives them when they are as long as this.
+    /// Accumulates a header or control record and returns it once it has `length` bytes.
     fn gather(&mut self, bytes: &mut Bytes, length: usize) -> Option<Bytes> {
         let before = bytes.len();
         let whole = gather(&mut self.begun, bytes, length);
@@ -165,7 +167,7 @@ impl Records {
     }
 }
 
-/// Adds to what has begun. Gives it when it is as long as this.
+/// Moves bytes into `partial` and returns its content once it has `length` bytes.
 fn gather(begun: &mut BytesMut, bytes: &mut Bytes, length: usize) -> Option<Bytes> {
     let part = bytes.split_to((length - begun.len()).min(bytes.len()));
     begun.extend_from_slice(&part);
@@ -182,7 +184,7 @@ mod tests {
 
     use super::*;
 
-    /// Reads bytes that come in pieces of this length: what was greeted, the two streams, and the end.
+    /// A test reader that collects the greetings, both streams and the end record.
     #[derive(Default)]
     struct Reader {
         records: Records,
@@ -208,7 +210,7 @@ mod tests {
         }
     }
 
-    /// A worker forgets what has arrived, and a transfer may end within a header or within words.
+    /// The worker discards confirmed bytes, and a transfer may end inside a header or control record.
     #[test]
     fn a_transfer_goes_on_right_behind_the_one_before() {
         let records = [record(Kind::Stdout, b"one"), record(Kind::Stderr, b"two"), record(Kind::End, b"all")];
@@ -226,7 +228,7 @@ mod tests {
     }
 
     proptest! {
-        /// However the bytes are cut, and wherever transfers break off: each byte comes once, and on its stream.
+        /// For any chunking and any interruptions, each byte is delivered once, on its own stream.
         #[test]
         fn records_come_out_as_they_went_in(
             lengths in prop::collection::vec(0..3_000_usize, 1..20),
@@ -240,7 +242,7 @@ mod tests {
                 sequence.extend(record(stream.into(), &content));
                 expected[stream as usize].extend(content);
             }
-            // A kind that this version does not know.
+            // A record of an unknown kind.
             sequence.extend([9, 2, 0, 0, 0, 7, 7]);
             sequence.extend(record(Kind::End, b"all"));
             let mut reader = Reader::default();
@@ -257,7 +259,7 @@ mod tests {
             prop_assert_eq!(reader.end, Some(Bytes::from_static(b"all")));
         }
 
-        /// Any bytes are records, a part of them, or none.
+        /// Decoding arbitrary bytes never panics.
         #[test]
         fn any_bytes_are_taken(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
             let (mut records, mut bytes) = (Records::default(), Bytes::from(bytes));

@@ -1,4 +1,5 @@
-//! The worker's end: gives what comes from the supervisor to the reader, and keeps what that has not confirmed.
+//! The worker's end of attached output, which forwards it from the supervisor to the reader and retains what
+//! is unconfirmed.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -14,29 +15,30 @@ use super::{TURN_BYTES_MAX, Wanted};
 use crate::process::class::Process;
 use crate::process::live::Live;
 
-/// How long a program waits for a reader that is away, and whose link is lost: longer than a reader looks for its worker. What it writes
-/// after that is in the log only.
+/// How long a program waits for a reader whose link was lost. Longer than the reader's retry timeout. Later
+/// output goes only to the log.
 const LOST_MAX: Duration = Duration::from_secs(60);
 
-/// The same for one that has let go. It has ended, unless the control node between the two has left, or was cut off from it.
+/// How long a program waits for a reader that abandoned its transfer. Such a reader has exited, unless the
+/// control node in between left or lost contact with it.
 const GONE_MAX: Duration = Duration::from_secs(20);
 
-/// How much is read at one time: what a pipe holds. Small pieces share the memory of one read.
+/// The read buffer size, equal to a pipe's capacity. Small chunks share one buffer.
 const READ_BYTES: usize = 64 << 10;
 
-/// How many pieces a transfer brings: each costs some memory of its own, and may be one byte.
+/// The maximum number of chunks in one transfer. Each has a memory overhead and may hold a single byte.
 const TURN_PIECES_MAX: usize = 8_192;
 
-/// What a reader is told that wants what the shelf does not have.
-const GONE: &str = "this part of the output was given to another reader, or never will be";
+/// The error sent to a reader that requests a position outside the replay buffer.
+const GONE: &str = "the requested output was already sent to another reader or does not exist";
 
-/// What came from the supervisor and was not confirmed.
+/// Output from the supervisor that the reader has not confirmed yet.
 #[derive(Debug, Default)]
 struct Shelf {
     pieces: VecDeque<Bytes>,
-    /// The place of the first byte.
+    /// The position of the first buffered byte.
     from: u64,
-    /// The place behind the last one.
+    /// The position just past the last buffered byte.
     to: u64,
 }
 
@@ -46,7 +48,7 @@ impl Shelf {
         self.pieces.push_back(piece);
     }
 
-    /// All before this place has arrived. Says whether the shelf goes on there.
+    /// Discards the output before `position`. Returns `false` if the position is outside the buffer.
     fn confirm(&mut self, place: u64) -> bool {
         if !(self.from..=self.to).contains(&place) {
             return false;
@@ -65,17 +67,18 @@ impl Shelf {
     }
 }
 
-/// How a turn has ended.
+/// The outcome of serving one transfer.
 enum Turn {
-    /// All of it has arrived, and was the last one or not.
+    /// The reader received the whole transfer. `is_last` is set if the output has ended.
     Arrived { is_last: bool },
-    /// The reader has gone, or has got less.
+    /// The transfer failed or the reader went away.
     Broken(TransferError),
-    /// Another reader has come: the same one, over another link, before the end of the first is known here.
+    /// A new fetch arrived, usually from the same reader on another link before the old link's failure was
+    /// noticed.
     Taken(OutgoingTransfer),
 }
 
-/// Gives the output of a program to its reader, until it has all of it, or none has come for a while.
+/// Serves a program's output until the reader has all of it or has been absent for too long.
 pub(in crate::process) async fn serve(
     cx: Arc<TaskContext<Process>>,
     mut source: impl AsyncRead + Unpin,
@@ -89,12 +92,12 @@ pub(in crate::process) async fn serve(
                 Ok(Some(reader)) => reader,
                 Ok(None) => return,
                 Err(_) => {
-                    tracing::warn!(task = %cx.id(), "the output of a program has no reader: the program goes on without one");
+                    tracing::warn!(task = %cx.id(), "no reader is attached to the program's output; the program continues without one");
                     return;
                 }
             },
         };
-        // What is before that has arrived, and the shelf will not have it again.
+        // Output before this position is confirmed and cannot be served again.
         let from = Wanted::from_note(reader.note()).map_or(shelf.from, |wanted| wanted.from);
         let turn = tokio::select! {
             biased;
@@ -111,8 +114,8 @@ pub(in crate::process) async fn serve(
     }
 }
 
-/// Waits for a reader that can go on from this place; `None` when the worker shuts down. One that wants what has gone to another reader is
-/// told so, and takes the place of none.
+/// Waits for a reader that requests `position` or later. Returns `None` if the worker shuts down. A reader
+/// that requests earlier output is refused and does not displace the current one.
 async fn next_reader(cx: &TaskContext<Process>, place: u64) -> Option<OutgoingTransfer> {
     loop {
         let reader = cx.outgoing().await?;
@@ -123,7 +126,7 @@ async fn next_reader(cx: &TaskContext<Process>, place: u64) -> Option<OutgoingTr
     }
 }
 
-/// Serves one transfer. Dropping the future loses nothing: what was read is on the shelf.
+/// Serves one transfer. Cancellation safe: everything read is in the replay buffer.
 async fn give(
     reader: OutgoingTransfer,
     source: &mut (impl AsyncRead + Unpin),
@@ -139,7 +142,7 @@ async fn give(
     }
 }
 
-/// Says whether it was the last one.
+/// Sends buffered and new output in one transfer. Returns whether the output has ended.
 async fn give_all(
     mut reader: OutgoingTransfer,
     source: &mut (impl AsyncRead + Unpin),
@@ -167,16 +170,18 @@ async fn give_all(
                 shelf.push(piece.clone());
                 reader.send(piece).await?;
             }
-            // A supervisor that has gone says so elsewhere.
+            // The loss of the supervisor is reported elsewhere.
             Ok(0) | Err(_) => is_last = true,
         }
     }
     reader.finish().await.map(|_| is_last)
 }
 
-/// Tells a reader that comes to a program which does not wait for one.
+/// Refuses a reader of a program that is not, or no longer, attached.
 pub(in crate::process) async fn refuse(reader: OutgoingTransfer) {
-    reader.fail("the program does not wait for a reader, or has waited for too long: what it writes is in its log").await;
+    reader
+        .fail("the program is not attached, or it waited too long for a reader: its output is in its log")
+        .await;
 }
 
 #[cfg(test)]
@@ -186,7 +191,7 @@ mod tests {
     use super::*;
 
     proptest! {
-        /// Whatever arrives in between: the shelf holds what has not, and nothing else.
+        /// For any sequence of confirmations, the buffer holds exactly the unconfirmed output.
         #[test]
         fn the_shelf_holds_what_has_not_arrived(steps in prop::collection::vec((1..2_000_usize, 0.0..1.2), 1..60)) {
             let (mut shelf, mut written) = (Shelf::default(), 0_u64);
@@ -200,7 +205,7 @@ mod tests {
                 let expected: Vec<u8> = (shelf.from..written).map(|at| at as u8).collect();
                 prop_assert_eq!(held, expected);
             }
-            prop_assert!(shelf.from == 0 || !shelf.confirm(shelf.from - 1), "what has arrived is gone");
+            prop_assert!(shelf.from == 0 || !shelf.confirm(shelf.from - 1), "confirmed output is discarded");
         }
     }
 }

@@ -1,8 +1,8 @@
-//! The log of a program: bounded segments on the disk, addressed by offset, that outlive the task.
+//! A program's log: size-limited segment files, addressed by offset, that outlive the task.
 //!
-//! Offsets count the bytes of both streams together, so that one number says where a reader is, and the order in which
-//! they were read is kept. A segment is a file that is named by its first offset and holds whole records; a reader
-//! needs nothing but the folder, so that the writer, which is another process, is never asked.
+//! Offsets count the bytes of stdout and stderr together, so one number gives a reader's position and the
+//! order across streams is preserved. A segment is a file of complete records, named after its first offset.
+//! A reader needs only the directory and never contacts the writer, which is another process.
 
 mod reader;
 mod segments;
@@ -14,18 +14,18 @@ pub(crate) use writer::LogWriter;
 
 use super::class::Stream;
 
-/// The stream and the length before the bytes of a record.
+/// The size of a record header: the stream and the content length.
 const HEADER_BYTES: usize = 5;
 
-/// The most bytes of one record's content: half of what a pipe holds, and with the header a power of two, so that records
-/// of a flood fill their segments.
+/// The maximum content size of a record: half a pipe's capacity. With the header it is a power of two, so
+/// full-size records fill a segment exactly.
 pub(crate) const CHUNK_BYTES_MAX: usize = (32 << 10) - HEADER_BYTES;
 
-/// How the name of a segment ends.
+/// The file name suffix of a segment.
 const SUFFIX: &str = ".log";
 
 fn segment_name(first: u64) -> String {
-    // As many digits as the greatest offset has: names are in the order of offsets.
+    // Pad to the width of the largest offset, so that names sort by offset.
     format!("{first:020}{SUFFIX}")
 }
 
@@ -42,7 +42,7 @@ fn header(stream: Stream, length: u32) -> [u8; HEADER_BYTES] {
     [stream, a, b, c, d]
 }
 
-/// What a header says. `None` where it is none.
+/// Parses a record header. Returns `None` if it is invalid.
 fn parse_header([stream, length @ ..]: [u8; HEADER_BYTES]) -> Option<(Stream, u32)> {
     let stream = match stream {
         1 => Stream::Stdout,

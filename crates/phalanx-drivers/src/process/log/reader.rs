@@ -7,17 +7,17 @@ use std::path::Path;
 use super::{HEADER_BYTES, first_offset, parse_header, segment_name};
 use crate::process::class::{Chunk, Gap, LogState, Page, Stream};
 
-/// How much a page may have.
+/// The size limits of a page.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Limit {
-    /// Bytes of output.
+    /// The maximum number of output bytes.
     pub(crate) bytes_max: usize,
-    /// Chunks: each costs some bytes of its own.
+    /// The maximum number of chunks. Each adds a few bytes of overhead.
     pub(crate) chunks_max: usize,
 }
 
-/// Reads a page from an offset on. `end` is the offset behind the last byte, where it is known for good: offsets before
-/// it that are not there will not come.
+/// Reads a page from offset `from`. `end` is the log's end offset, if known. Offsets before it that are
+/// missing on disk are reported as a gap.
 pub(crate) fn read_page(folder: &Path, from: u64, limit: Limit, end: Option<u64>) -> io::Result<Page> {
     let mut page = Page { gap: None, chunks: Vec::new(), next: from, state: LogState::GoesOn };
     let mut room = limit.bytes_max;
@@ -26,7 +26,8 @@ pub(crate) fn read_page(folder: &Path, from: u64, limit: Limit, end: Option<u64>
     for first in &firsts[behind.saturating_sub(1)..] {
         let mut records = match Records::open(&folder.join(segment_name(*first))) {
             Ok(records) => records,
-            // It was dropped since the folder was listed: a gap, unless the page has begun.
+            // The segment was rotated out after the listing. This is a gap, unless the page already has
+            // chunks.
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
             Err(error) => return Err(error),
         };
@@ -44,7 +45,7 @@ pub(crate) fn read_page(folder: &Path, from: u64, limit: Limit, end: Option<u64>
     Ok(page)
 }
 
-/// The first offsets of all segments, in order.
+/// Returns the first offset of each segment, in ascending order.
 fn list_segments(folder: &Path) -> io::Result<Vec<u64>> {
     let mut firsts = Vec::new();
     for entry in fs::read_dir(folder)? {
@@ -54,10 +55,11 @@ fn list_segments(folder: &Path) -> io::Result<Vec<u64>> {
     Ok(firsts)
 }
 
-/// The records of a segment, one after the other. What a page does not want is passed over and not read: a segment may be large.
+/// A sequential reader of a segment's records. Unwanted records are skipped by seeking, because a segment may
+/// be large.
 struct Records {
     file: BufReader<File>,
-    /// What is there and was neither read nor passed over.
+    /// The number of bytes not yet read or skipped.
     left: u64,
 }
 
@@ -68,7 +70,8 @@ impl Records {
         Ok(Self { file: BufReader::new(file), left })
     }
 
-    /// The stream and the length of the next one, whose bytes follow. `None` at the end, and where a write was cut short.
+    /// Reads the next record's header and returns its stream and length. Returns `None` at the end or at a
+    /// truncated record.
     fn next(&mut self) -> io::Result<Option<(Stream, u32)>> {
         let mut header = [0; HEADER_BYTES];
         if self.left < header.len() as u64 {
@@ -89,7 +92,7 @@ impl Records {
     }
 }
 
-/// Adds what a segment has from the end of the page on. Says whether the page takes more.
+/// Appends a segment's records from `page.next` onwards. Returns whether the page can take more.
 fn add_records(
     page: &mut Page,
     room: &mut usize,
@@ -106,7 +109,7 @@ fn add_records(
             continue;
         }
         if begins > page.next {
-            // A gap stands at the begin of a page only.
+            // A gap can only be at the start of a page.
             if !page.chunks.is_empty() {
                 return Ok(false);
             }
@@ -140,7 +143,7 @@ mod tests {
 
     const ALL: Limit = Limit { bytes_max: usize::MAX, chunks_max: usize::MAX };
 
-    /// Writes pieces whose bytes are the low bits of their own offsets.
+    /// Writes chunks whose bytes are derived from their offsets.
     fn write(folder: &Path, lengths: &[usize]) -> Vec<(Stream, u64)> {
         let mut log = LogWriter::new(folder.to_owned(), LOG_BYTES_MIN);
         let mut streams = Vec::new();
@@ -165,8 +168,8 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(32))]
 
-        /// A reader that starts anywhere and takes pages of any size sees each byte that is there once, in order and on
-        /// its stream, and one gap for what is not there.
+        /// From any offset and with any page size, a reader sees each stored byte once, in order and on its
+        /// stream, and one gap for the rest.
         #[test]
         fn pages_join_without_a_seam(
             lengths in prop::collection::vec(1..=CHUNK_BYTES_MAX, 1..250),
@@ -182,7 +185,7 @@ mod tests {
             while next < end {
                 let limit = Limit { bytes_max, chunks_max };
                 let page = read_page(folder.path(), next, limit, Some(end)).unwrap();
-                prop_assert!(page.next > next, "a page goes on");
+                prop_assert!(page.next > next, "each page makes progress");
                 if let Some(gap) = page.gap {
                     gaps += 1;
                     prop_assert_eq!(gap.from, next);
@@ -200,10 +203,10 @@ mod tests {
                 prop_assert!(sum <= bytes_max);
                 prop_assert_eq!(page.next, next);
             }
-            prop_assert!(gaps <= 1, "the writer drops from one end only");
+            prop_assert!(gaps <= 1, "only the oldest output is dropped");
         }
 
-        /// Random bytes give a page, or none, but never a panic.
+        /// Reading arbitrary bytes never panics.
         #[test]
         fn any_bytes_are_read(bytes in prop::collection::vec(any::<u8>(), 0..2_000), from in 0..3_000_u64) {
             let folder = tempfile::tempdir().unwrap();
@@ -222,12 +225,12 @@ mod tests {
         let page = read_page(folder.path(), 0, ALL, Some(150)).unwrap();
         assert_eq!((page.gap, page.next, page.chunks.len()), (None, 100, 1));
         let page = read_page(folder.path(), 100, ALL, None).unwrap();
-        assert_eq!((page.gap, page.next), (None, 100), "it may still come");
+        assert_eq!((page.gap, page.next), (None, 100), "the record may still be completed");
         let page = read_page(folder.path(), 100, ALL, Some(150)).unwrap();
         assert_eq!((page.gap, page.next), (Some(Gap { from: 100, to: 150 }), 150));
     }
 
-    /// A log may have segments of many megabytes.
+    /// Skipping matters because segments can be many megabytes.
     #[test]
     fn what_a_page_does_not_want_is_not_read() {
         let folder = tempfile::tempdir().unwrap();
@@ -238,7 +241,7 @@ mod tests {
             records.pass(length.into()).unwrap();
             passed += 1;
         }
-        assert!(passed > 1 && records.left == 0, "{passed} records, and {} bytes more", records.left);
+        assert!(passed > 1 && records.left == 0, "records skipped: {passed}, bytes left: {}", records.left);
     }
 
     #[test]

@@ -1,24 +1,24 @@
-//! Which segments a log has, when the next one begins, and which one goes: numbers only.
+//! The bookkeeping for log rotation: when a segment starts and which one is dropped. Performs no I/O.
 
 use std::collections::VecDeque;
 
 use super::{CHUNK_BYTES_MAX, HEADER_BYTES};
 
-/// How many segments a log has at most: with eight, at least seven of them are full once the log is.
+/// The maximum number of segments in a log. A full log has at least seven full segments.
 const SEGMENTS_MAX: usize = 8;
 
-/// The smallest cap of a log, 2 MiB: each segment has room for eight of the largest records, so that what does not fit at its
-/// end is an eighth of it at most.
+/// The smallest size limit of a log, 2 MiB. Each segment then holds eight maximum-size records, so at most an
+/// eighth of it is left unused.
 pub(crate) const LOG_BYTES_MIN: u64 = (SEGMENTS_MAX * 8 * (HEADER_BYTES + CHUNK_BYTES_MAX)) as u64;
 
-/// Where a record goes.
+/// The position of a new record and the rotation that it causes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Place {
-    /// The offset of its first byte.
+    /// The offset of the record's first byte.
     pub(super) offset: u64,
-    /// Whether it begins a segment, which is named by that offset.
+    /// Whether the record starts a new segment, named after `offset`.
     pub(super) begins: bool,
-    /// The segment that is dropped first, by its first offset.
+    /// The first offset of the segment to delete before writing, if any.
     pub(super) drops: Option<u64>,
 }
 
@@ -26,18 +26,18 @@ pub(super) struct Place {
 #[derive(Debug)]
 pub(super) struct Segments {
     segment_bytes_max: u64,
-    /// The first offset of each.
+    /// The first offset of each segment.
     firsts: VecDeque<u64>,
-    /// Bytes of the last one, headers included.
+    /// The size of the last segment in bytes, including headers.
     last_bytes: u64,
-    /// The offset behind the last byte.
+    /// The log's end offset.
     end: u64,
-    /// Whether the last one takes no more.
+    /// Whether the last segment accepts no more records.
     is_closed: bool,
 }
 
 impl Segments {
-    /// The segments of an empty log, which will never have more than `bytes_max` bytes.
+    /// Creates the state of an empty log that will never exceed `bytes_max` bytes.
     pub(super) fn new(bytes_max: u64) -> Self {
         Self {
             segment_bytes_max: bytes_max.max(LOG_BYTES_MIN) / SEGMENTS_MAX as u64,
@@ -48,12 +48,12 @@ impl Segments {
         }
     }
 
-    /// The offset behind the last byte.
+    /// Returns the log's end offset.
     pub(super) fn end(&self) -> u64 {
         self.end
     }
 
-    /// Takes a record with so many bytes, at most [`CHUNK_BYTES_MAX`].
+    /// Allocates space for a record with `length` content bytes, at most [`CHUNK_BYTES_MAX`].
     pub(super) fn append(&mut self, length: u64) -> Place {
         let record = length + HEADER_BYTES as u64;
         let offset = self.end;
@@ -69,7 +69,7 @@ impl Segments {
         Place { offset, begins: true, drops }
     }
 
-    /// The last record was not written as a whole: nothing readable can follow it in its segment.
+    /// Closes the last segment after a failed write, because nothing after a partial record is readable.
     pub(super) fn close(&mut self) {
         self.is_closed = true;
     }
@@ -84,8 +84,8 @@ mod tests {
     use super::*;
 
     proptest! {
-        /// Whatever is appended: offsets go on without a gap, the segments stay within the cap, and what is dropped is
-        /// the oldest one that is there.
+        /// For any sequence of appends, offsets are contiguous, the size limit holds, and the oldest segment
+        /// is dropped first.
         #[test]
         fn segments_stay_within_the_cap_and_go_oldest_first(
             bytes_max in LOG_BYTES_MIN..4 * LOG_BYTES_MIN,
@@ -116,7 +116,8 @@ mod tests {
             }
         }
 
-        /// A full log that lost nothing to a failing disk keeps three quarters of its cap, whatever the size of records.
+        /// Without write failures, a full log retains at least three quarters of its limit for any record
+        /// size.
         #[test]
         fn a_full_log_is_nearly_full(length in 64..=CHUNK_BYTES_MAX as u64) {
             let mut segments = Segments::new(LOG_BYTES_MIN);

@@ -1,4 +1,4 @@
-//! Writes a log: one record for each piece of output.
+//! Writes a log, with one record per chunk of output.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -9,7 +9,7 @@ use super::{header, segment_name};
 use crate::private;
 use crate::process::class::Stream;
 
-/// The one writer of a log.
+/// The single writer of a log.
 #[derive(Debug)]
 pub(crate) struct LogWriter {
     folder: PathBuf,
@@ -19,18 +19,18 @@ pub(crate) struct LogWriter {
 }
 
 impl LogWriter {
-    /// The writer of an empty log in a folder that is there.
+    /// Creates the writer of an empty log in an existing directory.
     pub(crate) fn new(folder: PathBuf, bytes_max: u64) -> Self {
         Self { folder, segments: Segments::new(bytes_max), last: None, buffer: Vec::new() }
     }
 
-    /// The offset behind the last byte.
+    /// Returns the log's end offset.
     pub(crate) fn end(&self) -> u64 {
         self.segments.end()
     }
 
-    /// Writes a piece of output and says its offset. What the disk does not take is a gap of the log: its offsets are
-    /// used, and what follows begins a new segment.
+    /// Appends a chunk of output and returns its offset. A failed write leaves a gap: its offsets are
+    /// consumed, and the next chunk starts a new segment.
     pub(crate) fn append(&mut self, stream: Stream, bytes: &[u8]) -> (u64, io::Result<()>) {
         let place = self.segments.append(bytes.len() as u64);
         let written = self.write(place.drops, place.begins.then_some(place.offset), stream, bytes);
@@ -56,7 +56,7 @@ impl LogWriter {
             self.last = Some(private::options().append(true).create_new(true).open(path)?);
         }
         let length = u32::try_from(bytes.len()).map_err(io::Error::other)?;
-        // One write for each record: a reader sees it whole or not at all, but for a disk that is full.
+        // Use one write per record, so that readers never see a partial one unless the disk is full.
         self.buffer.clear();
         self.buffer.extend_from_slice(&header(stream, length));
         self.buffer.extend_from_slice(bytes);

@@ -1,4 +1,4 @@
-//! What a worker lets be run: nothing, until its program says what.
+//! The policy that limits which programs a worker runs. Everything is denied by default.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -13,27 +13,29 @@ use super::parent::Parent;
 use super::supervisor::Supervisor;
 use crate::private;
 
-/// Where programs are looked for that are allowed by their names.
+/// The directories searched for programs that are allowed by bare name.
 const SEARCH: [&str; 4] = ["/usr/local/bin", "/usr/bin", "/bin", "/usr/sbin"];
 
-/// Where control groups are, and which ones this process is in.
+/// The mount point of the cgroup file system.
 const CGROUP_MOUNT: &str = "/sys/fs/cgroup";
 const OWN_CGROUPS: &str = "/proc/self/cgroup";
 
-/// Defaults, each with its reason: as many programs as a small machine runs side by side.
+/// The default limit on concurrent programs: what a small machine can run.
 const PROGRAMS_MAX: u32 = 64;
-/// The log of one program: a long build's output.
+/// The default size limit of one program's log: enough for a long build's output.
 const LOG_BYTES_MAX: u64 = 8 << 20;
-/// All logs: some hundred of them.
+/// The default size limit of all logs together: over a hundred full logs.
 const LOGS_BYTES_MAX: u64 = 1 << 30;
-/// Logs of programs that have ended: as many as a day brings, and a folder of them lists quickly.
+/// The default number of finished programs' logs to keep: about a day's worth, and still quick to list.
 const LOGS_KEPT_MAX: usize = 1_000;
-/// Output as events in a second: what a person or a build server reads; a hundred programs fit a gigabit link.
+/// The default rate limit for output events, in bytes per second: as much as a person or a build server
+/// reads. A hundred programs fit on a gigabit link.
 const EVENT_BYTES_PER_SECOND: u64 = 1 << 20;
-/// Output taken in a second: a program that writes without end leaves the disk and the worker to others.
+/// The default rate at which output is read, in bytes per second. Keeps a program that floods its output from
+/// monopolizing the disk and the worker.
 const OUTPUT_BYTES_PER_SECOND: u64 = 32 << 20;
 
-/// What a worker lets be run. A new one allows nothing.
+/// The limits on which programs a worker runs and how. A new policy allows nothing.
 #[derive(Debug, Clone)]
 pub struct Policy {
     pub(super) logs: PathBuf,
@@ -51,59 +53,64 @@ pub struct Policy {
     pub(super) user: Option<(u32, u32)>,
     pub(super) user_groups: Vec<u32>,
     pub(super) no_new_privileges: bool,
-    /// The variables that callers may set although they bring code.
+    /// The code-injecting environment variables that callers may set anyway.
     environment: BTreeSet<String>,
     cgroup: Option<PathBuf>,
-    /// What that means to this process, once the policy is in force.
+    /// The resolved `cgroup` path, set when the policy is validated.
     pub(super) parent: Option<Parent>,
 }
 
-/// Why a policy cannot be put in force.
+/// An error in a process [`Policy`].
 #[derive(Debug, thiserror::Error)]
 pub enum PolicyError {
-    /// The folder for logs cannot be used.
+    /// The log directory cannot be created or used.
     #[error(
-        "the folder {folder} for the logs of programs cannot be used: {source}; make it, or name another one"
+        "cannot use the directory {folder} for program logs: {source}; create it, or specify another one"
     )]
     Logs {
-        /// Which one.
+        /// The path of the log directory.
         folder: PathBuf,
-        /// Why.
+        /// The underlying I/O error.
         source: std::io::Error,
     },
-    /// A program is named neither by a bare name nor by an absolute path.
-    #[error("the program {0:?} is neither a name nor an absolute path: name it in one of these ways")]
+    /// An allowed program is neither a bare name nor an absolute path.
+    #[error("the program {0:?} must be a bare name or an absolute path")]
     Program(String),
-    /// A root is no folder.
-    #[error("the root {folder} cannot be used: {source}; make it, or name another one")]
+    /// An allowed root is not a usable directory.
+    #[error("cannot use the root {folder}: {source}; create it, or specify another one")]
     Root {
-        /// Which one.
+        /// The path of the root.
         folder: PathBuf,
-        /// Why.
+        /// The underlying I/O error.
         source: std::io::Error,
     },
-    /// The log of one program is too small, or larger than all logs.
+    /// The per-program log limit is too small or exceeds the total log limit.
     #[error(
-        "the log of one program has {0} bytes: at least {LOG_BYTES_MIN}, and at most as many as all logs together"
+        "invalid log size limit per program ({0} bytes): it must be at least {LOG_BYTES_MIN} and at \
+         most the limit for all logs"
     )]
     LogBytes(u64),
-    /// The control group is not a relative path without `..`.
+    /// The cgroup path is absolute, contains `..`, or starts with `./` although programs may be kept.
     #[error(
-        "the control group {0} is not a path below the mount of control groups: write it as `phalanx/programs`, or as \
-         `./programs` below the worker's own one, which no program outlives that is to be kept"
+        "invalid cgroup path {0}: use a path relative to the cgroup mount, such as `phalanx/programs`, \
+         or to the worker's own cgroup, such as `./programs` (not possible if programs may be kept)"
     )]
     Cgroup(PathBuf),
-    /// This program does not supervise.
+    /// The application has not called `supervise_if_asked`, so it cannot act as a supervisor.
     #[error(
-        "this program cannot supervise: call `phalanx_drivers::process::supervise_if_asked()` first in its `main`, or name a program that does"
+        "this program cannot act as a supervisor: call `phalanx_drivers::process::supervise_if_asked()` \
+         first in `main`, or specify a supervisor program that does"
     )]
     Supervisor,
-    /// The program that is to supervise is not there.
-    #[error("the supervisor {0} is not a program: install `phalanx-supervise` there, or name another one")]
+    /// The supervisor program does not exist at this absolute path.
+    #[error(
+        "cannot find the supervisor program {0}: install `phalanx-supervise` there, or specify another \
+         absolute path"
+    )]
     NoSupervisor(PathBuf),
 }
 
-/// What a run was found to be.
+/// The resolved settings of a run that has passed the policy check.
 #[derive(Debug)]
 pub(super) struct Permit {
     pub(super) program: PathBuf,
@@ -112,7 +119,8 @@ pub(super) struct Permit {
 }
 
 impl Policy {
-    /// Allows nothing yet. Logs go to this folder, which is made if it is not there; it is for this worker alone.
+    /// Creates a policy that allows nothing. Logs go to the directory `logs`, which is created if necessary
+    /// and must not be shared with another worker.
     pub fn new(logs: impl Into<PathBuf>, supervisor: Supervisor) -> Self {
         Self {
             logs: logs.into(),
@@ -136,68 +144,70 @@ impl Policy {
         }
     }
 
-    /// Allows a program: by an absolute path, or by a name, which is looked for in `/usr/local/bin`, `/usr/bin`, `/bin` and
-    /// `/usr/sbin`. It must be asked for in the same way. A policy that allows a shell allows everything.
+    /// Allows a program by absolute path or by bare name. A name is searched for in `/usr/local/bin`,
+    /// `/usr/bin`, `/bin` and `/usr/sbin`. Callers must spell the program in the same way. Allowing a shell
+    /// allows everything.
     #[must_use]
     pub fn allow_program(mut self, program: impl Into<String>) -> Self {
         self.programs.insert(program.into());
         self
     }
 
-    /// Allows programs to work in this folder and all below it. It does not keep them from opening files elsewhere.
+    /// Allows this directory and its subdirectories as working directories. Programs can still open files
+    /// elsewhere.
     #[must_use]
     pub fn allow_root(mut self, folder: impl Into<PathBuf>) -> Self {
         self.roots.push(folder.into());
         self
     }
 
-    /// What a program may use at most. Default: no limit.
+    /// Sets the maximum resource limits of a program. Default: no limits.
     #[must_use]
     pub fn limits(mut self, limits: Limits) -> Self {
         self.limits = limits;
         self
     }
 
-    /// How many programs run at one time. Default: 64.
+    /// Sets how many programs may run concurrently. Default: 64.
     #[must_use]
     pub fn programs_max(mut self, programs_max: u32) -> Self {
         self.programs_max = programs_max;
         self
     }
 
-    /// The bytes of the log of one program, of which the oldest eighth goes when it is full (default: 8 MiB, at least 2
-    /// MiB), and of all logs together (default: 1 GiB).
+    /// Sets the size limits in bytes of one program's log (default: 8 MiB, minimum: 2 MiB) and of all logs
+    /// together (default: 1 GiB). When a log is full, its oldest eighth is dropped.
     #[must_use]
     pub fn log_bytes_max(mut self, one: u64, all: u64) -> Self {
         (self.log_bytes_max, self.logs_bytes_max) = (one, all);
         self
     }
 
-    /// How many logs of programs that have ended are kept. Default: 1,000.
+    /// Sets how many logs of finished programs are kept. Default: 1,000.
     #[must_use]
     pub fn logs_kept_max(mut self, logs: usize) -> Self {
         self.logs_kept_max = logs;
         self
     }
 
-    /// How many bytes of output of one program are told as events in a second. Default: 1 MiB. The rest is in the log, and
-    /// its offsets are told.
+    /// Sets how many bytes of a program's output are emitted as events per second. The excess goes only to
+    /// the log, and its offsets are reported. Default: 1 MiB.
     #[must_use]
     pub fn event_bytes_per_second_max(mut self, bytes: u64) -> Self {
         self.event_bytes_per_second_max = bytes;
         self
     }
 
-    /// How many bytes of each stream of one program are taken in a second; a program that writes more has to wait. Default:
-    /// 32 MiB.
+    /// Sets how many bytes per second are read from each output stream of a program. A program that writes
+    /// faster blocks. Default: 32 MiB.
     #[must_use]
     pub fn output_bytes_per_second_max(mut self, bytes: u64) -> Self {
         self.output_bytes_per_second_max = bytes;
         self
     }
 
-    /// Allows programs to go on when the worker's process ends, where they are asked to: see
-    /// [`WhenAgentEnds::Keep`]. Default: none does.
+    /// Allows callers to request that programs outlive the worker's process; see [`WhenAgentEnds::Keep`].
+    /// Denied by default.
     #[must_use]
     pub fn allow_keeping(mut self) -> Self {
         self.keeps = true;
@@ -211,50 +221,53 @@ impl Policy {
         self
     }
 
-    /// The supplementary groups of programs that [run as](Self::run_as) another user. Default: none.
+    /// Sets the supplementary groups of programs that [run as](Self::run_as) another user. Default: none.
     #[must_use]
     pub fn supplementary_groups(mut self, groups: impl IntoIterator<Item = u32>) -> Self {
         self.user_groups = groups.into_iter().collect();
         self
     }
 
-    /// Keeps programs from gaining privileges that the worker does not have, as they do by a `setuid` program such as `sudo`, or by
-    /// capabilities of a file. Default: they may. A supervisor of an earlier version than this crate does not know it.
+    /// Prevents programs from gaining privileges through file capabilities or `setuid` programs such as
+    /// `sudo`. Off by default. An older supervisor program may ignore this setting.
     #[must_use]
     pub fn no_new_privileges(mut self) -> Self {
         self.no_new_privileges = true;
         self
     }
 
-    /// Lets callers set a variable that makes a program run other code than its own, and so allows more than the programs that are
-    /// named. Default: none of [`CODE_VARIABLES`](super::CODE_VARIABLES); every other one may be set.
+    /// Allows callers to set an environment variable that injects code, and thus to run more than the allowed
+    /// programs. By default, callers may set any variable except the
+    /// [`CODE_VARIABLES`](super::CODE_VARIABLES).
     #[must_use]
     pub fn allow_environment(mut self, name: impl Into<String>) -> Self {
         self.environment.insert(name.into());
         self
     }
 
-    /// Makes a control group for each program that has limits, below this one: a path such as `phalanx/programs` below
-    /// `/sys/fs/cgroup` (version 2), or below each controller there (version 1); or one such as `./programs` below the
-    /// worker's own group, as a service manager has handed it over (`Delegate=yes` of systemd). The worker must be allowed to
-    /// write there; what it cannot set is left to resource limits, and [`Said::Started`](super::Said::Started) says so. Default:
-    /// none.
+    /// Creates a cgroup under `parent` for each program that has limits. Default: no cgroups.
+    ///
+    /// A path such as `phalanx/programs` is relative to `/sys/fs/cgroup` (v2) or to each controller's
+    /// directory there (v1). A path such as `./programs` is relative to the worker's own cgroup, which a
+    /// service manager must have delegated (systemd's `Delegate=yes`). The worker needs write access. Limits
+    /// that it cannot set fall back to rlimits, as reported by [`Said::Started`](super::Said::Started).
     #[must_use]
     pub fn cgroup(mut self, parent: impl Into<PathBuf>) -> Self {
         self.cgroup = Some(parent.into());
         self
     }
 
-    /// Checks the policy against the machine, and changes nothing there.
+    /// Validates the policy against this machine without changing anything.
     ///
     /// # Errors
-    /// Those of [`Programs::new`](super::Programs::new), but for the folder for logs.
+    ///
+    /// Same as [`Programs::new`](super::Programs::new), except that the log directory is not checked.
     pub fn verify(&self) -> Result<(), PolicyError> {
         self.parent()?;
         self.real_roots().map(drop)
     }
 
-    /// Checks the policy against the machine, and makes the folder for logs.
+    /// Validates the policy against this machine and creates the log directory.
     pub(super) fn in_force(mut self) -> Result<Self, PolicyError> {
         self.parent = self.parent()?;
         self.roots = self.real_roots()?;
@@ -263,7 +276,7 @@ impl Policy {
         Ok(self)
     }
 
-    /// The roots with all links followed, where all of the policy can be so.
+    /// Validates the supervisor, programs and log limits, and returns the canonicalized roots.
     fn real_roots(&self) -> Result<Vec<PathBuf>, PolicyError> {
         self.supervisor.check()?;
         if let Some(program) = self.programs.iter().find(|name| !is_name(name) && !is_absolute(name)) {
@@ -278,11 +291,12 @@ impl Policy {
         self.roots.iter().map(real).collect()
     }
 
-    /// The control group above those of the programs, where there is to be one.
+    /// Resolves the parent cgroup, if one is configured.
     fn parent(&self) -> Result<Option<Parent>, PolicyError> {
         let Some(path) = &self.cgroup else { return Ok(None) };
         let parent = Parent::find(CGROUP_MOUNT.as_ref(), path, || fs::read_to_string(OWN_CGROUPS));
-        // A service manager lets no process into a group again that hands controllers down for programs which go on.
+        // A restarted service cannot rejoin its cgroup while that cgroup still enables controllers for kept
+        // programs.
         let parent = parent.filter(|parent| !(parent.is_below_own() && self.keeps));
         parent.map(Some).ok_or_else(|| PolicyError::Cgroup(path.clone()))
     }
@@ -291,7 +305,7 @@ impl Policy {
         &self.roots
     }
 
-    /// Looks whether this may be run here. Looks at the disk.
+    /// Checks a run against the policy. Blocks on file system access.
     pub(super) fn check(&self, run: &Run) -> Result<Permit, ProcessError> {
         check_words(run)?;
         if run.when_agent_ends == WhenAgentEnds::Keep && !self.keeps {
@@ -302,12 +316,12 @@ impl Policy {
         let is_refused = |name: &&String| brings_code(name) && !self.environment.contains(*name);
         if let Some(name) = run.environment.keys().find(is_refused) {
             return Err(ProcessError::Invalid(format!(
-                "the variable {name} makes a program run other code than its own: do without it, or allow it in the worker's policy \
-                 (`environment-allowed` in its agent's configuration)"
+                "the environment variable {name} can inject code into the program: remove it, or allow \
+                 it in the worker's policy (`environment-allowed` in the agent's configuration)"
             )));
         }
         let program = find(named).ok_or_else(|| {
-            ProcessError::CannotStart(format!("the worker's machine has no program {named:?}"))
+            ProcessError::CannotStart(format!("{named:?} was not found on the worker's machine"))
         })?;
         let no_folder = || ProcessError::FolderNotAllowed(run.folder.clone().unwrap_or_default());
         let asked = match &run.folder {
@@ -323,28 +337,28 @@ impl Policy {
     }
 }
 
-/// Whether all the texts can be given to a program.
+/// Validates a run's arguments, environment variables and paths.
 fn check_words(run: &Run) -> Result<(), ProcessError> {
     let invalid = |why: &str| Err(ProcessError::Invalid(why.to_owned()));
     if run.arguments.len() > ARGUMENTS_MAX || run.environment.len() > ARGUMENTS_MAX {
-        return invalid("more arguments or variables than a program gets");
+        return invalid("too many arguments or environment variables");
     }
     if run.environment.keys().any(|name| name.is_empty() || name.contains('=')) {
-        return invalid("the name of a variable is empty or has a `=`");
+        return invalid("an environment variable name is empty or contains `=`");
     }
     let variables = run.environment.iter().flat_map(|(name, value)| [name, value]);
     let (mut sum, words) = (0, run.arguments.iter().chain(variables).chain(&run.folder));
     for word in words.chain([&run.program]) {
         if word.contains('\0') {
-            return invalid("a text with a NUL");
+            return invalid("a string contains a NUL byte");
         }
         if word.len() > ARGUMENT_BYTES_MAX {
-            return invalid("a text that is longer than one argument may be");
+            return invalid("an argument, environment variable or path is too long");
         }
         sum += word.len();
     }
     if sum > ARGUMENTS_BYTES_MAX {
-        return invalid("more bytes of arguments and variables than a program gets");
+        return invalid("the arguments and environment variables are too large in total");
     }
     Ok(())
 }
@@ -364,10 +378,10 @@ fn find(program: &str) -> Option<PathBuf> {
     SEARCH.iter().map(|folder| Path::new(folder).join(program)).find(|path| path.is_file())
 }
 
-/// The path of a folder with all links followed.
+/// Canonicalizes the path of a directory.
 fn real_folder(folder: &Path) -> std::io::Result<PathBuf> {
     let real = fs::canonicalize(folder)?;
-    // A path that is no UTF-8 cannot be told to the supervisor.
+    // A path that is not UTF-8 cannot be sent to the supervisor.
     match fs::metadata(&real)?.is_dir() && real.to_str().is_some() {
         true => Ok(real),
         false => Err(std::io::ErrorKind::NotADirectory.into()),

@@ -1,4 +1,4 @@
-//! What a policy lets be run, and which policies cannot be put in force.
+//! Tests which runs a policy allows and which policies are invalid.
 
 use std::os::unix::fs::symlink;
 
@@ -112,11 +112,11 @@ fn a_policy_that_cannot_hold_is_refused() {
         (new().allow_program("bin/sh"), "bin/sh"),
         (new().allow_root(folder.path().join("absent")), "absent"),
         (new().allow_root(&file), "file"),
-        (new().log_bytes_max(1, 1 << 30), "the log of one program"),
-        (new().log_bytes_max(1 << 20, 1 << 19), "the log of one program"),
+        (new().log_bytes_max(1, 1 << 30), "log size limit per program"),
+        (new().log_bytes_max(1 << 20, 1 << 19), "log size limit per program"),
         (new().cgroup("/phalanx"), "/phalanx"),
         (new().cgroup("a/../b"), "a/../b"),
-        (new().cgroup("./programs").allow_keeping(), "is to be kept"),
+        (new().cgroup("./programs").allow_keeping(), "programs may be kept"),
         (Policy::new(&file, Supervisor::Program("/bin/sh".into())), "file"),
         (Policy::new(folder.path(), Supervisor::Program(folder.path().join("no-program"))), "no-program"),
         (Policy::new(folder.path(), Supervisor::ThisProgram), "supervise_if_asked"),

@@ -1,19 +1,20 @@
-//! Which versions of which modules there are, and which of them is the default.
+//! The catalogue of modules, their versions and their default versions.
 //!
-//! A value without I/O. Each change either does all it is asked for or nothing; a store that keeps it on a disk changes a
-//! copy first, writes that down, and takes it over then.
+//! The catalogue performs no I/O, and each change is atomic. A persistent store applies a change to a clone,
+//! writes it to disk, and then adopts the clone.
 
 use std::collections::BTreeMap;
 
 use super::error::WasmError;
 
-/// How many former defaults of a module are known, the present one among them: who goes back farther names the version.
+/// The length of a module's history of default versions, including the current one. Older versions must be
+/// selected by name.
 pub(super) const DEFAULTS_MAX: usize = 8;
 
-/// The defaults of each module, the present one last.
+/// The history of default versions for each module, with the current one last.
 pub(super) type Defaults = BTreeMap<String, Vec<String>>;
 
-/// How much there may be.
+/// The capacity limits of a catalogue.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Bounds {
     pub(super) modules_max: usize,
@@ -21,7 +22,7 @@ pub(super) struct Bounds {
     pub(super) bytes_max: u64,
 }
 
-/// The modules, with whatever is kept of each version.
+/// All modules and their versions, with a value of type `T` for each version.
 #[derive(Debug, Clone)]
 pub(super) struct Catalogue<T> {
     bounds: Bounds,
@@ -29,14 +30,14 @@ pub(super) struct Catalogue<T> {
     modules: BTreeMap<String, Module<T>>,
 }
 
-/// A module.
+/// A module's versions and its history of default versions.
 #[derive(Debug, Clone)]
 pub(super) struct Module<T> {
     pub(super) versions: BTreeMap<String, Version<T>>,
     pub(super) defaults: Vec<String>,
 }
 
-/// A version.
+/// One version of a module, with its size in bytes.
 #[derive(Debug, Clone)]
 pub(super) struct Version<T> {
     bytes: u64,
@@ -56,12 +57,12 @@ impl<T> Catalogue<T> {
         self.modules.contains_key(module)
     }
 
-    /// What there is under these names.
+    /// Returns the value of this version of a module, if it exists.
     pub(super) fn version(&self, module: &str, version: &str) -> Option<&T> {
         Some(&self.modules.get(module)?.versions.get(version)?.kept)
     }
 
-    /// What is to run: the version, or the default one.
+    /// Returns the value of `version`, or of the module's default version for `None`.
     pub(super) fn find(&self, module: &str, version: Option<&str>) -> Result<&T, WasmError> {
         let module = self.modules.get(module).ok_or(WasmError::NoSuchModule)?;
         let version = match version {
@@ -71,7 +72,7 @@ impl<T> Catalogue<T> {
         module.versions.get(version).map(|version| &version.kept).ok_or(WasmError::NoSuchVersion)
     }
 
-    /// Whether there is room for one more version of this size.
+    /// Checks that the limits allow one more version of this size.
     pub(super) fn check_room(&self, module: &str, bytes: u64) -> Result<(), WasmError> {
         let full = |cap: &str, max: u64| Err(WasmError::Full { cap: cap.to_owned(), max });
         let Bounds { modules_max, versions_max, bytes_max } = self.bounds;
@@ -85,7 +86,7 @@ impl<T> Catalogue<T> {
         }
     }
 
-    /// Takes in a version that is not there. The first one of a module is its default.
+    /// Adds a new version. A module's first version becomes its default.
     pub(super) fn insert(
         &mut self,
         module: &str,
@@ -106,7 +107,7 @@ impl<T> Catalogue<T> {
         Ok(())
     }
 
-    /// Makes a version the default one.
+    /// Makes a version the module's default.
     pub(super) fn switch(&mut self, module: &str, version: &str) -> Result<(), WasmError> {
         let module = self.modules.get_mut(module).ok_or(WasmError::NoSuchModule)?;
         if !module.versions.contains_key(version) {
@@ -117,7 +118,8 @@ impl<T> Catalogue<T> {
         Ok(())
     }
 
-    /// Makes the default before the present one the default again, and says its name.
+    /// Restores the previous default version and returns its name. Fails unless `from` is the current
+    /// default.
     pub(super) fn roll_back(&mut self, module: &str, from: &str) -> Result<String, WasmError> {
         let module = self.modules.get_mut(module).ok_or(WasmError::NoSuchModule)?;
         match module.defaults.as_slice() {
@@ -132,7 +134,8 @@ impl<T> Catalogue<T> {
         }
     }
 
-    /// Forgets a version: the default one only if it is the last, and then the module with it.
+    /// Removes a version. The default can be removed only if it is the last version, which removes the module
+    /// too.
     pub(super) fn remove(
         &mut self,
         module: &str,
@@ -148,7 +151,7 @@ impl<T> Catalogue<T> {
         if running > 0 {
             return Err(WasmError::InUse { running });
         }
-        // What is there was counted.
+        // The version's size is included in `bytes`, so this cannot underflow.
         self.bytes -= there.bytes;
         of.versions.remove(version);
         of.tidy();
@@ -162,8 +165,8 @@ impl<T> Catalogue<T> {
         self.modules.iter().map(|(name, module)| (name.clone(), module.defaults.clone())).collect()
     }
 
-    /// Takes over defaults that were written down, as far as their versions are there. A module with one version alone has
-    /// it as its default, as when that was pushed.
+    /// Restores persisted defaults, ignoring versions that no longer exist. A module with a single version
+    /// and no default gets that version as its default.
     pub(super) fn restore(&mut self, mut defaults: Defaults) {
         for (name, module) in &mut self.modules {
             module.defaults = defaults.remove(name).unwrap_or_default();
@@ -178,7 +181,8 @@ impl<T> Catalogue<T> {
 }
 
 impl<T> Module<T> {
-    /// Leaves of the defaults those that are there, each change once, and the last few.
+    /// Drops missing versions and consecutive duplicates from the history of defaults, and truncates it to
+    /// the most recent entries.
     fn tidy(&mut self) {
         self.defaults.retain(|version| self.versions.contains_key(version));
         self.defaults.dedup();

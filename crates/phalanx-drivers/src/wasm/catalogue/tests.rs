@@ -1,4 +1,4 @@
-//! Lives of a catalogue, beside a plainer one that only remembers what was done.
+//! Compares sequences of catalogue operations with a simple model.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,7 +29,7 @@ fn action() -> impl Strategy<Value = Action> {
     ]
 }
 
-/// What there is: the versions with their sizes, and which default followed which, without an end.
+/// The model: each module's versions with their sizes, and its history of defaults.
 #[derive(Debug, Default, Clone, PartialEq)]
 struct Model(BTreeMap<String, (BTreeMap<String, u64>, Vec<String>)>);
 
@@ -43,7 +43,7 @@ impl Model {
         Self(catalogue.modules().map(|(name, it)| (name.clone(), module(it))).collect())
     }
 
-    /// Whether the action must succeed.
+    /// Returns whether the action must succeed.
     fn allows(&self, action: &Action) -> bool {
         let has = |module: &str, version: &str| {
             self.0.get(module).is_some_and(|(all, _)| all.contains_key(version))
@@ -113,7 +113,7 @@ proptest! {
                     prop_assert_eq!(after.0[module].1.last(), Some(version));
                     let former = before.0[module].1.last().unwrap();
                     if former != version {
-                        // The way back leads to where it came from.
+                        // Rolling back restores the previous default.
                         let mut back = catalogue.clone();
                         prop_assert_eq!(&back.roll_back(module, version).unwrap(), former);
                     }
@@ -149,7 +149,8 @@ fn errors_name_what_is_in_the_way() {
     assert_eq!(catalogue.insert("c", "1", 1, ()), full("modules_max", 2));
     assert_eq!(catalogue.insert("b", "2", u64::MAX, ()), full("sources_bytes_max", 40));
 
-    // Without what was written down two versions have no default, and one alone is it.
+    // Without persisted defaults, a module with several versions has no default, while a single version
+    // becomes the default.
     catalogue.restore(BTreeMap::new());
     assert_eq!(catalogue.find("a", None), Err(WasmError::NoDefault));
     assert_eq!(catalogue.roll_back("a", "1"), Err(WasmError::NoDefault));

@@ -1,6 +1,6 @@
-//! One call of a guest, or one task: an instance of a version with a memory of its own, from its first instruction to its last.
+//! Runs one call or task of a guest in a fresh instance with its own memory.
 //!
-//! It takes a thread for blocking work.
+//! Each execution occupies a blocking thread.
 
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ use super::names::shortened;
 use super::policy::WasmLimits;
 use super::stop::Stop;
 
-/// What a guest is run with.
+/// The inputs for one execution of a guest.
 #[derive(Debug)]
 pub(super) struct Start {
     pub(super) running: Running,
@@ -27,11 +27,11 @@ pub(super) struct Start {
     pub(super) input: Bytes,
     pub(super) data: Arc<Data>,
     pub(super) stop: Stop,
-    /// The way to the task, if it is one.
+    /// The channel to the guest's task, or `None` for a call.
     pub(super) task: Option<mpsc::Sender<Ask>>,
 }
 
-/// Runs a guest until it has ended, in whatever way. It blocks.
+/// Runs a guest until it returns or fails. Blocks.
 pub(super) fn run(machine: &Machine, start: Start) -> Result<Returned, WasmError> {
     let Start { running, function, input, data, stop, task } = start;
     let (compiled, limits, ticking) = (&running.0, machine.limits, machine.ticker.begin());
@@ -62,7 +62,7 @@ fn enter(
         instance.get_typed_func::<(), ()>(&mut *store, INITIALIZE)?.call(&mut *store, ())?;
     }
     let memory = instance.get_memory(&mut *store, MEMORY).ok_or_else(no_memory)?;
-    // The wire's own cap on a message is below what 32 bits count.
+    // The message size limit keeps the length within 32 bits.
     let length = u32::try_from(input.len()).map_err(wasmtime::Error::new)?;
     let allocate = instance.get_typed_func::<u32, u32>(&mut *store, ALLOCATE)?;
     let at = allocate.call(&mut *store, length)?;
@@ -78,7 +78,7 @@ fn enter(
     read(memory, &*store, "output", at, length)
 }
 
-/// What has ended a guest.
+/// Converts the error that ended a guest into a [`WasmError`].
 fn ended(error: &wasmtime::Error, limits: &WasmLimits) -> WasmError {
     if let Some(said) = error.downcast_ref::<WasmError>() {
         return said.clone();

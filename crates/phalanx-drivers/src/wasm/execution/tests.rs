@@ -1,4 +1,4 @@
-//! Guests by hand, good and hostile, without a network: whatever they do ends as a result or as a typed error, in time.
+//! Tests that well-behaved and hostile guests always end in time, with a result or a typed error.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use super::*;
 
 const GRANTS: [Grant; 4] = [Grant::Log, Grant::Emit, Grant::Commands, Grant::Data];
 
-/// What every guest here has: a page of memory, and room for its input at 1,024.
+/// The allocator of every test guest, which always returns address 1024.
 const HEAD: &str = r#"(func (export "phalanx_alloc") (param i32) (result i32) (i32.const 1024))"#;
 
 const LIMITS: fn() -> WasmLimits = || WasmLimits {
@@ -37,12 +37,12 @@ fn compile(machine: &Machine, source: &[u8]) -> Result<Arc<Compiled>, WasmError>
     Compiled::new(machine, announced, "tests", source).map(Arc::new)
 }
 
-/// A module with these imports and this inside.
+/// Builds a module from these imports and definitions, with one page of memory and the allocator.
 fn source(imports: &str, inside: &str) -> Vec<u8> {
     wat::parse_str(format!(r#"(module {imports} (memory (export "memory") 1) {HEAD} {inside})"#)).unwrap()
 }
 
-/// A module whose function `run` is this.
+/// Builds a module whose `run` function has this body.
 fn body(body: &str) -> Vec<u8> {
     source("", &format!(r#"(func (export "run") (param i32 i32) (result i64) {body})"#))
 }
@@ -82,7 +82,7 @@ fn what_a_function_is_given_it_gives_back() {
         assert_eq!((&returned.output[..], returned.version.as_str()), (input, "1"));
         assert!((1..100).contains(&returned.fuel), "{}", returned.fuel);
     }
-    // It begins with `_initialize`, if it has one.
+    // `_initialize` runs first if it is exported.
     let inside = r#"(global $g (mut i64) (i64.const 99)) (func (export "_initialize") (global.set $g (i64.const 5)))
         (func (export "run") (param i32 i32) (result i64) (global.get $g))"#;
     assert_eq!(call(source("", inside), b"").unwrap().output.len(), 5);
@@ -115,10 +115,10 @@ fn what_does_not_fit_the_contract_is_refused_before_it_runs() {
     unknown(refused(source(&many, "")), "env.f0");
     let long = format!(r#"(import "env" "{}" (func))"#, "n".repeat(50_000));
     assert!(matches!(refused(source(&long, "")), WasmError::UnknownImport { import } if import.len() < 200));
-    // The right name with another type.
+    // A known import with the wrong type.
     let other = refused(source(r#"(import "phalanx" "log" (func (param i64)))"#, ""));
     assert!(matches!(other, WasmError::InvalidModule { .. }), "{other}");
-    // What was not granted is not there.
+    // A host function that was not granted is unknown.
     let narrow = Machine::new(LIMITS(), &BTreeSet::new()).unwrap();
     let emit = source(r#"(import "phalanx" "emit" (func (param i32 i32) (result i32)))"#, "");
     unknown(compile(&narrow, &emit).unwrap_err(), "phalanx.emit");
@@ -138,7 +138,10 @@ fn what_was_compiled_elsewhere_is_no_module() {
     let engine = wasmtime::Engine::default();
     let compiled = engine.precompile_module(&body(ECHO)).unwrap();
     assert!(matches!(call(compiled, b""), Err(WasmError::InvalidModule { .. })));
-    assert!(matches!(call(b"(module)".to_vec(), b""), Err(WasmError::InvalidModule { .. })), "nor is text");
+    assert!(
+        matches!(call(b"(module)".to_vec(), b""), Err(WasmError::InvalidModule { .. })),
+        "the text format is rejected too"
+    );
 }
 
 #[test]
@@ -167,12 +170,12 @@ fn an_endless_guest_ends_in_time_wherever_it_loops() {
     // A tail call is a loop too.
     let tail = r#"(func $f (param i32 i32) (result i64) (return_call $f (local.get 0) (local.get 1))) (export "run" (func $f))"#;
     assert_eq!(call(source("", tail), b""), timed_out);
-    // Large steps are steps all the same.
+    // Bulk memory operations are interrupted too.
     let fill = "(loop (memory.fill (i32.const 0) (i32.const 1) (i32.const 65536)) (br 0)) unreachable";
     assert_eq!(call(body(fill), b""), timed_out);
     assert!(
         begun.elapsed() < Duration::from_secs(6),
-        "six of them, each within a second: {:?}",
+        "each of the six guests should end within a second: {:?}",
         begun.elapsed()
     );
 }
@@ -235,7 +238,7 @@ fn a_guest_that_does_what_no_program_may_traps() {
     let data =
         r#"(data (i32.const 65535) "ab") (func (export "run") (param i32 i32) (result i64) (i64.const 0))"#;
     assert_eq!(call(source("", data), b""), trapped("out of bounds memory access"));
-    // Traps harm no other call: the next call on the same machine is as good as the first.
+    // Traps do not affect later calls on the same engine.
     let machine = machine(LIMITS());
     for _ in 0..50 {
         assert!(call_in(&machine, body("unreachable"), b"").is_err());
@@ -278,12 +281,12 @@ fn lying_about_places_is_found() {
     }
 }
 
-/// A function of the host.
+/// The name and signature of a host function.
 #[derive(Clone, Copy)]
 struct HostFunction {
     name: &'static str,
     parameters: usize,
-    /// Whether it returns something.
+    /// Whether the function returns a value.
     returns: bool,
 }
 
@@ -291,7 +294,7 @@ const fn host(name: &'static str, parameters: usize, returns: bool) -> HostFunct
     HostFunction { name, parameters, returns }
 }
 
-/// All of them.
+/// All host functions.
 const HOST: [HostFunction; 9] = [
     host("fail", 2, false),
     host("log", 3, false),
@@ -310,13 +313,13 @@ fn import(of: HostFunction) -> String {
     format!(r#"(import "phalanx" "{name}" (func ${name} (param {}) {result}))"#, "i32 ".repeat(parameters))
 }
 
-/// A function that calls this host function once, and returns so many bytes as it says.
+/// Builds a module whose `run` calls this host function once and outputs its return value, if any.
 fn calls(of: HostFunction, arguments: &[u32]) -> Vec<u8> {
     let arguments: String =
         arguments[..of.parameters].iter().map(|argument| format!("(i32.const {argument})")).collect();
     let called = format!("(call ${} {arguments})", of.name);
     let body = match of.returns {
-        // Below zero is five digits long, others are none.
+        // Store the return value and output its four bytes.
         true => format!("(i32.store (i32.const 2048) {called}) (i64.const 0x0000_0800_0000_0004)"),
         false => format!("{called} (i64.const 0)"),
     };
@@ -413,7 +416,7 @@ proptest! {
             *at.get_mut(&mut bytes) = byte;
         }
         let begun = Instant::now();
-        // Whatever it is: it comes back.
+        // Any result is acceptable as long as the call returns.
         let _ = call_in(&machine(WasmLimits { turn_time: Duration::from_millis(30), ..LIMITS() }), bytes, b"input");
         prop_assert!(begun.elapsed() < Duration::from_secs(5));
     }

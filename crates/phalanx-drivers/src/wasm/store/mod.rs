@@ -1,6 +1,7 @@
-//! The modules of a worker: those that run, and those that are kept.
+//! A worker's store of compiled modules, optionally persisted on disk.
 //!
-//! Changes come one after the other and may wait for the disk; a caller that begins a call meanwhile finds what was before.
+//! Changes are serialized and may wait for the disk. A call that starts during a change sees the previous
+//! state.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -15,25 +16,25 @@ use super::folder::Folder;
 use super::machine::Machine;
 use super::policy::{WasmPolicy, WasmPolicyError};
 
-/// The modules.
+/// A worker's modules and their key-value data.
 #[derive(Debug)]
 pub(super) struct Store {
     folder: Option<Folder>,
-    /// Held for a change as a whole, by a thread that may block.
+    /// Serializes changes. Held for a whole change by a thread that may block.
     changing: Mutex<()>,
-    /// Held for one look, or for taking a change over; never while anything is waited for.
+    /// The in-memory state. Locked only briefly, to read it or to commit a change.
     state: Mutex<State>,
 }
 
 #[derive(Debug)]
 struct State {
     catalogue: Catalogue<Arc<Compiled>>,
-    /// The data of each module that was ever asked for, while the module is there.
+    /// Each module's key-value data, created on first use and removed with the module.
     data: BTreeMap<String, Arc<Data>>,
 }
 
 impl Store {
-    /// Opens the folder, if there is one, and compiles what is in it and still allowed. It blocks.
+    /// Opens the policy's directory, if any, and compiles the stored modules that are still allowed. Blocks.
     pub(super) fn open(policy: &WasmPolicy, machine: &Machine) -> Result<Self, WasmPolicyError> {
         let limits = policy.limits;
         let mut catalogue = Catalogue::new(Bounds {
@@ -47,7 +48,7 @@ impl Store {
                 |error: io::Error| WasmPolicyError::Folder { path: path.clone(), text: error.to_string() };
             for file in folder.names().map_err(unusable)? {
                 if let Err(error) = load(policy, machine, folder, &file, &mut catalogue) {
-                    tracing::warn!(file, %error, "a module that was kept is left out");
+                    tracing::warn!(file, %error, "cannot load a stored module; skipping it");
                 }
             }
             catalogue.restore(folder.defaults());
@@ -60,7 +61,7 @@ impl Store {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// What is to run, if there is such a function.
+    /// Resolves `entry` to a version and marks it as running. Also returns the module's data.
     pub(super) fn begin(&self, entry: &Entry) -> Result<(Running, Arc<Data>), WasmError> {
         let state = &mut *self.state();
         let compiled = state.catalogue.find(&entry.module, entry.version.as_deref())?;
@@ -72,7 +73,7 @@ impl Store {
         Ok((compiled.clone().begin(), data))
     }
 
-    /// All modules.
+    /// Lists all modules.
     pub(super) fn list(&self) -> Vec<ModuleInfo> {
         let state = self.state();
         let modules = state.catalogue.modules().map(|(name, module)| ModuleInfo {
@@ -83,20 +84,21 @@ impl Store {
         modules.collect()
     }
 
-    /// What there is of a version that is to come; nothing, if it may come.
+    /// Checks a version before it is pushed. Returns its details if it is already stored, or `None` if it can
+    /// be added.
     pub(super) fn there(&self, announced: &Announced) -> Result<Option<VersionInfo>, WasmError> {
         let state = self.state();
         match state.catalogue.version(&announced.module, &announced.version) {
-            Some(there) if there.announced.blake3 == announced.blake3 => Ok(Some(there.info())),
+            Some(stored) if stored.announced.blake3 == announced.blake3 => Ok(Some(stored.info())),
             Some(_) => Err(WasmError::VersionTaken),
             None => state.catalogue.check_room(&announced.module, announced.bytes).map(|()| None),
         }
     }
 
-    /// Takes a version in, and keeps it. It blocks.
+    /// Adds and persists a version. Blocks.
     pub(super) fn keep(&self, compiled: Compiled, source: &[u8]) -> Result<VersionInfo, WasmError> {
         let _changing = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
-        // Another push may have been faster.
+        // A concurrent push may have added the version already.
         if let Some(there) = self.there(&compiled.announced)? {
             return Ok(there);
         }
@@ -108,7 +110,7 @@ impl Store {
             |folder, catalogue| {
                 folder.keep(announced, source)?;
                 folder.write_defaults(&catalogue.defaults()).inspect_err(|_| {
-                    // A version that was refused should not be there at the next start.
+                    // A failed push must not appear at the next start.
                     let _ = folder.forget(module, version);
                 })
             },
@@ -116,7 +118,7 @@ impl Store {
         Ok(compiled.info())
     }
 
-    /// Makes a version the default one. It blocks.
+    /// Makes a version the module's default. Blocks.
     pub(super) fn switch(&self, module: &str, version: &str) -> Result<(), WasmError> {
         let _changing = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
         self.change(
@@ -125,7 +127,7 @@ impl Store {
         )
     }
 
-    /// Makes the default before this one the default again. It blocks.
+    /// Restores the default version that preceded `from`. Blocks.
     pub(super) fn roll_back(&self, module: &str, from: &str) -> Result<String, WasmError> {
         let _changing = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
         self.change(
@@ -134,7 +136,7 @@ impl Store {
         )
     }
 
-    /// Forgets a version. It blocks.
+    /// Removes a version. Blocks.
     pub(super) fn remove(&self, module: &str, version: &str) -> Result<(), WasmError> {
         let _changing = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
         self.change(
@@ -146,7 +148,8 @@ impl Store {
         )
     }
 
-    /// Changes a copy, writes that down, and takes it over. What was found by a call in between runs to its end.
+    /// Applies a change to a clone of the catalogue, persists it, and then commits it. Calls that started in
+    /// between run to completion.
     fn change<T>(
         &self,
         change: impl FnOnce(&mut Catalogue<Arc<Compiled>>) -> Result<T, WasmError>,

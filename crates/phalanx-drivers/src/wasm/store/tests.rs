@@ -1,4 +1,4 @@
-//! What is kept on a disk: it comes back as it was, and nothing that was changed there is believed.
+//! Tests that persisted modules are restored unchanged and that tampered files are not trusted.
 
 use std::fs;
 use std::path::Path;
@@ -68,7 +68,7 @@ fn what_was_changed_on_the_disk_is_left_out_and_the_rest_is_there() {
             assert_eq!(opened.push(&module(name, version)).unwrap().signer, "tests");
         }
         opened.store.switch("a", "2").unwrap();
-        // No other store may use the folder meanwhile.
+        // The directory is locked against other stores.
         let machine = Machine::new(opened.policy.limits, &opened.policy.grants).unwrap();
         let other = Store::open(&opened.policy, &machine).err();
         assert_eq!(other, Some(WasmPolicyError::FolderInUse { path: folder.path().to_owned() }));
@@ -77,11 +77,11 @@ fn what_was_changed_on_the_disk_is_left_out_and_the_rest_is_there() {
     let names: Vec<_> = all.iter().map(|it| (it.module.as_str(), it.defaults.join(" "))).collect();
     assert_eq!(names, [("a", "1 2".to_owned()), ("b", "1".to_owned())]);
 
-    // What a crash leaves while it writes, and what is not ours.
+    // Add the leftovers of a crash during a write, and an unrelated file.
     fs::write(path(".writing"), b"half").unwrap();
     fs::write(path("c@1.module"), b"phalanx wasm 1\r\n\xff\xff\xff\xff").unwrap();
     fs::write(path("notes.txt"), b"").unwrap();
-    // One version under another one's name, and one with another content.
+    // Copy one version under another's name, and corrupt the content of a second.
     fs::copy(path("a@1.module"), path("a@3.module")).unwrap();
     let mut bytes = fs::read(path("b@1.module")).unwrap();
     *bytes.last_mut().unwrap() ^= 1;
@@ -89,18 +89,18 @@ fn what_was_changed_on_the_disk_is_left_out_and_the_rest_is_there() {
     let opened = open(folder.path());
     assert!(!path(".writing").exists());
     assert_eq!(opened.store.list(), all[..1]);
-    // What was left out is still on the disk, until it is pushed again.
+    // A skipped module stays on disk until it is pushed again.
     assert!(path("b@1.module").exists());
     opened.push(&module("b", "1")).unwrap();
     drop(opened);
     assert_eq!(open(folder.path()).store.list(), all);
 
-    // Without the file of defaults nothing runs that no caller has named.
+    // Without a valid defaults file, callers must specify a version.
     fs::write(path("defaults"), b"nothing like it").unwrap();
     let opened = open(folder.path());
     assert_eq!(opened.store.begin(&Entry::new("a", "run")).err(), Some(WasmError::NoDefault));
     assert!(opened.store.begin(&Entry::new("a", "run").version("1")).is_ok());
-    assert!(opened.store.begin(&Entry::new("b", "run")).is_ok(), "a version alone is the default");
+    assert!(opened.store.begin(&Entry::new("b", "run")).is_ok(), "a module's only version is its default");
 }
 
 #[test]
@@ -113,7 +113,7 @@ fn a_key_that_is_not_allowed_any_more_runs_nothing() {
     assert_eq!(opened.store.list(), []);
     assert!(matches!(opened.push(&module("a", "1")), Err(WasmError::UnknownKey { .. })));
     drop(opened);
-    assert_eq!(open(folder.path()).store.list().len(), 1, "it was left where it was");
+    assert_eq!(open(folder.path()).store.list().len(), 1, "the module stays on disk");
 }
 
 #[cfg(unix)]
@@ -122,7 +122,7 @@ fn a_disk_that_takes_nothing_changes_nothing() {
     let folder = tempfile::tempdir().unwrap();
     let opened = open(folder.path());
     opened.push(&module("a", "1")).unwrap();
-    // A folder where the file should be written is as good as a full disk.
+    // A directory in place of the temporary file simulates a full disk.
     fs::create_dir(folder.path().join(".writing")).unwrap();
     let before = opened.store.list();
     assert!(matches!(opened.push(&module("a", "2")), Err(WasmError::Disk { .. })));
@@ -130,7 +130,11 @@ fn a_disk_that_takes_nothing_changes_nothing() {
     assert_eq!(opened.store.list(), before);
     fs::remove_dir(folder.path().join(".writing")).unwrap();
     opened.push(&module("a", "2")).unwrap();
-    assert_eq!(opened.push(&module("a", "2")).unwrap().running, 0, "the same again is no change");
+    assert_eq!(
+        opened.push(&module("a", "2")).unwrap().running,
+        0,
+        "pushing the same version again changes nothing"
+    );
     let mut other = module("a", "3");
     other = signer().sign("a", "2", other.bytes).unwrap();
     assert_eq!(opened.push(&other), Err(WasmError::VersionTaken));
@@ -161,7 +165,7 @@ proptest! {
         let modules: Vec<SignedModule> =
             (0..8).map(|at| module(["a", "b"][at / 4], &(at % 4).to_string())).collect();
         let kept = tempfile::tempdir().unwrap();
-        // The same without a disk says what should be there.
+        // An in-memory store serves as the model.
         let model = open_with(allowed(WasmPolicy::in_memory()));
         let mut opened = open(kept.path());
         for action in actions {
