@@ -1,4 +1,4 @@
-//! The stop of a whole cluster, and its start.
+//! Stops and restarts a whole cluster.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,29 +12,31 @@ use crate::cluster::Cluster;
 use crate::faults::Fault;
 use crate::prober::{Note, check_memory, is_ready};
 
-/// How soon what a control node has accepted is in the store of some control node, where a disk writes.
+/// Time within which a change that a control node accepted is persisted on at least one control node, given a
+/// writable disk.
 const STORED_WITHIN: Duration = Duration::from_secs(10);
 
-/// How long a control node may take to be ready.
+/// Time that a restarted control node may take to become ready.
 const READY_WITHIN: Duration = Duration::from_secs(120);
 
-/// How often it is looked whether a control node is ready.
+/// Interval between checks of whether a restarted control node is ready.
 const LOOK_INTERVAL: Duration = Duration::from_millis(10);
 
-/// How a whole cluster stops.
+/// The way all nodes stop in [`Cluster::blackout`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Blackout {
-    /// Each node leaves in order, all of them at one moment.
+    /// All nodes shut down gracefully at the same moment.
     Leave,
-    /// The power fails: every process dies at one moment.
+    /// All processes are killed at the same moment, as in a power failure.
     Crash,
 }
 
 impl Cluster {
-    /// Stops all nodes at one moment, and starts them again after this time. Returns when every control node is ready.
+    /// Stops all nodes at once and restarts them after `length`. Returns when every control node is ready.
     ///
-    /// Where the cluster is [supervised](crate::Sim::supervised) it must remember then what was changed before.
+    /// In a [supervised](crate::Sim::supervised) cluster, also checks that each control node still has the
+    /// changes that were confirmed before the stop.
     pub async fn blackout(&self, how: Blackout, length: Duration) {
         let margin = if how == Blackout::Leave { Duration::ZERO } else { STORED_WITHIN };
         let known = self.notes.confirmed_by(self.elapsed().saturating_sub(margin));

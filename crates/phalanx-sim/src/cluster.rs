@@ -1,4 +1,4 @@
-//! What a scenario holds in its hands: the cluster, its nodes, and what goes wrong with them.
+//! The handle through which a scenario accesses the simulated nodes and injects faults.
 
 use std::future::Future;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -20,22 +20,24 @@ use crate::sampler::{disagreement, misplaced, unkept};
 use crate::sim::Sim;
 use crate::world::{Running, World};
 
-/// How often a condition is looked at while it is waited for.
+/// Interval between checks of a condition that is being waited for.
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// For how many seconds the kit changes something, and then nothing.
+/// Length in seconds of the alternating phases in which the built-in workload makes changes and makes none.
 const LEFT_ALONE_S: u64 = 45;
 
-/// How soon after the last fault the views of all control nodes agree.
+/// Time after the last fault within which all control nodes must agree on the membership.
 const VIEWS_AGREE_WITHIN: Duration = Duration::from_secs(30);
 
-/// How soon after it every worker has a proxy.
+/// Time after the last fault within which every worker must have a proxy.
 const PROXIES_WITHIN: Duration = Duration::from_secs(60);
 
-/// How soon after it every worker is at its owner by the ring: the settle time and the moves come after.
+/// Time after the last fault within which every worker must be hosted by the owner that the ring assigns.
+/// Includes the settle time and the moves that follow it.
 const AT_HOME_WITHIN: Duration = Duration::from_secs(90);
 
-/// How soon after the views agree all control nodes know the same of topics.
+/// Time within which all control nodes must agree on subscriptions and retained messages, counted from when
+/// they agree on the membership.
 const TOPICS_AGREE_WITHIN: Duration = Duration::from_secs(10);
 
 /// A simulated cluster. Cheap to clone.
@@ -43,21 +45,21 @@ const TOPICS_AGREE_WITHIN: Duration = Duration::from_secs(10);
 pub struct Cluster {
     pub(crate) world: Arc<World>,
     pub(crate) hands: Arc<Hands>,
-    /// What control nodes have confirmed, if the kit's own jobs run.
+    /// The changes that control nodes have confirmed. Empty unless the built-in jobs run.
     pub(crate) notes: Arc<Notes>,
-    /// Those of the kit's programs, if these use topics.
+    /// The subscribers of the topic workload, if it is enabled.
     pub(crate) subscribers: Option<Arc<Subscribers>>,
-    /// What its programs have written, if these use data.
+    /// The writes of the storage workload, if it is enabled.
     pub(crate) writes: Option<Arc<Writes>>,
     is_supervised: bool,
     next: Arc<AtomicU64>,
-    /// The scenario's own faults, which may outlast it.
+    /// The tasks that inject the scenario's own faults. A fault can outlast the scenario.
     under_way: Arc<Mutex<Vec<JoinHandle<()>>>>,
 }
 
 impl Cluster {
     pub(crate) fn new(world: Arc<World>, sim: &Sim) -> Self {
-        // The numbers below belong to the episodes of the schedule.
+        // Numbers below 2^32 are reserved for the episodes of the fault schedule.
         Self {
             world,
             hands: Arc::default(),
@@ -70,7 +72,7 @@ impl Cluster {
         }
     }
 
-    /// The control node of that number, from 1; `None` while it does not run.
+    /// Returns the control node `control-{number}`, or `None` while it is down. Numbers start at 1.
     #[must_use]
     pub fn control(&self, number: usize) -> Option<Control> {
         self.control_named(&format!("control-{number}"))
@@ -83,7 +85,7 @@ impl Cluster {
         }
     }
 
-    /// The worker of that number, from 1; `None` while it does not run.
+    /// Returns the worker `worker-{number}`, or `None` while it is down. Numbers start at 1.
     #[must_use]
     pub fn worker(&self, number: usize) -> Option<Worker> {
         match self.world.process(&format!("worker-{number}"))?.node {
@@ -92,55 +94,61 @@ impl Cluster {
         }
     }
 
-    /// A control node that runs and is not paused, the first of them.
+    /// Returns the first control node that is running and not paused.
     ///
     /// # Panics
-    /// When there is none.
+    ///
+    /// Panics if every control node is down or paused.
     #[must_use]
     pub fn any_control(&self) -> Control {
-        self.running_controls().into_iter().next().expect("a control node runs")
+        self.running_controls()
+            .into_iter()
+            .next()
+            .expect("at least one control node should be running and not paused")
     }
 
-    /// Every control node that runs and is not paused.
+    /// Returns every control node that is running and not paused.
     pub(crate) fn running_controls(&self) -> Vec<Control> {
         let running = self.world.controls().into_iter().filter(|(process, _)| process.gate.is_running());
         running.map(|(_, control)| control).collect()
     }
 
-    /// Whether the kit changes nothing now, for a while: what a node could not store must not wait for the next change.
+    /// Returns whether the built-in workload is in a phase without changes. These phases check that a node
+    /// retries a failed write to its store without waiting for the next change.
     pub(crate) fn is_left_alone(&self) -> bool {
         self.elapsed().as_secs() % (2 * LEFT_ALONE_S) >= LEFT_ALONE_S
     }
 
-    /// Whether this boot of a node runs.
+    /// Returns whether this boot of a node is still running.
     pub(crate) fn runs(&self, boot: &Boot) -> bool {
         self.world.process(boot.node.as_str()).is_some_and(|process| process.boot == *boot)
     }
 
-    /// Whether the cluster keeps jobs of the kit.
+    /// Returns whether the cluster supervises the simulator's built-in jobs.
     pub(crate) fn is_supervised(&self) -> bool {
         self.is_supervised
     }
 
-    /// The history, for entries of your own and for what was broken.
+    /// Returns the run's history, in which a scenario can record its own entries and read the violations.
     #[must_use]
     pub fn history(&self) -> &Arc<History> {
         &self.world.history
     }
 
-    /// The simulated time since the begin.
+    /// Returns the simulated time since the start of the run.
     #[must_use]
     pub fn elapsed(&self) -> Duration {
         self.world.clock.elapsed()
     }
 
-    /// A number that differs in each call, the same in each run of a seed.
+    /// Returns a number that is unique within the run. Every run of a seed yields the same sequence.
     #[must_use]
     pub fn number(&self) -> u64 {
         self.next.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Runs work as a part of a node: it is paused with it, and dies with it. Nothing happens where the node does not run.
+    /// Spawns `work` in a node's process, so that it is paused and killed with the node. Does nothing if the
+    /// node is down.
     pub fn run_on(&self, node: &str, work: impl Future<Output = ()> + Send + 'static) {
         let work: Work = Box::pin(work);
         if let Some(process) = self.world.process(node) {
@@ -148,37 +156,39 @@ impl Cluster {
         }
     }
 
-    /// Lets a fault happen for a while, beginning now, beside whatever else goes on.
+    /// Injects a fault that starts now and lasts for `length`, in addition to any other faults. Returns
+    /// immediately.
     pub fn fault(&self, fault: Fault, length: Duration) {
         let episode = Episode { begin: self.elapsed(), length, fault };
         let injected = tokio::spawn(inject(self.world.clone(), self.number(), vec![episode]));
         self.under_way.lock().unwrap_or_else(PoisonError::into_inner).push(injected);
     }
 
-    /// The same, and waits until it is over.
+    /// Injects a fault like [`fault`](Self::fault), and waits until it has ended.
     pub async fn during(&self, fault: Fault, length: Duration) {
         let episode = Episode { begin: self.elapsed(), length, fault };
         inject(self.world.clone(), self.number(), vec![episode]).await;
     }
 
-    /// Waits until all of the scenario's own faults are over.
+    /// Waits until all faults that the scenario injected have ended.
     pub(crate) async fn faults_over(&self) {
         let under_way = std::mem::take(&mut *self.under_way.lock().unwrap_or_else(PoisonError::into_inner));
         for fault in under_way {
-            // A task that does not panic and is not aborted ends well.
+            // The injection task neither panics nor is aborted, so joining it cannot fail.
             let _ = fault.await;
         }
     }
 
-    /// Waits for so long.
+    /// Waits for `time` of simulated time.
     pub async fn sleep(&self, time: Duration) {
         sleep(time).await;
     }
 
-    /// Waits until something is so, for `limit` at most.
+    /// Polls a condition until it is true, for at most `limit`.
     ///
     /// # Panics
-    /// When it is not so in time, with `what` in its message.
+    ///
+    /// Panics if the condition is still false after `limit`. The panic message includes `what`.
     pub async fn wait_for(&self, what: &str, limit: Duration, mut is_so: impl FnMut() -> bool) {
         let waiting = async {
             while !is_so() {
@@ -186,14 +196,15 @@ impl Cluster {
             }
         };
         if timeout(limit, waiting).await.is_err() {
-            panic!("not within {limit:?}: {what}");
+            panic!("timed out after {limit:?} waiting until {what}");
         }
     }
 
-    /// Waits until all control nodes see each other, and every worker has a proxy.
+    /// Waits until all control nodes see each other and every worker has a proxy.
     ///
     /// # Panics
-    /// When that takes longer than a minute.
+    ///
+    /// Panics if the cluster has not formed after a minute of simulated time.
     pub async fn formed(&self) {
         let limit = self.elapsed() + Duration::from_secs(60);
         loop {
@@ -202,12 +213,13 @@ impl Cluster {
                 None => misplaced(&self.world, false).await,
             };
             let Some(missing) = missing else { return };
-            assert!(self.elapsed() < limit, "the cluster has not formed: {missing}");
+            assert!(self.elapsed() < limit, "the cluster did not form within 60 s: {missing}");
             sleep(LOOK_INTERVAL).await;
         }
     }
 
-    /// Nothing goes wrong from now on. Checks what must hold in the end, each within its time, for 90 seconds.
+    /// Marks the end of the faults, stops the simulated operators, and checks that each liveness property
+    /// holds by its deadline. The last deadline is 90 seconds later.
     pub async fn settle(&self) {
         self.hands.rest().await;
         self.world.history.record(&Entry::Quiet);
@@ -227,7 +239,7 @@ impl Cluster {
         self.placed_by(begin + AT_HOME_WITHIN, true, name::AT_OWNER).await;
     }
 
-    /// Checks at the end of the quiet time that what held once holds still.
+    /// Checks at the end of the quiet period that the liveness properties still hold.
     pub(crate) async fn still_settled(&self) {
         let now = self.elapsed();
         self.agrees_by(now).await;

@@ -1,32 +1,34 @@
-//! The operators of a simulation: they stop and change things while anything may go wrong, and rest when nothing does any more.
+//! Coordinates the simulated operators, which change the cluster while faults are injected and stop before
+//! the final checks.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use tokio::sync::{RwLock, RwLockReadGuard};
 
-/// What the operators' hands do.
+/// Tracks the operations that simulated operators have in progress, and whether new ones may start.
 #[derive(Debug, Default)]
 pub(crate) struct Hands {
     rest: AtomicBool,
     at_work: RwLock<()>,
 }
 
-/// An operator does one thing, which is undone or over when this is dropped.
+/// A guard for one operation of a simulated operator. Drop it once the operation has finished or been undone.
 pub(crate) type Work<'a> = RwLockReadGuard<'a, ()>;
 
 impl Hands {
-    /// Leave to do one thing; `None` once the hands rest for good.
+    /// Returns the guard for a new operation, or `None` once [`stop`](Self::stop) has been called.
     pub(crate) async fn work(&self) -> Option<Work<'_>> {
         let work = self.at_work.read().await;
         (!self.are_resting()).then_some(work)
     }
 
-    /// Whether nothing more may be begun, and what is under way had better end soon.
+    /// Returns whether [`stop`](Self::stop) has been called, in which case operations in progress should
+    /// finish soon.
     pub(crate) fn are_resting(&self) -> bool {
         self.rest.load(Ordering::Relaxed)
     }
 
-    /// Lets the hands rest for good. Returns when all that was begun is over.
+    /// Refuses all further operations, and waits for those in progress to finish.
     pub(crate) async fn rest(&self) {
         self.rest.store(true, Ordering::Relaxed);
         drop(self.at_work.write().await);

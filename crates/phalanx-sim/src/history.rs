@@ -1,4 +1,4 @@
-//! What happened, in order, with every promise checked as it happens.
+//! The history of a run. Each entry is checked against the properties as it is recorded.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -16,176 +16,177 @@ use crate::topic_entry::TopicEntry;
 use crate::trace::Trace;
 use crate::world::clock::Clock;
 
-/// How a call ended, as far as promises go.
+/// The outcome of a call, in the detail that the property checkers need.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum End {
-    /// It ran, and this is its answer.
+    /// The call ran, and the caller received the handler's reply or error.
     Done,
-    /// It began, and was ended without an answer.
+    /// The call started, but was aborted without a reply.
     Aborted,
-    /// It never began, and never will.
+    /// The call did not start and never will.
     NotExecuted,
-    /// The caller cannot know how it ended.
+    /// The caller cannot know whether the call ran.
     Unknown,
-    /// The caller has died.
+    /// The caller's node stopped before the call ended.
     Abandoned,
 }
 
-/// Something that happened.
+/// An event in the history of a run.
 ///
-/// The kit itself writes which nodes start and stop, the faults, and what workers decide: [`Granted`](Self::Granted),
-/// [`Orphaned`](Self::Orphaned), [`Begun`](Self::Begun) and [`Acknowledged`](Self::Acknowledged). The rest is for job classes
-/// that want the promises about them checked, as the kit's own does; the numbers in it are from
-/// [`Cluster::number`](crate::Cluster::number), and an entry is written at the moment of what it says.
+/// The simulator records node starts and stops, faults, and the decisions of workers:
+/// [`Granted`](Self::Granted), [`Orphaned`](Self::Orphaned), [`Begun`](Self::Begun) and
+/// [`Acknowledged`](Self::Acknowledged). A job class records the other entries to have its calls, tasks and
+/// events checked, as the built-in [`Probe`](crate::Probe) does. Take the identifying numbers from
+/// [`Cluster::number`](crate::Cluster::number), and record each entry at the moment the event occurs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Entry {
-    /// A node has started.
+    /// A node started.
     Started {
-        /// Which boot.
+        /// The boot that started.
         boot: Boot,
-        /// Whether it is a control node.
+        /// Whether the node is a control node.
         is_control: bool,
     },
-    /// A node has ended.
+    /// A node's process ended.
     Stopped {
-        /// Which boot.
+        /// The boot that ended.
         boot: Boot,
-        /// Whether it had no time to say so.
+        /// Whether the process was killed instead of shutting down gracefully.
         killed: bool,
     },
-    /// Something goes wrong from now on.
+    /// A fault started. Holds the fault's description.
     FaultBegan(String),
-    /// It is over.
+    /// A fault ended. Holds the fault's description.
     FaultEnded(String),
-    /// Nothing goes wrong any more.
+    /// All faults have ended, and the quiet period starts.
     Quiet,
-    /// A worker has an owner.
+    /// A worker accepted a control node as its owner.
     Granted {
-        /// Which worker.
+        /// The worker that accepted an owner.
         worker: Boot,
-        /// The owner.
+        /// The worker's new owner.
         control: Boot,
-        /// Its fence.
+        /// The fence that the worker issued to the new owner.
         fence: Fence,
-        /// Whether the owner before has handed the worker over.
+        /// Whether the previous owner handed the worker over.
         given: bool,
     },
-    /// A worker has none.
+    /// A worker lost its owner.
     Orphaned {
-        /// Which worker.
+        /// The worker that has no owner now.
         worker: Boot,
     },
-    /// A worker has begun a call.
+    /// A worker started to execute a call.
     Begun {
-        /// Which worker.
+        /// The worker boot that the call was addressed to.
         worker: Boot,
-        /// Which call.
+        /// The ID of the call.
         call: CallId,
-        /// Under which fence.
+        /// The fence that the call carried.
         fence: Fence,
     },
-    /// A worker has heard that events were handled.
+    /// A worker received the acknowledgement that a task's events were handled.
     Acknowledged {
-        /// Which worker.
+        /// The worker that received the acknowledgement.
         worker: Boot,
-        /// Of which task.
+        /// The task that emitted the events.
         task: TaskId,
-        /// Up to which number.
+        /// The highest acknowledged sequence number.
         through: u64,
     },
-    /// A caller has asked.
+    /// A caller made a call.
     Called {
-        /// Its number, unique in a run.
+        /// The number that identifies the call within the run.
         number: u64,
-        /// At which control node.
+        /// The control node on which the caller runs.
         at: Boot,
-        /// Which worker is asked.
+        /// The worker that is called.
         worker: NodeId,
-        /// Whether it is to start a task, which may be done before the task has run a line.
+        /// Whether the call starts a task. Such a call can succeed before the task's handler has run.
         starts: bool,
-        /// When the answer must have come, counted from the begin.
+        /// The call's deadline, measured from the start of the run.
         deadline: Duration,
     },
-    /// A caller has its answer.
+    /// A caller received the outcome of its call.
     Answered {
-        /// Its number.
+        /// The number of the call, as in [`Called`](Self::Called).
         number: u64,
-        /// How it ended.
+        /// The outcome of the call.
         end: End,
-        /// Whether the caller's node was slowed down or stopped meanwhile.
+        /// Whether the caller's node was slowed down or paused during the call.
         hindered: bool,
     },
-    /// A handler has begun to work on a call.
+    /// A handler started to run a call.
     Ran {
-        /// The caller's number.
+        /// The number of the call, as in [`Called`](Self::Called).
         number: u64,
-        /// On which worker.
+        /// The worker on which the handler runs.
         worker: NodeId,
     },
-    /// A task has taken a command.
+    /// A task received a command.
     Commanded {
-        /// Which task, by its caller's number.
+        /// The number of the call that started the task.
         task: u64,
-        /// The command's own number, which grows.
+        /// The command's position among the task's commands. Later commands have higher numbers.
         command: u64,
     },
-    /// A task has told something; the first is 1.
+    /// A task emitted an event.
     Emitted {
-        /// By the worker's boot.
+        /// The worker that runs the task. The entry applies to the worker's current boot.
         worker: NodeId,
-        /// Which task.
+        /// The task that emitted the event.
         task: TaskId,
-        /// The number of the event.
+        /// The event's sequence number, starting at 1.
         sequence: u64,
     },
-    /// A handler of events has one, or a gap.
+    /// An event handler processed an event, a gap, or the end of a task.
     Handled {
-        /// At which control node.
+        /// The control node on which the event handler runs.
         at: Boot,
-        /// Of which worker.
+        /// The worker that runs the task.
         worker: Boot,
-        /// Of which task.
+        /// The task that the events belong to.
         task: TaskId,
-        /// From which number, and to which.
+        /// The first and last sequence number that were handled.
         sequences: (u64, u64),
-        /// Up to which number the handler had seen before, by its state.
+        /// The highest sequence number that the handler had seen before, according to its checkpoint.
         after: u64,
-        /// Whether the task has ended with it.
+        /// Whether the handler processed the end of the task.
         ends: bool,
-        /// Whether it is a gap.
+        /// Whether the sequence numbers are a gap of lost events.
         gap: bool,
     },
-    /// A node has learnt how a task ended.
+    /// A caller learned how a task ended.
     TaskEnded {
-        /// Which task, by its caller's number.
+        /// The number of the call that started the task.
         task: u64,
-        /// How.
+        /// The task's outcome as text. Must be the same each time it is recorded for a task.
         how: String,
     },
-    /// A transfer has arrived, as its receiver says.
+    /// A receiver got a transfer to its end.
     Received {
-        /// Which transfer, by its sender's number.
+        /// The number that the sender gave the transfer.
         number: u64,
-        /// Whether it is what was sent.
+        /// Whether the received bytes equal the sent bytes.
         whole: bool,
     },
-    /// A task of a node has panicked.
+    /// An async task of a node panicked.
     Panicked {
-        /// On which machine.
+        /// The name of the node on which the panic occurred.
         node: String,
-        /// With which words.
+        /// The panic message.
         words: String,
     },
 }
 
-/// A promise that was broken.
+/// A violation of a property.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Violation {
-    /// Which one, by its name.
+    /// The name of the violated property.
     pub property: &'static str,
-    /// When, counted from the begin.
+    /// The time of the violation, measured from the start of the run.
     pub at: Duration,
-    /// By what.
+    /// A description of the violation.
     pub what: String,
 }
 
@@ -195,7 +196,7 @@ impl fmt::Display for Violation {
     }
 }
 
-/// How many violations are kept: the first is what matters.
+/// Maximum number of violations kept per run. The first one is usually the cause of the rest.
 const VIOLATIONS_MAX: usize = 32;
 
 struct State {
@@ -207,7 +208,7 @@ struct State {
 impl State {
     fn add(&mut self, at: Duration, broken: Vec<Broken>) {
         for (property, what) in broken {
-            tracing::error!(property, what, "a promise is broken");
+            tracing::error!(property, what, "property violated");
             if self.violations.len() < VIOLATIONS_MAX {
                 self.violations.push(Violation { property, at, what });
             }
@@ -215,7 +216,8 @@ impl State {
     }
 }
 
-/// The history of one run. It keeps what the checkers need and not the entries; `PHALANX_SIM_TRACE` writes these to a file.
+/// The history of one run. Keeps the checkers' state but not the entries. Set `PHALANX_SIM_TRACE` to write
+/// the entries to a file.
 pub struct History {
     state: Mutex<State>,
     clock: Clock,
@@ -232,8 +234,8 @@ impl History {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Adds an entry at the present moment, and checks what follows from it. A promise that it breaks is found in
-    /// [`violations`](Self::violations), and makes the run fail; the history goes on.
+    /// Records an entry at the current time and checks it against the properties. A violation is added to
+    /// [`violations`](Self::violations) and fails the run, but recording continues.
     pub fn record(&self, entry: &Entry) {
         let at = self.clock.elapsed();
         self.trace.add(at, format_args!("{entry:?}"));
@@ -243,7 +245,7 @@ impl History {
         state.add(at, broken);
     }
 
-    /// The same with an entry about a job.
+    /// Records and checks a job entry, like [`record`](Self::record).
     pub fn record_job(&self, entry: &JobEntry) {
         let at = self.clock.elapsed();
         self.trace.add(at, format_args!("{entry:?}"));
@@ -253,7 +255,7 @@ impl History {
         state.add(at, broken);
     }
 
-    /// The same with an entry about a topic.
+    /// Records and checks a topic entry, like [`record`](Self::record).
     pub fn record_topic(&self, entry: &TopicEntry) {
         let at = self.clock.elapsed();
         self.trace.add(at, format_args!("{entry:?}"));
@@ -263,8 +265,8 @@ impl History {
         state.add(at, broken);
     }
 
-    /// Adds a violation that something else than an entry has shown, such as of a promise of the scenario's own. The run
-    /// fails with it; the scenario goes on.
+    /// Records a violation that was not detected from an entry, for example of a property that the scenario
+    /// defines. The run fails, but the scenario continues.
     pub fn violated(&self, property: &'static str, what: String) {
         let at = self.clock.elapsed();
         self.trace.add(at, format_args!("violated {property}: {what}"));
@@ -274,7 +276,7 @@ impl History {
         }
     }
 
-    /// Checks what must hold in the end, when everything has had its time.
+    /// Checks the properties that can only be decided at the end of the run.
     pub(crate) fn finish(&self) {
         let at = self.clock.elapsed();
         let mut state = self.lock();
@@ -284,45 +286,46 @@ impl History {
         state.violations.extend(violations.take(room));
     }
 
-    /// The promises that were broken so far, in the order in which they were; the first 32 at least.
+    /// Returns the violations so far, oldest first. At most 32 are kept.
     #[must_use]
     pub fn violations(&self) -> Vec<Violation> {
         self.lock().violations.clone()
     }
 
-    /// How much has happened on topics so far.
+    /// Returns the counts of topic messages so far.
     #[must_use]
     pub fn topic_counts(&self) -> TopicCounts {
         self.lock().properties.topic_counts()
     }
 
-    /// The tasks of jobs that run: on which worker, and which.
+    /// Returns the worker and instance of each running task of a job.
     pub(crate) fn running_tasks(&self) -> Vec<(NodeId, Instance)> {
         self.lock().properties.jobs().running()
     }
 
-    /// Whether any fault has begun so far.
+    /// Returns whether any fault has started so far.
     pub(crate) fn has_gone_wrong(&self) -> bool {
         self.lock().properties.jobs().has_gone_wrong()
     }
 
-    /// The jobs that the cluster is to keep.
+    /// Returns the jobs that the cluster must keep running.
     pub(crate) fn wanted_jobs(&self) -> Vec<WantedJob> {
         self.lock().properties.jobs().wanted()
     }
 
-    /// What is wrong with the tasks of jobs, if anything. `workers` are those that run, and whether each takes tasks.
+    /// Describes a mismatch between the wanted jobs and the running tasks, if there is one. `workers` maps
+    /// each running worker to whether it accepts tasks.
     pub(crate) fn unkept(&self, workers: &BTreeMap<NodeId, bool>) -> Option<String> {
         self.lock().properties.jobs().unkept(workers)
     }
 
-    /// How much of everything has happened.
+    /// Returns the counts of calls, tasks, events, grants and transfers so far.
     pub(crate) fn counts(&self) -> crate::properties::Counts {
         self.lock().properties.counts()
     }
 }
 
-/// Writes what workers decide into the history.
+/// An observer that records the decisions of workers in the history.
 pub(crate) struct Recorder(pub(crate) Arc<History>);
 
 impl Observer for Recorder {
@@ -332,7 +335,8 @@ impl Observer for Recorder {
                 Entry::Granted { worker: worker.clone(), control: control.clone(), fence, given }
             }
             Observation::Orphaned { worker } => Entry::Orphaned { worker: worker.clone() },
-            // The boot that the call was meant for: if it is another one than that which runs it, that one holds no fence.
+            // Record the boot that the call was addressed to. If a different boot runs the call, the checker
+            // finds that the addressed boot holds no fence.
             Observation::Begun { worker, call, generation, fence } => {
                 let worker = Boot { node: worker.node.clone(), generation };
                 Entry::Begun { worker, call: call.clone(), fence }

@@ -1,89 +1,92 @@
-//! What happens to the tasks of jobs, in entries of their own beside [`Entry`](crate::Entry).
+//! History entries about the tasks of jobs, which supplement [`Entry`](crate::Entry).
 
 use std::time::Duration;
 
 use phalanx::{Count, Instance, InstanceName, InstanceState, LostPolicy, NodeId, Tag};
 use phalanx_base::Boot;
 
-/// Something that happened to a job that the cluster keeps at its number.
+/// An event in the life of a supervised job.
 ///
-/// The kit writes these entries for its own jobs. A job class of yours can write them too, by
-/// [`History::record_job`](crate::History::record_job): then the promises about jobs are checked for it.
+/// The simulator records these entries for its built-in jobs. Record them with
+/// [`History::record_job`](crate::History::record_job) to have the job properties checked for your own job
+/// class.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum JobEntry {
-    /// The cluster is to keep a job from now on: each control node that runs knows it. Its tasks never end by themselves.
+    /// Every running control node knows this job, and the cluster must keep it running from now on. The job's
+    /// tasks never exit on their own.
     Wanted(WantedJob),
-    /// A task of a job has begun.
+    /// A task of a job started.
     Began {
-        /// On which worker.
+        /// The worker that runs the task.
         worker: Boot,
-        /// Which attempt of which instance it is.
+        /// The task's job, instance and attempt.
         instance: Instance,
     },
-    /// A task of a job has ended. Tasks that die with their worker need no such entry.
+    /// A task of a job ended. Not needed for a task that dies with its worker.
     Ended {
-        /// On which worker.
+        /// The worker that ran the task.
         worker: Boot,
-        /// Which attempt of which instance it was.
+        /// The task's job, instance and attempt.
         instance: Instance,
     },
-    /// A task of a job has finished its work without being stopped. It comes before the task's [`Ended`](Self::Ended).
+    /// A task of a job finished its work without being stopped. Precedes the task's [`Ended`](Self::Ended)
+    /// entry.
     Succeeded {
-        /// On which worker.
+        /// The worker that ran the task.
         worker: Boot,
-        /// Which attempt of which instance it was.
+        /// The task's job, instance and attempt.
         instance: Instance,
     },
     /// An operator is about to apply a new version of a job whose previous update has completed or stalled.
     Updating {
-        /// The job.
+        /// The name of the job.
         job: String,
-        /// The version, as the job's tasks name it in [`Health`](Self::Health).
+        /// The new version, as the job's tasks report it in [`Health`](Self::Health).
         version: u64,
         /// How many instances the update may replace at a time.
         max_parallel: u32,
     },
-    /// A task of a job has begun and is not healthy yet, or has become healthy.
+    /// A task of a job started and is not healthy yet, or became healthy.
     Health {
-        /// Which attempt of which instance it is.
+        /// The task's job, instance and attempt.
         instance: Instance,
-        /// The version that it runs.
+        /// The job version that the task runs.
         version: u64,
-        /// Whether it passes its check.
+        /// Whether the task passes its health check.
         is_healthy: bool,
     },
-    /// A control node has told how an attempt ended.
+    /// A control node reported how an attempt ended.
     ToldEnd {
-        /// Which control node.
+        /// The control node that made the report.
         by: Boot,
-        /// Where the attempt was.
+        /// The worker that ran the attempt.
         worker: NodeId,
-        /// Which attempt of which instance.
+        /// The job, instance and attempt that ended.
         instance: Instance,
-        /// How it ended, as the control node says.
+        /// The terminal state that the control node reported.
         state: InstanceState,
-        /// Why, as the control node says.
+        /// The reason that the control node reported.
         reason: String,
     },
 }
 
-/// A job that the cluster keeps at its number, as far as promises go.
+/// The parts of a job spec that the property checkers need.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct WantedJob {
-    /// Its name.
+    /// The name of the job.
     pub job: String,
-    /// How many tasks it has.
+    /// The number of tasks that the job should have.
     pub count: Count,
-    /// How many of them may be missing while workers drain.
+    /// The number of the job's tasks that may be missing while workers drain.
     pub max_parallel: u32,
-    /// What becomes of a task whose worker is lost.
+    /// The policy for a task whose worker is lost.
     pub on_lost: LostPolicy,
 }
 
 impl WantedJob {
-    /// What a spec asks for.
+    /// Extracts the checked fields from a job spec.
     #[must_use]
     pub fn of(spec: &phalanx::JobSpec) -> Self {
         Self {
@@ -95,7 +98,7 @@ impl WantedJob {
     }
 }
 
-/// A tag in the words of a worker; `None` for one that no worker would take.
+/// Converts a tag to the [`Instance`] that a worker sees. Returns `None` if a worker would reject the tag.
 pub(crate) fn instance_of(tag: &Tag) -> Option<Instance> {
     let name = match &tag.instance {
         InstanceName::Index(index) => format!("#{index}"),
@@ -104,5 +107,5 @@ pub(crate) fn instance_of(tag: &Tag) -> Option<Instance> {
     Instance::new(tag.job.as_str(), name, tag.attempt.0).ok()
 }
 
-/// How long a job may take to have its tasks once nothing goes wrong any more.
+/// Time after the last fault within which every job must have all its tasks.
 pub(crate) const KEPT_WITHIN: Duration = Duration::from_secs(60);

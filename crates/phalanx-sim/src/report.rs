@@ -1,4 +1,4 @@
-//! What became of one run, in values and in words.
+//! The result of one run, as a value and as text.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -7,43 +7,44 @@ use crate::faults::{Class, Episode};
 use crate::history::Violation;
 use crate::properties::Counts;
 
-/// Replays this seed alone, when it is set.
+/// The environment variable that selects a single seed to replay.
 pub const SEED: &str = "PHALANX_SIM_SEED";
 
-/// Does only these episodes of the schedule, by their numbers with commas between them, when it is set.
+/// The environment variable that restricts a run to some episodes of its schedule, given as comma-separated
+/// numbers.
 pub const ONLY: &str = "PHALANX_SIM_ONLY";
 
-/// What became of one run.
+/// The result of running one seed.
 #[derive(Debug, Clone)]
 pub struct Report {
-    /// Its seed.
+    /// The seed of the run.
     pub seed: u64,
-    /// The hash of everything that happened: the same for the same seed, wherever it runs.
+    /// The hash of the run's trace. The same seed gives the same hash on any machine.
     pub hash: String,
-    /// How much time went by for the cluster.
+    /// The simulated duration of the run.
     pub simulated: Duration,
-    /// Every option that was in force.
+    /// The simulation's options, formatted as text.
     pub options: String,
-    /// The faults that were done, in order, with their numbers in the schedule.
+    /// The injected episodes in order of their start, each with its number in the schedule.
     pub episodes: Vec<(usize, Episode)>,
-    /// The promises that were broken.
+    /// The property violations that were detected.
     pub violations: Vec<Violation>,
-    /// How much happened.
+    /// Counts of the calls, tasks, events, grants and transfers in the run.
     pub counts: Counts,
-    /// How many datagrams were sent.
+    /// The number of datagrams that were sent.
     pub datagrams: u64,
-    /// With which words the scenario failed, if it did.
+    /// The panic message, if the scenario panicked.
     pub failed: Option<String>,
 }
 
 impl Report {
-    /// Whether nothing was broken.
+    /// Returns whether the run passed: no property was violated and the scenario did not panic.
     #[must_use]
     pub fn is_good(&self) -> bool {
         self.violations.is_empty() && self.failed.is_none()
     }
 
-    /// How many episodes of each class there were.
+    /// Returns the number of injected episodes of each fault class.
     #[must_use]
     pub fn classes(&self) -> BTreeMap<Class, usize> {
         let mut classes = BTreeMap::new();
@@ -59,12 +60,12 @@ fn first_words(report: &Report) -> String {
     violation.or_else(|| report.failed.clone()).unwrap_or_default()
 }
 
-/// What a reader needs to find out what happened: the schedule, what was broken, and how to see it again.
+/// Formats a failed run for a reader: the violations, the fault schedule, and how to replay the run.
 #[must_use]
 pub fn explain(report: &Report) -> String {
     use std::fmt::Write as _;
     let mut text = String::new();
-    // Writing to a string does not fail.
+    // Writing to a `String` cannot fail.
     let _ = writeln!(text, "seed {}: {}", report.seed, first_words(report));
     let _ = writeln!(text, "options: {}", report.options);
     let _ = writeln!(text, "faults ({}):", report.episodes.len());

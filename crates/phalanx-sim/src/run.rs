@@ -1,4 +1,4 @@
-//! Runs of a simulated cluster: one seed after the other, each the same whenever it is run again.
+//! Runs a simulation for each of its seeds, deterministically.
 
 use std::collections::BTreeSet;
 use std::future::Future;
@@ -20,21 +20,22 @@ use crate::sampler::watch_owners;
 use crate::sim::Sim;
 use crate::world::World;
 
-/// How long everything is watched after the last fault.
+/// Length of the quiet period, in which the cluster is observed after the last fault.
 const QUIET_TIME: Duration = Duration::from_secs(120);
 
-/// How often it is looked whether a promise is broken.
+/// Interval between checks for a violation, if the run ends at the first one.
 const BROKEN_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How many runs are spent on making the schedule of a failing seed shorter.
+/// Maximum number of runs spent on minimizing the fault schedule of a failing seed.
 const SHRINK_RUNS_MAX: usize = 48;
 
 impl Sim {
-    /// Runs the scenario with each seed, and checks every promise all the while.
+    /// Runs the scenario once for each seed, and checks all properties throughout.
     ///
     /// # Panics
-    /// When a promise is broken, or the scenario panics. The message says which seed it was, what went wrong by then, and how
-    /// to replay it.
+    ///
+    /// Panics if a property is violated or the scenario panics. The message gives the seed, the violations,
+    /// the faults, and how to replay the run.
     pub fn run<F>(&self, scenario: impl Fn(Cluster) -> F)
     where
         F: Future<Output = ()>,
@@ -55,7 +56,8 @@ impl Sim {
         }
     }
 
-    /// Runs one seed, with the episodes that the environment asks for, and says what became of it.
+    /// Runs one seed and returns its report. If `PHALANX_SIM_ONLY` is set, injects only the episodes that it
+    /// lists.
     pub fn run_seed<F>(&self, seed: u64, scenario: impl Fn(Cluster) -> F) -> Report
     where
         F: Future<Output = ()>,
@@ -65,7 +67,7 @@ impl Sim {
         self.run_only(seed, only.as_ref(), &scenario)
     }
 
-    /// Runs one seed with some episodes of its schedule: all, unless some are named.
+    /// Runs one seed with the episodes listed in `only`, or with all episodes if it is `None`.
     fn run_only<F>(
         &self,
         seed: u64,
@@ -76,12 +78,11 @@ impl Sim {
         F: Future<Output = ()>,
     {
         let mut runtime = tokio::runtime::Builder::new_current_thread();
-        // Tokio draws which of several tasks it wakes first. Only with its unstable features can that be had by the seed.
+        // Tokio wakes competing tasks in random order. Seeding that order requires `tokio_unstable`.
         #[cfg(tokio_unstable)]
         runtime.rng_seed(tokio::runtime::RngSeed::from_bytes(&seed.to_be_bytes()));
         let runtime = runtime.enable_time().start_paused(true).build();
-        let runtime =
-            runtime.expect("a runtime without threads and without I/O needs nothing that could be missing");
+        let runtime = runtime.expect("building a runtime without threads or I/O should not fail");
         let report = runtime.block_on(self.simulate(seed, only, scenario));
         drop(runtime);
         report
@@ -143,7 +144,7 @@ impl Sim {
         report
     }
 
-    /// Lets the kit's own job classes and its operators begin, as far as they are wanted.
+    /// Spawns the built-in workloads and simulated operators that are enabled.
     fn begin_work(&self, cluster: &Cluster) {
         if self.probed {
             tokio::spawn(keep_asking(cluster.clone()));
@@ -171,7 +172,8 @@ impl Sim {
         }
     }
 
-    /// Leaves out episodes, as long as the same promise is broken without them.
+    /// Minimizes the fault schedule of a failed run by removing episodes as long as the same property is
+    /// still violated. Returns the report of the smallest failing run that it found.
     pub fn shrink<F>(&self, failed: &Report, scenario: &impl Fn(Cluster) -> F) -> Report
     where
         F: Future<Output = ()>,
@@ -209,7 +211,8 @@ impl Sim {
     }
 }
 
-/// Plays a scenario while its faults are done, then watches the quiet time. Returns with which words the scenario has failed.
+/// Runs a scenario while its faults are injected, then observes the quiet period. Returns the panic message
+/// if the scenario panicked.
 async fn play(
     cluster: &Cluster,
     episodes: &[(usize, Episode)],
@@ -219,7 +222,7 @@ async fn play(
     let episodes = episodes.iter().map(|(_, episode)| episode.clone()).collect();
     let injected = tokio::spawn(inject(world.clone(), 0, episodes));
     let outcome = AssertUnwindSafe(scenario).catch_unwind().await;
-    // A task that does not panic and is not aborted ends well.
+    // The injection task neither panics nor is aborted, so joining it cannot fail.
     let _ = injected.await;
     cluster.faults_over().await;
     let quiet_until = cluster.elapsed() + QUIET_TIME;
@@ -233,7 +236,7 @@ async fn play(
     None
 }
 
-/// Waits until a promise is broken.
+/// Waits until a property is violated.
 async fn broken(cluster: &Cluster) {
     while cluster.history().violations().is_empty() {
         sleep(BROKEN_INTERVAL).await;
@@ -243,5 +246,5 @@ async fn broken(cluster: &Cluster) {
 fn words(panic: &(dyn std::any::Any + Send)) -> String {
     let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
     text.or_else(|| panic.downcast_ref::<String>().cloned())
-        .unwrap_or_else(|| "a panic without a text".to_owned())
+        .unwrap_or_else(|| "a panic without a message".to_owned())
 }

@@ -1,4 +1,4 @@
-//! Looks at the whole cluster from time to time: what no single entry of a history shows.
+//! Samples the state of the whole cluster to check the properties that no single history entry shows.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,20 +11,20 @@ use tokio::time::{sleep, timeout};
 use crate::properties::name;
 use crate::world::{Process, World};
 
-/// How often the owners are compared.
+/// Interval between comparisons of the control nodes' placements.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// What a change of the roster may move, compared with what it must.
+/// Maximum ratio of the partitions that a roster change moves to those that it must move.
 const MOVES_FACTOR: f64 = 1.15;
 
-/// How long a node that runs may take to say whom it hosts.
+/// Timeout for a running control node to list its workers or jobs.
 const ANSWER_TIME: Duration = Duration::from_secs(5);
 
-/// The placements that were seen, by the control nodes that own partitions in them: all have one share and no zone here, so
-/// that nothing else of a roster matters.
+/// The placements seen so far, keyed by the control nodes that own partitions. All simulated nodes have equal
+/// weight and no zone, so the node list determines the placement.
 type Known = BTreeMap<Vec<NodeId>, Placement>;
 
-/// Compares what control nodes with equal rosters say, for as long as the simulation runs.
+/// Checks that control nodes with equal rosters compute equal placements, for as long as the simulation runs.
 pub(crate) async fn watch_owners(world: Arc<World>) {
     let mut known = Known::new();
     let mut looked_at: BTreeMap<Boot, RosterVersion> = BTreeMap::new();
@@ -47,7 +47,9 @@ fn look_at(world: &World, known: &mut Known, boot: &Boot, placement: &Placement)
         Some(other) => {
             let differs = Plan::between(other, placement).moves().len();
             if differs > 0 {
-                let what = format!("{boot} places {differs} partitions elsewhere than others do");
+                let what = format!(
+                    "{boot} assigns {differs} partitions to different owners than other control nodes do"
+                );
                 world.history.violated(name::EQUAL_OWNERS, what);
             }
         }
@@ -58,7 +60,8 @@ fn look_at(world: &World, known: &mut Known, boot: &Boot, placement: &Placement)
     }
 }
 
-/// Where one control node comes or goes, not much more moves than what it gains or loses.
+/// Checks that adding or removing one control node moves little more than that node's share of the
+/// partitions.
 fn check_moves(world: &World, before: &Placement, after: &Placement) {
     let names = |placement: &Placement| placement.owner_nodes().iter().cloned().collect::<BTreeSet<_>>();
     let (old, new) = (names(before), names(after));
@@ -70,17 +73,18 @@ fn check_moves(world: &World, before: &Placement, after: &Placement) {
     let must = before.share(one).max(after.share(one));
     let moved = Plan::between(before, after).moves().len();
     if moved as f64 > must as f64 * MOVES_FACTOR {
-        let what = format!("{moved} partitions move as {one} comes or goes, and {must} must");
+        let what = format!("adding or removing {one} moved {moved} partitions, but only {must} had to move");
         world.history.violated(name::FEW_MOVES, what);
     }
 }
 
-/// Why the views of the control nodes do not agree; `None` when all see all, alive, with the same roster.
+/// Describes how the membership views of the control nodes differ. Returns `None` if all see each other alive
+/// and have the same roster.
 pub(crate) fn disagreement(world: &World) -> Option<String> {
     let wanted: BTreeSet<Boot> = world.controls().into_iter().map(|(process, _)| process.boot).collect();
     let expected = world.machines.values().filter(|machine| machine.role == Role::Control).count();
     if wanted.len() != expected {
-        return Some(format!("{} of {expected} control nodes run", wanted.len()));
+        return Some(format!("only {} of {expected} control nodes are running", wanted.len()));
     }
     let mut versions = BTreeSet::new();
     for (process, control) in world.controls() {
@@ -89,23 +93,27 @@ pub(crate) fn disagreement(world: &World) -> Option<String> {
         let alive: BTreeSet<Boot> = alive.map(|member| member.boot.clone()).collect();
         if alive != wanted {
             let alive: Vec<String> = alive.iter().map(ToString::to_string).collect();
-            return Some(format!("{} sees alive {}", process.boot, alive.join(" ")));
+            return Some(format!("{} sees these control nodes alive: {}", process.boot, alive.join(" ")));
         }
         versions.insert(view.roster.version());
     }
     (versions.len() > 1).then(|| format!("the rosters differ: {versions:?}"))
 }
 
-/// What is wrong with the proxies, if anything: each worker has one, which serves it, and where `at_home` at its owner.
+/// Describes a problem with the workers' proxies, if there is one. Each worker must have exactly one serving
+/// proxy, and optionally that proxy must be on the owner that the ring assigns.
 pub(crate) async fn misplaced(world: &World, at_home: bool) -> Option<String> {
     let mut hosts: BTreeMap<NodeId, Vec<NodeId>> = BTreeMap::new();
     for (process, control) in world.controls() {
         let Ok(workers) = timeout(ANSWER_TIME, control.workers()).await else {
-            return Some(format!("{} does not say whom it hosts", process.boot));
+            return Some(format!("{} did not list its workers in time", process.boot));
         };
         for info in workers.into_iter().filter(|info| info.hosted.is_some()) {
             if info.status != NodeStatus::Ready {
-                return Some(format!("{} sees {} {}", process.boot, info.worker, info.status));
+                return Some(format!(
+                    "{} reports the status of {} as {}",
+                    process.boot, info.worker, info.status
+                ));
             }
             hosts.entry(info.worker).or_default().push(process.boot.node.clone());
         }
@@ -113,24 +121,25 @@ pub(crate) async fn misplaced(world: &World, at_home: bool) -> Option<String> {
     let expected = world.machines.values().filter(|machine| machine.role == Role::Worker).count();
     let workers = world.workers();
     if workers.len() != expected {
-        return Some(format!("{} of {expected} workers run", workers.len()));
+        return Some(format!("only {} of {expected} workers are running", workers.len()));
     }
     for (Process { boot, .. }, worker) in workers {
         let Some([host]) = hosts.get(&boot.node).map(Vec::as_slice) else {
             return Some(format!("{boot} is hosted by {:?}", hosts.get(&boot.node)));
         };
         if worker.owner().as_ref() != Some(host) {
-            return Some(format!("{boot} has the owner {:?}, and {host} hosts it", worker.owner()));
+            return Some(format!("{boot} considers {:?} its owner, but is hosted by {host}", worker.owner()));
         }
         let owner = world.controls().first().and_then(|(_, control)| ring_owner(control, &boot.node));
         if at_home && owner.as_ref() != Some(host) {
-            return Some(format!("{boot} is at {host}, and its owner is {owner:?}"));
+            return Some(format!("{boot} is hosted by {host}, but the ring assigns it to {owner:?}"));
         }
     }
     None
 }
 
-/// What is wrong with the jobs, if anything: each instance runs once, on a worker that takes tasks, and each control node says so.
+/// Describes a problem with the jobs, if there is one. Each instance must have one task on a worker that
+/// accepts tasks, and every control node must report that.
 pub(crate) async fn unkept(world: &World) -> Option<String> {
     let workers = world.workers().into_iter();
     let workers =
@@ -141,7 +150,7 @@ pub(crate) async fn unkept(world: &World) -> Option<String> {
     let wanted = world.history.wanted_jobs();
     for (process, control) in world.controls() {
         let Ok(jobs) = timeout(ANSWER_TIME, control.jobs().list()).await else {
-            return Some(format!("{} does not say which jobs there are", process.boot));
+            return Some(format!("{} did not list its jobs in time", process.boot));
         };
         for wanted in &wanted {
             let Some(job) = jobs.iter().find(|job| job.spec.name.as_str() == wanted.job) else {
@@ -153,7 +162,7 @@ pub(crate) async fn unkept(world: &World) -> Option<String> {
             };
             if running != expected {
                 return Some(format!(
-                    "{} says that {running} of {expected} tasks of {} run",
+                    "{} reports {running} of {expected} tasks of {} as running",
                     process.boot, wanted.job
                 ));
             }

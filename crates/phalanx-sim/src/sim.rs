@@ -1,4 +1,4 @@
-//! What is simulated: how large the cluster is, what its nodes are made of, and what goes wrong.
+//! The builder of a simulation: the cluster's size, the nodes' configuration, the workloads and the faults.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,9 +9,9 @@ use crate::faults::Faults;
 use crate::prober::{Probe, ProbeEvents, ProbeJobs, Scripted, ScriptedJobs, Steady, SteadyJobs};
 use crate::world::{IndexDisks, MakeControl, MakeWorker, NodeSeams, Plan};
 
-/// A cluster to be simulated, and how.
+/// A builder for a simulation. Create it with [`cluster`], and start it with [`run`](Self::run).
 #[derive(Clone)]
-#[must_use = "call run() to run it"]
+#[must_use = "a simulation does nothing until `run` is called"]
 pub struct Sim {
     pub(crate) controls: usize,
     pub(crate) workers: usize,
@@ -33,10 +33,10 @@ pub struct Sim {
     pub(crate) make_worker: MakeWorker,
 }
 
-/// When the node of that name starts first, with that seed.
+/// A function that returns the time of a node's first start, given the node's name and the seed.
 type MakeStart = Arc<dyn Fn(&str, u64) -> Duration + Send + Sync>;
 
-/// A cluster of one control node and no worker, on a good day, with one seed. Add to it.
+/// Returns a simulation builder with one control node, no workers, no faults and one seed.
 pub fn cluster() -> Sim {
     Sim {
         controls: 1,
@@ -61,49 +61,51 @@ pub fn cluster() -> Sim {
 }
 
 impl Sim {
-    /// So many control nodes, `control-1` and so on; 200 at most.
+    /// Sets the number of control nodes, from 1 to 200. They are named `control-1`, `control-2`, ….
     pub fn controls(mut self, count: usize) -> Self {
         self.controls = count.clamp(1, 200);
         self
     }
 
-    /// So many workers, `worker-1` and so on; 200 at most.
+    /// Sets the number of workers, at most 200. They are named `worker-1`, `worker-2`, ….
     pub fn workers(mut self, count: usize) -> Self {
         self.workers = count.min(200);
         self
     }
 
-    /// Timing and caps of all nodes.
+    /// Sets the timeouts and limits of all nodes.
     pub fn config(mut self, config: Config) -> Self {
         self.config = config;
         self
     }
 
-    /// So many seeds, beginning with 1.
+    /// Sets the number of consecutive seeds to run. The first seed is 1 by default.
     pub fn seeds(mut self, count: u64) -> Self {
         self.seeds = self.seeds.start..self.seeds.start + count;
         self
     }
 
-    /// Begins with this seed.
+    /// Sets the first seed to run.
     pub fn first_seed(mut self, seed: u64) -> Self {
         self.seeds = seed..seed + (self.seeds.end - self.seeds.start);
         self
     }
 
-    /// What goes wrong.
+    /// Sets the faults to inject.
     pub fn faults(mut self, faults: Faults) -> Self {
         self.faults = faults;
         self
     }
 
-    /// For how long things go wrong, from the begin on: a minute unless something else is given here.
+    /// Sets the period, from the start of the run, in which random faults are injected. The default is one
+    /// minute.
     pub fn fault_time(mut self, time: Duration) -> Self {
         self.fault_time = time;
         self
     }
 
-    /// Adds to the builder of each control node, at each of its starts: job classes, handlers of events, labels.
+    /// Sets a function that customizes each control node's builder, for example with job classes, event
+    /// handlers or labels. The function is called at every start of a node.
     pub fn control(
         mut self,
         make: impl Fn(ControlBuilder, &NodeSeams) -> ControlBuilder + Send + Sync + 'static,
@@ -112,7 +114,8 @@ impl Sim {
         self
     }
 
-    /// Adds to the builder of each worker, at each of its starts.
+    /// Sets a function that customizes each worker's builder. The function is called at every start of a
+    /// worker.
     pub fn worker(
         mut self,
         make: impl Fn(WorkerBuilder, &NodeSeams) -> WorkerBuilder + Send + Sync + 'static,
@@ -121,22 +124,23 @@ impl Sim {
         self
     }
 
-    /// Lets the kit's own job class run beside the user's, with calls of all kinds on every control node: by it the promises
-    /// about calls, tasks, events and transfers are checked.
+    /// Runs the built-in [`Probe`] job class next to your own, with all kinds of calls from every control
+    /// node. This checks the properties of calls, tasks, events and transfers.
     pub fn probed(mut self) -> Self {
         self.probed = true;
         self
     }
 
-    /// Lets the cluster keep jobs of the kit at their number, and remember changes: by them the promises about jobs are checked.
-    /// As soon as anything has gone wrong, an operator stops one of their tasks now and then.
+    /// Runs built-in supervised jobs and makes changes that the cluster must persist. This checks the
+    /// properties of jobs. After the first fault, a simulated operator also stops one of the jobs' tasks from
+    /// time to time.
     pub fn supervised(mut self) -> Self {
         self.supervised = true;
         self
     }
 
-    /// Lets an operator drain one worker after the other and take each back, as before an update of its machine: a worker that
-    /// drains takes no task, and its tasks are stopped in the end.
+    /// Adds a simulated operator that drains one worker at a time, as for machine maintenance. A drained
+    /// worker accepts no tasks and has its remaining tasks stopped. It then accepts tasks again.
     pub fn drained(mut self) -> Self {
         self.drained = true;
         self
@@ -149,14 +153,15 @@ impl Sim {
         self.supervised()
     }
 
-    /// Lets programs at the control nodes publish and subscribe: by them the promises about topics are checked.
+    /// Runs publishers and subscribers on the control nodes. This checks the properties of topics.
     pub fn topics(mut self) -> Self {
         self.has_topics = true;
         self
     }
 
-    /// Lets workers keep data with copies, and programs at the control nodes write some: by them the promises about data are checked.
-    /// What a worker's disk has not synced is lost when its process is killed.
+    /// Enables replicated object storage on the workers and runs writers on the control nodes. This checks
+    /// the properties of storage. Data that a worker has not synced to disk is lost when its process is
+    /// killed.
     pub fn data(mut self) -> Self {
         self.has_data = true;
         self
@@ -171,26 +176,27 @@ impl Sim {
         self
     }
 
-    /// No node is told where another one is: the nodes find each other by the strategies that the scenario gives to their
-    /// builders, or by hand.
+    /// Starts the nodes without each other's addresses. They must find each other through the discovery
+    /// strategies that the scenario adds to their builders, or be connected manually.
     pub fn strangers(mut self) -> Self {
         self.introduced = false;
         self
     }
 
-    /// When each node starts first, by its name and the seed: at once unless something else is given here.
+    /// Sets a function that returns the time of each node's first start, given the node's name and the seed.
+    /// By default all nodes start immediately.
     pub fn starts(mut self, starts: impl Fn(&str, u64) -> Duration + Send + Sync + 'static) -> Self {
         self.starts = Arc::new(starts);
         self
     }
 
-    /// Ends a run as soon as a promise is broken.
+    /// Ends a run as soon as a property is violated.
     pub fn until_broken(mut self) -> Self {
         self.until_broken = true;
         self
     }
 
-    /// Every option in force, for a reader who wants to know what a failing run was made of.
+    /// Formats all options as text for the report of a failed run.
     pub(crate) fn options(&self) -> String {
         let Self { controls, workers, config, faults, fault_time, .. } = self;
         let Self {

@@ -1,78 +1,82 @@
-//! What happens to messages on topics, in entries of their own beside [`Entry`](crate::Entry).
+//! History entries about topic messages, which supplement [`Entry`](crate::Entry).
 
 use phalanx::{TopicFilter, TopicName};
 use phalanx_base::Boot;
 
-/// Something that happened to a message on a topic, or to a subscriber.
+/// An event in the life of a topic message or a subscriber.
 ///
-/// The kit writes these entries for its own programs. Yours can write them too, by
-/// [`History::record_topic`](crate::History::record_topic): then the promises about topics are checked for them. All numbers are from
-/// [`Cluster::number`](crate::Cluster::number).
+/// The simulator records these entries for its built-in publishers and subscribers. Record them with
+/// [`History::record_topic`](crate::History::record_topic) to have the topic properties checked for your own.
+/// Take all numbers from [`Cluster::number`](crate::Cluster::number).
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum TopicEntry {
-    /// A program gets the messages of a filter from now on.
+    /// A subscriber receives the messages that match a filter from now on.
     Subscribed {
-        /// The number of its subscription.
+        /// The number that identifies the subscription.
         subscriber: u64,
-        /// At which control node.
+        /// The control node on which the subscriber runs.
         at: Boot,
-        /// Which messages.
+        /// The filter that was subscribed to.
         filter: TopicFilter,
-        /// The other control nodes that know of it by now. Those that start later hear of it before they decide what is sent here.
+        /// The other control nodes that already know of the subscription. A control node that starts later
+        /// learns of it before deciding which messages to forward.
         known_by: Vec<Boot>,
     },
-    /// A subscription ends. Everything that had come for it was read, and is in the history.
+    /// A subscription ended. Record every message that it received before this entry.
     Unsubscribed {
-        /// Its number.
+        /// The number of the subscription that ended.
         subscriber: u64,
     },
-    /// A program publishes a message.
+    /// A publisher started to publish a message.
     Published {
-        /// The number of the program.
+        /// The number that identifies the publisher.
         publisher: u64,
-        /// The number of the message: greater than those of the same program before.
+        /// The number of the message. Must be higher than that of the publisher's earlier messages.
         number: u64,
-        /// At which control node.
+        /// The control node on which the publisher runs.
         at: Boot,
-        /// On which topic.
+        /// The topic of the message.
         topic: TopicName,
     },
-    /// The publisher hears that its message is with the subscribers. Everything that has come for these was read, and is in the history.
+    /// A publisher received the acknowledgement that its message reached the subscribers. Record every
+    /// message that they received before this entry.
     Confirmed {
-        /// The number of the message.
+        /// The number of the acknowledged message.
         number: u64,
-        /// The other control nodes that its control node saw alive all the while.
+        /// The other control nodes that the publisher's control node considered alive throughout the call.
         alive: Vec<Boot>,
     },
-    /// The publisher hears that its message was not published, or not for certain.
+    /// A publisher received an error: its message was not published, or may not have been.
     Unconfirmed {
-        /// The number of the message.
+        /// The number of the unacknowledged message.
         number: u64,
-        /// Why.
+        /// The error that the publisher received.
         why: String,
     },
-    /// A subscriber has got a message.
+    /// A subscriber received a message.
     Got {
-        /// The number of its subscription.
+        /// The number of the receiving subscription.
         subscriber: u64,
-        /// The number of the program that has published it.
+        /// The number of the message's publisher.
         publisher: u64,
-        /// The number of the message.
+        /// The number of the received message.
         number: u64,
-        /// Whether it came as what had been said before the subscriber was there.
+        /// Whether the message was delivered as a retained message.
         is_retained: bool,
     },
-    /// A control node counts another one no more, since that was away for too long: what waits for it is lost.
+    /// A control node declared another one dead after it was unreachable for too long. The messages queued
+    /// for the dead node are lost.
     GaveUp {
-        /// Which one gives up.
+        /// The control node that declared the other one dead.
         by: Boot,
-        /// Which one was away.
+        /// The control node that was declared dead.
         node: Boot,
     },
-    /// Nothing goes wrong any more, and control nodes say that they know all subscribers and have given each other every message.
+    /// The faults have ended, and the control nodes report that they know all subscribers and have forwarded
+    /// every message to each other.
     Agreed {
-        /// All of them.
+        /// All running control nodes.
         controls: Vec<Boot>,
     },
 }

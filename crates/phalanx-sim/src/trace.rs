@@ -1,7 +1,8 @@
-//! Everything that happened, as one hash: two runs of one seed are the same run if theirs are equal.
+//! The trace of a run: a hash of every datagram and history entry. Two runs of a seed are identical if their
+//! hashes are equal.
 //!
-//! With `PHALANX_SIM_TRACE=FILE` each line that is hashed is written there as well, so that two runs can be compared where
-//! they part.
+//! If `PHALANX_SIM_TRACE=FILE` is set, each hashed line is also written to that file, which shows where two
+//! runs diverge.
 
 use std::fmt::Write as _;
 use std::fs::File;
@@ -9,7 +10,7 @@ use std::io::{BufWriter, Write};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-/// Where the lines of a trace go, if anywhere.
+/// The environment variable that names the file to which a run's trace is written.
 pub const TRACE_FILE: &str = "PHALANX_SIM_TRACE";
 
 struct State {
@@ -23,17 +24,17 @@ pub(crate) struct Trace(Mutex<State>);
 
 impl Trace {
     pub(crate) fn new() -> Self {
-        // A file that cannot be written is as good as none: the hash is what counts.
+        // Ignore a file that cannot be created. Only the hash is essential.
         let file = std::env::var_os(TRACE_FILE).and_then(|path| File::create(path).ok()).map(BufWriter::new);
         Self(Mutex::new(State { hasher: blake3::Hasher::new(), line: String::new(), file }))
     }
 
-    /// Adds a line.
+    /// Adds a line to the hash and to the trace file, if there is one.
     pub(crate) fn add(&self, at: Duration, line: std::fmt::Arguments<'_>) {
         let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let State { hasher, line: text, file } = &mut *state;
         text.clear();
-        // Writing to a string does not fail.
+        // Writing to a `String` cannot fail.
         let _ = writeln!(text, "{} {line}", at.as_micros());
         hasher.update(text.as_bytes());
         if let Some(file) = file {
@@ -41,7 +42,7 @@ impl Trace {
         }
     }
 
-    /// The hash of all lines, as hexadecimal digits.
+    /// Flushes the trace file and returns the hash of all lines in hexadecimal.
     pub(crate) fn finish(&self) -> String {
         let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(file) = &mut state.file {

@@ -1,4 +1,4 @@
-//! Does the faults of a run to its world, each at its time, and undoes them.
+//! Applies and reverts each fault of a run at its scheduled time.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -10,7 +10,8 @@ use crate::history::Entry;
 use crate::network::Condition;
 use crate::world::{Health, World};
 
-/// Does all episodes, and returns when the last one is over. Their numbers, from `first` on, are theirs alone.
+/// Injects all episodes and returns when the last one has ended. The episodes are numbered from `first`, and
+/// no other episode may use those numbers.
 pub(crate) async fn inject(world: Arc<World>, first: u64, episodes: Vec<Episode>) {
     let mut moments: Vec<(Duration, bool, usize)> = Vec::new();
     for (number, episode) in episodes.iter().enumerate() {

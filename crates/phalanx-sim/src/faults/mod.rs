@@ -1,4 +1,4 @@
-//! What goes wrong: classes of faults, episodes of them, and how they are done to a world.
+//! Fault classes, fault episodes, and their injection into a simulation.
 
 mod inject;
 mod schedule;
@@ -14,44 +14,45 @@ use crate::network::Effect;
 /// A kind of fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Class {
-    /// Datagrams between some nodes are lost.
+    /// Some datagrams between the affected nodes are dropped.
     Loss,
-    /// They arrive twice.
+    /// Some datagrams are delivered twice.
     Duplication,
-    /// They overtake each other.
+    /// Some datagrams are delivered out of order.
     Reordering,
-    /// They take long, and now longer, now less long.
+    /// Datagrams are delayed by a varying amount.
     Delay,
-    /// They pass in one direction only.
+    /// Datagrams between two nodes pass in one direction only.
     OneWay,
-    /// The nodes are in two groups that do not hear each other.
+    /// The network splits into two groups of nodes that cannot reach each other.
     Partition,
-    /// Two nodes do not hear each other, and everybody else hears both.
+    /// Two nodes cannot reach each other, but all other nodes reach both.
     PartialPartition,
-    /// A process dies, and its machine says so to peers that ask. It starts again with its disk.
+    /// A process is killed, and its machine answers peers with ICMP port unreachable. The node restarts with
+    /// its disk intact.
     Crash,
-    /// A machine dies without a word, and starts again with its disk.
+    /// A machine loses power and sends nothing to its peers. The node restarts with its disk intact.
     SilentCrash,
-    /// A machine dies, and starts again without what was on its disk.
+    /// A node crashes and restarts with an empty disk.
     LostDisk,
-    /// A process stops for a while, as after SIGSTOP, and knows nothing of it.
+    /// A process is suspended, as by SIGSTOP, and gets no notice of it.
     Pause,
-    /// Everything on a node takes long.
+    /// Every async task of a node is delayed each time it is polled.
     Slow,
-    /// A machine's time of day jumps.
+    /// A machine's wall clock jumps forward or backward.
     ClockJump,
-    /// A disk is full.
+    /// A node's disk is full: reads succeed and writes fail.
     DiskFull,
-    /// A disk fails.
+    /// A node's disk fails all reads and writes.
     DiskFailure,
-    /// A machine cannot look up names.
+    /// A machine cannot resolve DNS names.
     NameService,
-    /// A node leaves in order, and comes back.
+    /// A node shuts down gracefully and restarts later.
     Leave,
 }
 
 impl Class {
-    /// All of them.
+    /// All fault classes.
     pub const ALL: [Self; 17] = [
         Self::Loss,
         Self::Duplication,
@@ -72,7 +73,7 @@ impl Class {
         Self::Leave,
     ];
 
-    /// Its name in reports.
+    /// Returns the name that reports use for this fault class.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -103,72 +104,74 @@ impl fmt::Display for Class {
     }
 }
 
-/// A fault: what is done, and to whom. Nodes go by their names, `control-1` and so on, `worker-1` and so on.
+/// A fault and the nodes that it affects. Nodes are named `control-1`, `control-2`, … and `worker-1`,
+/// `worker-2`, ….
 #[derive(Debug, Clone, PartialEq)]
 pub enum Fault {
-    /// Something about the datagrams from some nodes to others.
+    /// Drops, duplicates, reorders or delays the datagrams from one group of nodes to another.
     Network {
-        /// What.
+        /// The effect on the datagrams.
         effect: Effect,
-        /// From these nodes.
+        /// The names of the sending nodes.
         from: Vec<String>,
-        /// To these.
+        /// The names of the receiving nodes.
         to: Vec<String>,
-        /// And the other way round.
+        /// Whether datagrams in the opposite direction are affected too.
         both_ways: bool,
     },
-    /// A process dies; its node starts again at the end of the episode.
+    /// Kills a node's process. The node restarts at the end of the episode.
     Crash {
-        /// Which node.
+        /// The name of the node that crashes.
         node: String,
-        /// Whether the whole machine is off meanwhile, so that it does not say that no process listens there.
+        /// Whether the whole machine is off during the episode, so that peers get no ICMP port-unreachable
+        /// messages.
         silent: bool,
-        /// Whether it loses its disk.
+        /// Whether the node's disk is erased.
         wipe: bool,
     },
-    /// A process stops, as after SIGSTOP.
+    /// Suspends a node's process, as SIGSTOP does.
     Pause {
-        /// Which node.
+        /// The name of the node that is suspended.
         node: String,
     },
-    /// Each task of a node waits so long for each of its turns.
+    /// Delays every async task of a node each time it is polled.
     Slow {
-        /// Which node.
+        /// The name of the node that is slowed down.
         node: String,
-        /// How long.
+        /// The delay before each poll.
         lag: Duration,
     },
-    /// A machine's time of day is wrong.
+    /// Offsets a machine's wall clock from the true time.
     ClockJump {
-        /// Which node.
+        /// The name of the node whose clock jumps.
         node: String,
-        /// By how much, in milliseconds; backwards where negative.
+        /// The clock's offset in milliseconds. A negative value sets the clock back.
         ahead_ms: i64,
     },
-    /// A disk cannot be written.
+    /// Fails all writes to a node's disk.
     DiskFull {
-        /// Which node.
+        /// The name of the node whose disk is full.
         node: String,
     },
-    /// A disk can be neither read nor written.
+    /// Fails all reads and writes of a node's disk.
     DiskFailure {
-        /// Which node.
+        /// The name of the node whose disk fails.
         node: String,
     },
-    /// A machine's name servers do not answer.
+    /// Makes a machine's DNS lookups time out.
     NameService {
-        /// Which node.
+        /// The name of the node whose lookups fail.
         node: String,
     },
-    /// A node leaves in order, and starts again at the end of the episode.
+    /// Shuts a node down gracefully. The node restarts at the end of the episode.
     Leave {
-        /// Which node.
+        /// The name of the node that shuts down.
         node: String,
     },
 }
 
 impl Fault {
-    /// Of which class it is.
+    /// Returns the class of this fault.
     #[must_use]
     pub fn class(&self) -> Class {
         match self {
@@ -215,14 +218,14 @@ impl fmt::Display for Fault {
     }
 }
 
-/// A fault, when it begins, and how long it lasts.
+/// A fault with a start time and a duration.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Episode {
-    /// When, counted from the begin.
+    /// The time at which the fault starts, measured from the start of the run.
     pub begin: Duration,
-    /// For how long.
+    /// The duration of the fault.
     pub length: Duration,
-    /// What.
+    /// The fault to inject.
     pub fault: Fault,
 }
 

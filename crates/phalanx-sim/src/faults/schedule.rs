@@ -1,4 +1,4 @@
-//! Which faults happen when: by rate, from the seed, or by script.
+//! The fault schedule: random episodes derived from the seed, and episodes at fixed times.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -7,7 +7,7 @@ use super::{Class, Episode, Fault};
 use crate::network::Effect;
 use crate::world::random::stream;
 
-/// The faults of a run. Without any it is a test on a good day.
+/// The faults to inject during a run. The default is no faults.
 #[derive(Debug, Clone, Default)]
 pub struct Faults {
     classes: Vec<Class>,
@@ -15,49 +15,49 @@ pub struct Faults {
     script: Vec<Episode>,
 }
 
-/// How long an episode lasts, at least and at most.
+/// Range of the duration of a random episode, in seconds.
 const LENGTH_S: std::ops::Range<f64> = 2.0..40.0;
 
-/// By how much a clock is wrong at most, in milliseconds: a day.
+/// Largest offset of a clock jump, in milliseconds (one day).
 const CLOCK_JUMP_MS_MAX: i64 = 86_400_000;
 
-/// How many draws are made for a place in time before an episode is left out.
+/// Number of attempts to find a free time slot for a random episode before it is skipped.
 const TRIES_MAX: usize = 16;
 
 impl Faults {
-    /// Nothing goes wrong.
+    /// Returns a schedule without faults.
     #[must_use]
     pub fn none() -> Self {
         Self::default()
     }
 
-    /// Every class of fault, four episodes a minute.
+    /// Returns a random schedule with every fault class, at four episodes per minute.
     #[must_use]
     pub fn all() -> Self {
         Self { classes: Class::ALL.to_vec(), episodes_per_minute: 4.0, script: Vec::new() }
     }
 
-    /// Only these classes.
+    /// Returns a random schedule with only the given fault classes, at four episodes per minute.
     #[must_use]
     pub fn only(classes: impl IntoIterator<Item = Class>) -> Self {
         Self { classes: classes.into_iter().collect(), ..Self::all() }
     }
 
-    /// So many episodes begin in a minute.
+    /// Sets how many random episodes start per minute.
     #[must_use]
     pub fn episodes_per_minute(mut self, count: f64) -> Self {
         self.episodes_per_minute = count.max(0.0);
         self
     }
 
-    /// This one happens, too.
+    /// Adds an episode at a fixed time.
     #[must_use]
     pub fn episode(mut self, begin: Duration, length: Duration, fault: Fault) -> Self {
         self.script.push(Episode { begin, length, fault });
         self
     }
 
-    /// The episodes of a seed between the begin of a run and `end`, by which all are over, in the order of their begins.
+    /// Generates the episodes for a seed, sorted by start time. All random episodes are over by `end`.
     pub(crate) fn episodes(
         &self,
         seed: u64,
@@ -72,7 +72,7 @@ impl Faults {
         let mut episodes = self.script.clone();
         let first = nodes.random.usize(..self.classes.len().max(1));
         for turn in 0..count.min(if self.classes.is_empty() { 0 } else { count }) {
-            // Each class in turn, so that none is rare, beginning anywhere.
+            // Cycle through the classes from a random start, so that no class is rare.
             let class = self.classes[(first + turn) % self.classes.len()];
             for _ in 0..TRIES_MAX {
                 let length = between(nodes.random, LENGTH_S.start, LENGTH_S.end.min(end.as_secs_f64() / 3.0));
@@ -94,7 +94,8 @@ fn between(random: &mut fastrand::Rng, least: f64, most: f64) -> f64 {
     least + random.f64() * (most - least).max(0.0)
 }
 
-/// What is done to which node when: the same is not done to one node twice at a time.
+/// The time slots already taken, by resource (process, disk, clock, …) and node. Prevents overlapping faults
+/// on the same resource of a node.
 #[derive(Default)]
 struct Busy(BTreeMap<(&'static str, String), Vec<(Duration, Duration)>>);
 
@@ -117,7 +118,7 @@ impl Busy {
     }
 }
 
-/// Whom things are done to.
+/// Picks the nodes that a random fault affects.
 struct Nodes<'a> {
     controls: &'a [String],
     workers: &'a [String],
@@ -125,7 +126,7 @@ struct Nodes<'a> {
 }
 
 impl Nodes<'_> {
-    /// Any node; control nodes as often as all workers together, since more hangs on them.
+    /// Picks a random node. Half of the picks are control nodes, because more depends on them.
     fn any(&mut self) -> String {
         let list = if self.workers.is_empty() || self.random.bool() { self.controls } else { self.workers };
         list[self.random.usize(..list.len())].clone()
@@ -135,7 +136,7 @@ impl Nodes<'_> {
         self.controls.iter().chain(self.workers)
     }
 
-    /// All nodes in two groups, neither of which is empty.
+    /// Splits all nodes at random into two non-empty groups.
     fn groups(&mut self) -> (Vec<String>, Vec<String>) {
         let all: Vec<String> = self.all().cloned().collect();
         let mut first: BTreeSet<String> = all.iter().filter(|_| self.random.bool()).cloned().collect();
@@ -149,7 +150,7 @@ impl Nodes<'_> {
         (first.into_iter().collect(), others)
     }
 
-    /// Two different nodes, of which one at least is a control node, as workers do not talk to each other.
+    /// Picks two different nodes. At least one is a control node, because workers do not talk to each other.
     fn two(&mut self) -> (String, String) {
         let one = self.controls[self.random.usize(..self.controls.len())].clone();
         let others: Vec<String> = self.all().filter(|name| **name != one).cloned().collect();

@@ -1,42 +1,42 @@
-//! What is wrong with the network, and between whom.
+//! Network conditions: their effects, and the machines that they apply to.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::Duration;
 
-/// What happens to the datagrams that a condition is about.
+/// The effect of a network fault on the datagrams that it applies to.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Effect {
-    /// None arrives.
+    /// Drops every datagram.
     Cut,
-    /// So many of a hundred are lost.
+    /// Drops a percentage of the datagrams.
     Loss {
-        /// How many of a hundred.
+        /// The percentage of datagrams to drop.
         percent: u8,
     },
-    /// So many of a hundred arrive twice.
+    /// Delivers a percentage of the datagrams twice.
     Duplicate {
-        /// How many of a hundred.
+        /// The percentage of datagrams to duplicate.
         percent: u8,
     },
-    /// So many of a hundred are overtaken by others.
+    /// Delays a percentage of the datagrams, so that later ones overtake them.
     Reorder {
-        /// How many of a hundred.
+        /// The percentage of datagrams to delay.
         percent: u8,
-        /// By how much they come later, at most.
+        /// The maximum extra delay of a reordered datagram.
         by: Duration,
     },
-    /// All take longer, by so much and up to so much more.
+    /// Delays every datagram by `by` plus a random jitter.
     Delay {
-        /// By how much at least.
+        /// The minimum extra delay.
         by: Duration,
-        /// And by how much more at most.
+        /// The maximum random delay on top of `by`.
         jitter: Duration,
     },
 }
 
-/// An effect between machines. Of two sets of machines the datagrams from the first to the second are meant; a condition
-/// that holds both ways names both.
+/// An effect on the datagrams from the machines in `from` to those in `to`, and in the opposite direction too
+/// if `both_ways` is set.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Condition {
     pub(crate) effect: Effect,
@@ -52,19 +52,20 @@ impl Condition {
     }
 }
 
-/// What becomes of one datagram.
+/// The decision on whether and when one datagram is delivered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Fate {
-    /// After how long it arrives; `None`: never.
+    /// The delay until the datagram arrives, or `None` if it is dropped.
     pub(crate) arrives: Option<Duration>,
-    /// After how long a copy of it does.
+    /// The delay until a duplicate of the datagram arrives, if there is one.
     pub(crate) again: Option<Duration>,
 }
 
-/// How long a datagram takes where nothing is wrong, at least and at most.
+/// Minimum and maximum latency of a datagram without faults.
 const USUAL_DELAY: (Duration, Duration) = (Duration::from_micros(500), Duration::from_micros(2_000));
 
-/// Decides about one datagram. As many random numbers are drawn as conditions meet it, in their order.
+/// Decides whether and when one datagram is delivered. Draws random numbers for each condition that applies,
+/// in iteration order.
 pub(crate) fn fate<'a>(
     conditions: impl Iterator<Item = &'a Condition>,
     from: IpAddr,

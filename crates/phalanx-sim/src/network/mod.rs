@@ -1,4 +1,5 @@
-//! The network of a simulation: every datagram of every node, in memory, delayed and lost as the seed and the script say.
+//! The in-memory network of a simulation. The seed and the active faults determine how each datagram is
+//! delayed or dropped.
 
 mod condition;
 mod socket;
@@ -22,14 +23,14 @@ use socket::{Port, SimSocket};
 use crate::trace::Trace;
 use crate::world::clock::Clock;
 
-/// How many datagrams are on their way before more are lost, as in the queues of routers.
+/// Maximum number of packets in flight. Further packets are dropped, as by a router with a full queue.
 const UNDER_WAY_MAX: usize = 65_536;
 
-/// What is on its way.
+/// The contents of a packet in flight.
 #[derive(Debug, Clone)]
 enum Packet {
     Datagram(Bytes),
-    /// A host says that no process listens at this address (ICMP).
+    /// An ICMP message that no process listens on this address.
     Unreachable(SocketAddr),
 }
 
@@ -43,7 +44,7 @@ struct UnderWay {
 struct State {
     random: fastrand::Rng,
     ports: BTreeMap<SocketAddr, Arc<Port>>,
-    /// Machines that are off: they answer nothing.
+    /// The machines that are powered off. They do not even send ICMP messages.
     off: BTreeSet<IpAddr>,
     conditions: BTreeMap<u64, Condition>,
     under_way: BTreeMap<(Duration, u64), UnderWay>,
@@ -56,7 +57,7 @@ pub(crate) struct Wire {
     state: Mutex<State>,
     clock: Clock,
     trace: Arc<Trace>,
-    /// Something is on its way that arrives before everything else.
+    /// Wakes the delivery task when a new packet is due before all others in flight.
     sooner: Notify,
 }
 
@@ -78,7 +79,7 @@ impl Wire {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Lets a condition hold until it is [ended](Self::end) by the same number.
+    /// Applies a network condition until [`end`](Self::end) is called with the same number.
     pub(crate) fn begin(&self, number: u64, condition: Condition) {
         self.lock().conditions.insert(number, condition);
     }
@@ -87,7 +88,7 @@ impl Wire {
         self.lock().conditions.remove(&number);
     }
 
-    /// Switches a machine on or off.
+    /// Powers a machine on or off.
     pub(crate) fn switch(&self, ip: IpAddr, on: bool) {
         let mut state = self.lock();
         if on {
@@ -97,7 +98,7 @@ impl Wire {
         }
     }
 
-    /// Takes the sockets of a process that has died.
+    /// Closes all sockets of a machine whose process has died.
     pub(crate) fn unbind(&self, ip: IpAddr) {
         self.lock().ports.retain(|address, port| {
             let stays = address.ip() != ip;
@@ -108,7 +109,7 @@ impl Wire {
         });
     }
 
-    /// How many datagrams and bytes were sent.
+    /// Returns the number of datagrams and the number of bytes sent so far.
     pub(crate) fn sent(&self) -> (u64, u64) {
         let state = self.lock();
         (state.sent, state.bytes)
@@ -139,7 +140,7 @@ impl Wire {
         }
     }
 
-    /// Brings every datagram where it belongs, for as long as the simulation runs.
+    /// Delivers each packet when it is due, for as long as the simulation runs.
     pub(crate) async fn deliver(self: Arc<Self>) {
         loop {
             let next = self.lock().under_way.first_key_value().map(|(key, _)| *key);
@@ -171,14 +172,14 @@ impl Wire {
             (_, _) if off => {}
             (Some(port), Packet::Datagram(contents)) => port.receive(from, contents),
             (Some(port), Packet::Unreachable(address)) => port.hint(address),
-            // The process is dead and its machine is not: so the kernel answers.
+            // The process is dead but its machine is up, so the kernel replies with ICMP port unreachable.
             (None, Packet::Datagram(_)) => self.send(to, from, &Packet::Unreachable(to)),
             (None, Packet::Unreachable(_)) => {}
         }
     }
 }
 
-/// The network as one machine sees it.
+/// One machine's interface to the simulated network.
 pub(crate) struct Interface {
     pub(crate) wire: Arc<Wire>,
     pub(crate) ip: IpAddr,
@@ -192,7 +193,7 @@ impl Network for Interface {
         let mut state = self.wire.lock();
         let taken = |port: &u16| state.ports.contains_key(&SocketAddr::new(self.ip, *port));
         let port = match listen.port() {
-            // The system chooses: the first free one of the range that is for that (RFC 6335).
+            // Port 0 selects the first free port in the ephemeral range (RFC 6335).
             0 => (49_152..=u16::MAX).find(|port| !taken(port)).ok_or(io::ErrorKind::AddrInUse)?,
             port if taken(&port) => return Err(io::ErrorKind::AddrInUse.into()),
             port => port,

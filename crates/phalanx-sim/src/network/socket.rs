@@ -12,10 +12,11 @@ use phalanx_transport::{Received, Transmit, UdpSocket, Unreachable, Writable};
 
 use super::{Packet, Wire};
 
-/// How many datagrams wait to be read before more are lost: about what Linux keeps by default for packets of this size.
+/// Maximum number of unread datagrams per socket. Further ones are dropped. Close to Linux's default buffer
+/// for packets of this size.
 const WAITING_MAX: usize = 256;
 
-/// How many hints about dead peers wait.
+/// Maximum number of unread ICMP port-unreachable messages per socket.
 const HINTS_MAX: usize = 64;
 
 #[derive(Default)]
@@ -27,7 +28,7 @@ struct Waiting {
     closed: bool,
 }
 
-/// What has arrived for a socket.
+/// The receive queues of one socket.
 #[derive(Default)]
 pub(super) struct Port(Mutex<Waiting>);
 
@@ -52,7 +53,7 @@ impl Port {
         wake(waiting.hint_reader.take());
     }
 
-    /// Its process has died.
+    /// Marks the socket as closed because its process has died.
     pub(super) fn close(&self) {
         self.lock().closed = true;
     }
@@ -104,7 +105,7 @@ impl UdpSocket for SimSocket {
         let mut count = 0;
         for (buffer, description) in buffers.iter_mut().zip(received.iter_mut()) {
             let Some((source, contents)) = waiting.datagrams.pop_front() else { break };
-            // What does not fit is cut, as by a system.
+            // Truncate a datagram that does not fit the buffer, as the kernel does.
             let bytes = contents.len().min(buffer.len());
             buffer[..bytes].copy_from_slice(&contents[..bytes]);
             *description = Received { source, bytes, segment_bytes: bytes, mark: None, destination: None };
@@ -138,7 +139,8 @@ impl UdpSocket for SimSocket {
 impl Drop for SimSocket {
     fn drop(&mut self) {
         let mut state = self.wire.lock();
-        // A socket that was closed by the death of its process must not take that of the next one with it.
+        // If the socket's process has died, a later process may have bound the same address. Do not remove
+        // that process's socket.
         if state.ports.get(&self.local).is_some_and(|port| Arc::ptr_eq(port, &self.port)) {
             state.ports.remove(&self.local);
         }

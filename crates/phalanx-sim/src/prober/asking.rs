@@ -1,4 +1,5 @@
-//! The callers: on every control node, for as long as it runs, all kinds of calls to all workers.
+//! The call workload: every running control node sends requests, tasks, commands and transfers to random
+//! workers.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -15,11 +16,11 @@ use crate::history::{End, Entry};
 use crate::world::random::stream;
 use crate::world::{Process, World};
 
-/// Asks on every control node, for as long as the simulation runs.
+/// Runs a caller on every control node, for as long as the simulation runs.
 pub(crate) async fn keep_asking(cluster: Cluster) {
     let workers = cluster.world.machines.iter().filter(|(_, machine)| machine.role == Role::Worker);
     let workers: Arc<[NodeId]> =
-        workers.map(|(name, _)| name.parse().expect("the name of a machine is the name of a node")).collect();
+        workers.map(|(name, _)| name.parse().expect("a machine name should be a valid node ID")).collect();
     on_each_control(&cluster, |process, control| {
         let asker =
             Asker { cluster: cluster.clone(), process: process.clone(), control, workers: workers.clone() };
@@ -29,10 +30,10 @@ pub(crate) async fn keep_asking(cluster: Cluster) {
     .await;
 }
 
-/// What a caller asks, and of whom.
+/// The details of a call that are recorded in the history.
 struct Question<'a> {
     number: u64,
-    /// Whether it starts a task.
+    /// Whether the call starts a task.
     starts: bool,
     worker: &'a NodeId,
     deadline: Duration,
@@ -55,7 +56,7 @@ impl Asker {
         self.workers[random.usize(..self.workers.len())].clone()
     }
 
-    /// One call, from the question to what is written down of its end.
+    /// Awaits a call, and records its start and its outcome in the history.
     async fn ask<T, E>(
         &self,
         question: Question<'_>,
@@ -94,7 +95,7 @@ impl Asker {
                 let call = handle.request::<Probe>(Ask { number, after_ms });
                 let question = Question { number, starts: false, worker: &worker, deadline };
                 if let Ok(reply) = asker.ask(question, call).await {
-                    assert_eq!(reply, number, "the answer belongs to another question");
+                    assert_eq!(reply, number, "received the reply to a different request");
                 }
             };
             World::run_in(&self.process, Box::pin(asking));
@@ -125,7 +126,7 @@ impl Asker {
             let number = self.cluster.number();
             let question = Question { number, starts: false, worker: &worker, deadline };
             if let Ok(reply) = self.ask(question, task.command(Order { number, place })).await {
-                assert_eq!(reply, number, "the answer belongs to another command");
+                assert_eq!(reply, number, "received the reply to a different command");
             }
             if random.u8(..4) == 0 {
                 self.transfer(&task, random.u64(..TRANSFER_BYTES_MAX)).await;
@@ -134,7 +135,7 @@ impl Asker {
         if random.u8(..6) == 0 {
             let _ = task.stop(Duration::from_secs(2)).await;
         }
-        // Asked twice, as an end never changes.
+        // Query the output twice to check that it never changes.
         for _ in 0..2 {
             let how = match task.output().await {
                 Err(TaskError::Lost | TaskError::Unknown(_)) => return,
@@ -145,7 +146,7 @@ impl Asker {
     }
 
     async fn transfer(&self, task: &TaskHandle<Probe>, length: u64) {
-        // Whether it arrives depends on the links; the receiver says whether it was whole.
+        // The transfer may fail with its link. If it arrives, the receiver records whether it is intact.
         let _ = task.send_bytes(contents(self.cluster.number(), length)).await;
     }
 }

@@ -1,4 +1,5 @@
-//! Programs at the control nodes that write objects with copies while anything may go wrong, and what must be there in the end.
+//! The storage workload: clients on the control nodes write replicated objects during faults, and the stored
+//! data is checked afterwards.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -14,44 +15,44 @@ use crate::properties::name;
 use crate::world::World;
 use crate::world::random::stream;
 
-/// The set of the kit's programs.
+/// The set that the storage workload writes to.
 pub(super) const SET: &str = "phalanx-sim";
 
-/// How many objects they have together: few, so that they meet each other.
+/// Number of distinct object names. Small, so that writers conflict.
 const OBJECTS: u64 = 12;
 
-/// How many programs write at each control node.
+/// Number of writers on each control node.
 const WRITERS: usize = 2;
 
-/// How long a worker may be away before another one takes its place.
+/// Time that a worker may be unreachable before another worker takes over its replicas.
 const REPLACE_AFTER: Duration = Duration::from_secs(30);
 
-/// How long a write or a read may take at most before a program gives it up.
+/// Timeout for one read or write.
 const ANSWER_TIME: Duration = Duration::from_secs(30);
 
-/// How soon after the last fault each part has all its copies.
+/// Time after the last fault within which every shard must have all its replicas.
 const WHOLE_WITHIN: Duration = Duration::from_secs(60);
 
-/// How often it is looked whether they have.
+/// Interval between checks of the replicas, and between attempts to create the set.
 const LOOK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// What the programs know of their writes.
+/// The writes of the storage workload, by object name.
 #[derive(Default)]
 pub(crate) struct Writes(Mutex<BTreeMap<String, Known>>);
 
-/// The writes of one object. Their numbers are in the bytes; a removal has none.
+/// The writes to one object. A write is identified by the number that it stores, and a deletion by `None`.
 #[derive(Default, Clone)]
 struct Known {
-    /// The last of those that were acknowledged.
+    /// The acknowledged write with the latest timestamp.
     last: Option<(Stamp, Option<u64>)>,
-    /// Those that were acknowledged, with their stamps.
+    /// The timestamp of each acknowledged write.
     kept: BTreeMap<Option<u64>, Stamp>,
-    /// How many are without an answer, and may be there.
+    /// The number of unacknowledged writes of each value. These may or may not have taken effect.
     in_doubt: BTreeMap<Option<u64>, u32>,
 }
 
 impl Known {
-    /// Whether the object may be what was read.
+    /// Returns whether `found` is a valid result of reading the object.
     fn may_be(&self, found: Option<u64>) -> bool {
         let Some((last, what)) = self.last else {
             return found.is_none() || self.in_doubt.contains_key(&found);
@@ -75,7 +76,7 @@ impl Writes {
         let mut all = self.lock();
         let known = all.entry(name.to_owned()).or_default();
         let stamp = kept.entry.stamp;
-        // Removals all look alike: one that is answered leaves the others in doubt.
+        // All deletions share the key `None`, so acknowledging one leaves the others in doubt.
         if let Some(count) = known.in_doubt.get_mut(&written) {
             *count -= 1;
         }
@@ -85,7 +86,7 @@ impl Writes {
     }
 }
 
-/// Lets programs write at each control node, until nothing goes wrong any more.
+/// Runs writers on every control node until the faults end.
 pub(crate) async fn use_data(cluster: Cluster, writes: Arc<Writes>) {
     on_each_control(&cluster, |process, control| {
         for number in 0..WRITERS {
@@ -98,13 +99,14 @@ pub(crate) async fn use_data(cluster: Cluster, writes: Arc<Writes>) {
 }
 
 fn set(control: &Control) -> DataSet {
-    control.data(SET).expect("it is the name of a set")
+    control.data(SET).expect("the set name should be valid")
 }
 
 async fn write(cluster: Cluster, writes: Arc<Writes>, control: Control, mut random: fastrand::Rng) {
-    let (name, mut policy) = (SetName::new(SET).expect("it is the name of a set"), DataPolicy::default());
+    let (name, mut policy) =
+        (SetName::new(SET).expect("the set name should be valid"), DataPolicy::default());
     policy.replace_after_ms = u64::try_from(REPLACE_AFTER.as_millis()).unwrap_or(u64::MAX);
-    // One that is there stays as it is, and an operator may have changed it.
+    // Leave an existing set as it is, because an operator may have changed its policy.
     while let Err(error) = control.data_sets().create(&name, policy.clone()).await
         && !matches!(error, SetChangeError::Exists(_) | SetChangeError::NotDurable(_))
     {
@@ -115,12 +117,12 @@ async fn write(cluster: Cluster, writes: Arc<Writes>, control: Control, mut rand
         let Some(_work) = cluster.hands.work().await else { return };
         let object = format!("object/{}", random.u64(..OBJECTS));
         let number = (random.u8(..6) > 0).then(|| cluster.number());
-        // It may fail as long as anything does.
+        // Writes may fail during faults.
         let _ = say(&writes, &control, &object, number).await;
     }
 }
 
-/// Writes a number under a name, or removes it, and notes what becomes of that.
+/// Writes `number` to an object, or deletes the object if it is `None`, and records the outcome in `writes`.
 async fn say(writes: &Writes, control: &Control, object: &str, number: Option<u64>) -> Result<(), String> {
     writes.begin(object, number);
     let data = set(control);
@@ -130,37 +132,40 @@ async fn say(writes: &Writes, control: &Control, object: &str, number: Option<u6
             None => data.remove(object).await,
         }
     };
-    let kept = timeout(ANSWER_TIME, writing).await.map_err(|_| "it takes too long".to_owned())?;
+    let kept = timeout(ANSWER_TIME, writing).await.map_err(|_| "the write timed out".to_owned())?;
     writes.confirm(object, number, &kept.map_err(|error| error.to_string())?);
     Ok(())
 }
 
-/// What a control node reads under a name: a number, or that there is none.
+/// Reads an object's number through a control node. Returns `Ok(None)` if the object does not exist.
 async fn read(control: &Control, object: &str) -> Result<Option<u64>, String> {
     match timeout(ANSWER_TIME, set(control).get(object)).await {
         Ok(Ok(content)) => {
             let number = std::str::from_utf8(&content).ok().and_then(|text| text.parse().ok());
-            number.map(Some).ok_or_else(|| format!("{content:?} is no number"))
+            number.map(Some).ok_or_else(|| format!("the content {content:?} is not a number"))
         }
         Ok(Err(DataError::NotFound(_))) => Ok(None),
         Ok(Err(error)) => Err(error.to_string()),
-        Err(_) => Err("it takes too long".to_owned()),
+        Err(_) => Err("the read timed out".to_owned()),
     }
 }
 
-/// Which part lacks a copy, if any.
+/// Describes a shard that has too few complete replicas or too many replicas, if there is one.
 async fn incomplete(control: &Control) -> Option<String> {
-    let name = SetName::new(SET).expect("it is the name of a set");
+    let name = SetName::new(SET).expect("the set name should be valid");
     let Ok(parts) = control.data_sets().status(&name).await else {
         return Some(format!("{} does not know the set", control.id()));
     };
     let copies = usize::from(DataPolicy::default().copies);
     let part = parts.iter().find(|part| part.whole_copies() < copies || part.copies.len() > copies)?;
-    Some(format!("part {} has {:?}", part.part, part.copies))
+    Some(format!("shard {} has the replicas {:?}", part.part, part.copies))
 }
 
-/// Nothing goes wrong any more: each part has its copies soon, all equal; what was acknowledged is read at every control node; and each
-/// of them writes, whatever its clock says.
+/// Checks the stored data after the faults have ended:
+///
+/// - Every shard soon has all its replicas, and they are equal.
+/// - Every control node reads the acknowledged writes.
+/// - Every control node can write, whatever its clock shows.
 pub(crate) async fn check_data(cluster: &Cluster, writes: &Writes) {
     let (history, limit) = (cluster.history(), cluster.elapsed() + WHOLE_WITHIN);
     while let Some(incomplete) = incomplete(&cluster.any_control()).await {
@@ -179,22 +184,22 @@ pub(crate) async fn check_data(cluster: &Cluster, writes: &Writes) {
                 Ok(found) if known.may_be(found) => {}
                 found => {
                     let what =
-                        format!("{} reads {found:?} in {object} instead of {:?}", control.id(), known.last);
+                        format!("{} read {found:?} from {object}, expected {:?}", control.id(), known.last);
                     history.violated(name::DATA_KEPT, what);
                 }
             }
         }
         for object in known.keys() {
             if let Err(why) = say(writes, &control, object, Some(cluster.number())).await {
-                history.violated(name::DATA_WRITES, format!("{} writes no {object}: {why}", control.id()));
+                history.violated(name::DATA_WRITES, format!("{} cannot write {object}: {why}", control.id()));
             }
         }
     }
 }
 
-/// Copies with equal sums that differ, if there are any.
+/// Describes two replicas that have equal checksums but different entries, if there are any.
 fn unequal(cluster: &Cluster) -> Option<String> {
-    let set = SetName::new(SET).expect("it is the name of a set");
+    let set = SetName::new(SET).expect("the set name should be valid");
     for part in Part::all() {
         let of = PartOf { set: set.clone(), part };
         let mut seen: BTreeMap<u128, (String, Vec<(ObjectName, phalanx_data::Entry)>)> = BTreeMap::new();
@@ -206,7 +211,9 @@ fn unequal(cluster: &Cluster) -> Option<String> {
             entries.sort();
             let (first, same) = seen.entry(size.sum).or_insert_with(|| (machine.clone(), entries.clone()));
             if *same != entries {
-                return Some(format!("{of} at {first} and {machine}: {same:?} and {entries:?}"));
+                return Some(format!(
+                    "the replicas of {of} on {first} and {machine} differ: {same:?} and {entries:?}"
+                ));
             }
         }
     }

@@ -74,9 +74,12 @@ pub(crate) async fn damage_disks(cluster: Cluster) {
 }
 
 impl Prober {
-    /// The set, through a random control node.
+    /// Returns a handle to the set on a random control node.
     fn data(&mut self) -> DataSet {
-        let control = self.random.choice(self.cluster.running_controls()).expect("a control node runs");
+        let control = self
+            .random
+            .choice(self.cluster.running_controls())
+            .expect("at least one control node should be running");
         control.data_sets().set(&self.set)
     }
 
@@ -94,7 +97,7 @@ impl Prober {
         }
     }
 
-    /// The workers that should have an object.
+    /// Returns the workers that should hold a replica of the shard.
     fn holders(&self, of: &PartOf) -> Vec<String> {
         let known = self.cluster.any_control().data_sets().known(&self.set);
         known.iter().flat_map(|known| known.orders(of.part).places.present).map(|it| it.to_string()).collect()
@@ -118,7 +121,7 @@ impl Prober {
         self.check_reads().await;
     }
 
-    /// One worker misses some writes, and then another one, which acknowledged them, loses them.
+    /// Makes one worker miss some writes, then damages the disk of another worker that acknowledged them.
     async fn damage_disk(&mut self, damage: Damage) {
         let (cluster, mut workers) = (self.cluster.clone(), self.names(Role::Worker));
         self.random.shuffle(&mut workers);
@@ -138,7 +141,8 @@ impl Prober {
             sleep(LOOK_INTERVAL).await;
             self.write().await;
         });
-        // A store can tell that it was emptied, so the only other replica may be away too. It cannot tell that it was rolled back.
+        // A replica store can detect that it was emptied, so the only other replica may be unreachable too.
+        // It cannot detect a rollback.
         if damage == Damage::Emptied {
             cluster.fault(cut_off(witness), 2 * CUT_OFF_FOR);
         }
@@ -163,25 +167,30 @@ impl Prober {
         self.acknowledged.iter().rev().take(WRITES_PER_ROUND).cloned().collect()
     }
 
-    /// A read may fail, but must not return other bytes or deny an acknowledged object.
+    /// Reads the newest objects. A read may fail, but must not return wrong bytes or report an acknowledged
+    /// object as not found.
     async fn check_reads(&mut self) {
         let data = self.data();
         for name in self.newest() {
             match timeout(ANSWER_TIME, data.get(name.as_str())).await {
                 Ok(Ok(read)) if read != content(&name) => {
-                    self.cluster.history().violated(name::DATA_INTACT, format!("{name} is read as {read:?}"));
+                    self.cluster.history().violated(
+                        name::DATA_INTACT,
+                        format!("reading {name} returned the wrong bytes: {read:?}"),
+                    );
                 }
                 Ok(Err(DataError::NotFound(_))) => {
-                    self.cluster
-                        .history()
-                        .violated(name::DATA_INTACT, format!("{name} is reported as not found"));
+                    self.cluster.history().violated(
+                        name::DATA_INTACT,
+                        format!("the acknowledged object {name} was reported as not found"),
+                    );
                 }
                 _ => {}
             }
         }
     }
 
-    /// The listed names; `None` if the list fails.
+    /// Returns the names of all objects in the set, or `None` if listing fails.
     async fn list(data: DataSet) -> Option<BTreeSet<ObjectName>> {
         let (mut listing, mut names) = (data.list("").await.ok()?, BTreeSet::new());
         while let Some(object) = listing.try_next().await.ok()? {
@@ -190,11 +199,14 @@ impl Prober {
         Some(names)
     }
 
-    /// Returns whether the list succeeded.
+    /// Checks that a listing contains every acknowledged object. Returns whether the listing succeeded.
     async fn check_list(&mut self) -> bool {
         let Ok(Some(listed)) = timeout(ANSWER_TIME, Self::list(self.data())).await else { return false };
         if let Some(lacking) = self.acknowledged.iter().find(|name| !listed.contains(*name)) {
-            self.cluster.history().violated(name::LIST_COMPLETE, format!("a list lacks {lacking}"));
+            self.cluster.history().violated(
+                name::LIST_COMPLETE,
+                format!("the listing omits the acknowledged object {lacking}"),
+            );
         }
         true
     }
@@ -236,7 +248,7 @@ impl Prober {
             for worker in self.holders(&of) {
                 let found = servers[&worker].depot().get(&of, name);
                 if !matches!(&found, Ok(Some(found)) if found.content.as_deref() == Some(&content(name))) {
-                    defect = Some(format!("{worker} has {found:?} as {name}"));
+                    defect = Some(format!("{worker} stores {found:?} for {name}"));
                 }
             }
         }

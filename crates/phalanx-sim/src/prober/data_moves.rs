@@ -1,4 +1,5 @@
-//! An operator who moves a set of data between workers, and changes his mind before the copies have followed.
+//! A simulated operator that moves a set's replicas off some workers, and reverts the change before the
+//! replicas have finished moving.
 
 use std::time::Duration;
 
@@ -11,10 +12,11 @@ use super::keeping::{ANSWER_TIME, LOOK_INTERVAL};
 use crate::cluster::Cluster;
 use crate::world::random::stream;
 
-/// How many workers may keep nothing at one time: as many are left as a part has copies.
+/// Maximum number of workers excluded from the set at one time. Enough workers remain for all replicas of a
+/// shard.
 const AVOIDED_MAX: usize = 3;
 
-/// Takes the set away from some workers and allows them again, in turn, until nothing goes wrong any more.
+/// Repeatedly excludes random workers from the set and allows them again, until the faults end.
 pub(crate) async fn move_data(cluster: Cluster) {
     let mut random = stream(cluster.world.seed, "data moves");
     let workers = cluster.world.machines.iter().filter(|(_, machine)| machine.role == Role::Worker);
@@ -30,7 +32,8 @@ pub(crate) async fn move_data(cluster: Cluster) {
         while cluster.elapsed() < until && !cluster.hands.are_resting() {
             sleep(LOOK_INTERVAL).await;
         }
-        // A control node that has not heard of the move yet finds nothing to take back.
+        // Retry, because the change has no effect on a control node that has not learned of the exclusion
+        // yet.
         while !are_all_allowed(&cluster) {
             for worker in &workers {
                 avoid(&cluster, worker, false).await;
@@ -41,12 +44,12 @@ pub(crate) async fn move_data(cluster: Cluster) {
 }
 
 fn set() -> SetName {
-    SetName::new(SET).expect("it is the name of a set")
+    SetName::new(SET).expect("the set name should be valid")
 }
 
 async fn avoid(cluster: &Cluster, worker: &NodeId, avoid: bool) {
     let Some(control) = cluster.running_controls().into_iter().next() else { return };
-    // It may fail as long as anything does.
+    // The change may fail during faults.
     let _ = timeout(ANSWER_TIME, control.data_sets().avoid(&set(), worker, avoid)).await;
 }
 

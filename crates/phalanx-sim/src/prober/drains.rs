@@ -1,4 +1,5 @@
-//! An operator who drains one worker after the other, as before an update of its machine, and takes each back.
+//! A simulated operator that drains one worker at a time and then makes it accept tasks again, as for machine
+//! maintenance.
 
 use std::time::Duration;
 
@@ -10,10 +11,10 @@ use super::keeping::{ANSWER_TIME, GRACE, LOOK_INTERVAL};
 use crate::cluster::Cluster;
 use crate::world::random::stream;
 
-/// How long the operator waits until other workers have the tasks. Where none takes them the worker goes on.
+/// Time to wait for a drained worker's tasks to move. If no other worker takes them, the drain is cancelled.
 const PATIENCE: Duration = Duration::from_secs(90);
 
-/// Drains workers until nothing goes wrong any more.
+/// Drains random workers, one at a time, until the faults end.
 pub(crate) async fn drain_workers(cluster: Cluster) {
     let mut random = stream(cluster.world.seed, "drains");
     let workers = cluster.world.machines.values().filter(|machine| machine.role == Role::Worker).count();
@@ -47,7 +48,7 @@ async fn drain(cluster: &Cluster, worker: &Worker, away: Duration) {
     ask(cluster, worker, Order::Ready).await;
 }
 
-/// Whether a worker has tasks that can move: those of a job with one on each worker stay until it stops.
+/// Returns whether a worker runs tasks that can move. Tasks of a per-node job stay until the worker stops.
 fn has_tasks(cluster: &Cluster, worker: &NodeId) -> bool {
     let tasks = cluster.history().running_tasks();
     tasks.iter().any(|(node, instance)| node == worker && instance.name() != worker.as_str())
@@ -59,8 +60,8 @@ enum Order {
     Ready,
 }
 
-/// Gives a worker an order by any control node, until one has passed it on. Whether the worker has it: one that starts anew
-/// meanwhile takes tasks by itself.
+/// Sends a command to a worker through each control node in turn until one succeeds. Returns `false` if the
+/// worker stops first. A restarted worker accepts tasks without a command.
 async fn ask(cluster: &Cluster, worker: &Worker, order: Order) -> bool {
     while cluster.runs(worker.boot()) {
         for control in cluster.running_controls() {

@@ -1,4 +1,4 @@
-//! The class, the worker's half, and the control node's half.
+//! The [`Probe`] job class, with its job handler for workers and its event handler for control nodes.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -14,17 +14,17 @@ use tokio::time::{Instant, sleep, sleep_until};
 use crate::history::Entry;
 use crate::world::NodeSeams;
 
-/// The contract.
+/// The built-in job class whose calls, tasks, events and transfers are recorded in the history and checked.
 pub struct Probe;
 
-/// A request: answer with this number after so long.
+/// A probe request: the worker replies with `number` after `after_ms` milliseconds.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub struct Ask {
     pub(super) number: u64,
     pub(super) after_ms: u64,
 }
 
-/// A task: tell so many events, one after each pause.
+/// A probe task: emits `events` events, one every `pause_ms` milliseconds.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub struct Tell {
     pub(super) number: u64,
@@ -32,7 +32,7 @@ pub struct Tell {
     pub(super) pause_ms: u64,
 }
 
-/// A command, with its place among those of its task.
+/// A probe command, with its position among the commands of its task.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub struct Order {
     pub(super) number: u64,
@@ -52,20 +52,20 @@ impl JobClass for Probe {
     type Error = String;
 }
 
-/// The worker's half.
+/// The job handler of [`Probe`], which runs on workers.
 pub struct ProbeJobs {
     seams: NodeSeams,
 }
 
 impl ProbeJobs {
-    /// For this node.
+    /// Creates the job handler for the node that `seams` describes.
     #[must_use]
     pub fn new(seams: &NodeSeams) -> Self {
         Self { seams: seams.clone() }
     }
 
     fn ran(&self, number: u64) {
-        let worker = self.seams.name.parse().expect("the name of a machine is the name of a node");
+        let worker = self.seams.name.parse().expect("a machine name should be a valid node ID");
         self.seams.history.record(&Entry::Ran { number, worker });
     }
 }
@@ -109,13 +109,14 @@ impl JobHandler<Probe> for ProbeJobs {
 }
 
 impl ProbeJobs {
-    /// A transfer says in its first bytes which one it is, and how long; then come bytes that follow from both.
+    /// Receives a transfer and records whether it is intact. A transfer starts with its number and length,
+    /// which determine the remaining bytes.
     async fn receive(&self, mut transfer: Transfer) {
         let mut bytes = Vec::new();
         while let Some(chunk) = transfer.next().await {
             match chunk {
                 Ok(chunk) => bytes.extend_from_slice(&chunk),
-                // It did not arrive, and no entry says that it has.
+                // A failed transfer is not recorded as received.
                 Err(_) => return,
             }
         }
@@ -129,10 +130,10 @@ impl ProbeJobs {
     }
 }
 
-/// The longest transfer, in bytes.
+/// Maximum length of a transfer, in bytes.
 pub(super) const TRANSFER_BYTES_MAX: u64 = 400_000;
 
-/// What a transfer of that number and length is made of.
+/// Returns the bytes of the transfer with this number and length.
 pub(super) fn contents(number: u64, length: u64) -> Vec<u8> {
     let length = length.min(TRANSFER_BYTES_MAX);
     let mut bytes = Vec::with_capacity(16 + length as usize);
@@ -142,7 +143,7 @@ pub(super) fn contents(number: u64, length: u64) -> Vec<u8> {
     bytes
 }
 
-/// What a control node hears of a task.
+/// The kind of item that the event handler received for a task.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Heard {
     Event,
@@ -150,13 +151,14 @@ enum Heard {
     End,
 }
 
-/// The control node's half: what it keeps of each task is the number of the last event that it has seen.
+/// The event handler of [`Probe`], which runs on control nodes. Its state for each task is the last sequence
+/// number that it handled.
 pub struct ProbeEvents {
     seams: NodeSeams,
 }
 
 impl ProbeEvents {
-    /// For this node.
+    /// Creates the event handler for the node that `seams` describes.
     #[must_use]
     pub fn new(seams: &NodeSeams) -> Self {
         Self { seams: seams.clone() }
@@ -177,10 +179,10 @@ impl EventHandler<Probe> for ProbeEvents {
     type State = u64;
 
     async fn event(&self, cx: &EventContext, state: &mut u64, told: u64) {
-        // Some take longer, so that a move or a crash meets one in hand.
+        // Delay some events, so that a handover or a crash occurs while one is being handled.
         sleep(Duration::from_millis(told % 5 * 15)).await;
         if told != cx.sequence {
-            let what = format!("event {told} of {} has come as {}", cx.task, cx.sequence);
+            let what = format!("event {told} of {} arrived with sequence number {}", cx.task, cx.sequence);
             self.seams.history.violated(crate::properties::name::EVENTS_IN_ORDER, what);
         }
         self.handled(cx, state, cx.sequence..=cx.sequence, Heard::Event);

@@ -1,4 +1,5 @@
-//! The kit's jobs: applied once, then left to the cluster, while an operator stops tasks of them by hand.
+//! The job workload: applies the built-in jobs once and leaves them to the cluster, while a simulated
+//! operator stops random tasks.
 
 use std::time::Duration;
 
@@ -17,37 +18,39 @@ use crate::job_entry::{JobEntry, WantedJob, instance_of};
 use crate::world::World;
 use crate::world::random::stream;
 
-/// Jobs of the kit have names that begin so.
+/// Name prefix of the built-in jobs.
 pub(crate) const JOBS: &str = "phalanx-sim/";
 
-/// How long the prober waits for the answer of a node that may be stopped.
+/// Timeout for a request to a node, which may be paused.
 pub(super) const ANSWER_TIME: Duration = Duration::from_secs(5);
 
-/// How long a task that is stopped by hand has to end by itself.
+/// Grace period of a task that the operator stops.
 pub(super) const GRACE: Duration = Duration::from_secs(3);
 
-/// How soon all workers are there at the begin.
+/// Time within which all workers connect at the start of a run.
 const WORKERS_COME_WITHIN: Duration = Duration::from_secs(5);
 
-/// How often it is looked whether something has happened.
+/// Interval between checks of a condition that is being waited for.
 pub(super) const LOOK_INTERVAL: Duration = Duration::from_millis(200);
 
-/// The jobs: one whose tasks stay with a worker that is lost, one whose tasks go elsewhere, and one with a task on each worker.
+/// Returns three job specs: one whose tasks stay on a lost worker, one whose tasks are replaced elsewhere,
+/// and one with a task on each worker.
 fn specs(seed: u64, workers: u32) -> Vec<JobSpec> {
     let on_lost = match seed % 2 {
         0 => LostPolicy::Replace { lost_after: Duration::from_secs(5) },
         _ => LostPolicy::StopAfter(Duration::from_secs(5)),
     };
     let jobs = [
-        // So many that each worker has several of them, and a drain could take too many away at one time.
+        // Each worker gets several tasks, so that a faulty drain could stop too many at once.
         ("staying", Count::Exactly(2 * workers), LostPolicy::Keep, None),
         ("moving", Count::Exactly(3), on_lost, None),
-        // One that ends by itself would not be started again; one that is stopped is.
+        // With `restarts_max` at 0, a task that exits on its own is not restarted, but one that is stopped
+        // is.
         ("everywhere", Count::PerNode, LostPolicy::Keep, Some(0)),
     ];
     let spec = |(name, count, on_lost, restarts_max): (&str, Count, LostPolicy, Option<u32>)| {
-        let name = format!("{JOBS}{name}").parse().expect("it is the name of a job");
-        let spec = Jobs::spec::<Steady>(name, &seed, count).expect("a number fits a job");
+        let name = format!("{JOBS}{name}").parse().expect("the job name should be valid");
+        let spec = Jobs::spec::<Steady>(name, &seed, count).expect("a number should be a valid job input");
         let pause_max = Duration::from_secs(5);
         let restart = RestartPolicy { pause_max, restarts_max, ..RestartPolicy::default() };
         let update = UpdatePolicy { healthy_after: Duration::from_secs(2), ..UpdatePolicy::default() };
@@ -56,14 +59,14 @@ fn specs(seed: u64, workers: u32) -> Vec<JobSpec> {
     jobs.into_iter().map(spec).collect()
 }
 
-/// Applies the jobs, and stops a task of them now and then, until nothing goes wrong any more.
+/// Applies the built-in jobs, then stops one of their tasks from time to time until the faults end.
 pub(crate) async fn keep_jobs(cluster: Cluster) {
     let workers = cluster.world.machines.values().filter(|machine| machine.role == Role::Worker).count();
     let workers = u32::try_from(workers).unwrap_or(u32::MAX / 2);
     if workers == 0 {
         return;
     }
-    // Else the first worker that comes has all of them.
+    // Wait for all workers, or the first one to connect would get every task.
     sleep(WORKERS_COME_WITHIN).await;
     for spec in specs(cluster.world.seed, workers) {
         let Some(_work) = cluster.hands.work().await else { return };
@@ -73,7 +76,8 @@ pub(crate) async fn keep_jobs(cluster: Cluster) {
     stop_tasks(&cluster).await;
 }
 
-/// Applies a job at some control node until most of them run and all that run know it.
+/// Applies a job, retrying until a majority of the control nodes is running and every running one knows the
+/// job.
 pub(super) async fn apply(cluster: &Cluster, spec: &JobSpec) {
     let most =
         cluster.world.machines.values().filter(|machine| machine.role == Role::Control).count() / 2 + 1;
@@ -88,14 +92,15 @@ pub(super) async fn apply(cluster: &Cluster, spec: &JobSpec) {
             return;
         }
         if let Some(control) = running.first().filter(|_| knowing == 0) {
-            // One that stops meanwhile has perhaps told others.
+            // A control node that stops during the call may already have replicated the job.
             let _ = timeout(ANSWER_TIME, control.jobs().apply(spec.clone())).await;
         }
         sleep(LOOK_INTERVAL).await;
     }
 }
 
-/// Stops any task now and then, as an operator does through a control node. It stops none before the first fault.
+/// Stops or kills a random task from time to time through a control node, as an operator would. Does nothing
+/// before the first fault.
 async fn stop_tasks(cluster: &Cluster) {
     let mut random = stream(cluster.world.seed, "stops");
     loop {
@@ -118,12 +123,13 @@ async fn stop_tasks(cluster: &Cluster) {
                 worker.stop_task(&task, GRACE).await.ok()
             }
         };
-        // One that cannot be reached is left alone.
+        // Skip a task whose worker is unreachable.
         let _ = timeout(ANSWER_TIME, stopping).await;
     }
 }
 
-/// On each control node, for as long as the simulation runs: writes down what it tells of the jobs, and changes something now and then.
+/// Runs on every control node for the whole simulation: records the attempt outcomes that the node reports,
+/// and makes a change from time to time.
 pub(crate) async fn look_on(cluster: Cluster) {
     on_each_control(&cluster, |process, control| {
         let ends = hear_ends(cluster.clone(), process.boot.clone(), control.subscribe_since(0));
@@ -133,7 +139,8 @@ pub(crate) async fn look_on(cluster: Cluster) {
     .await;
 }
 
-/// Writes down how a control node says that tasks of the kit's jobs have ended, until it stops.
+/// Records each terminal state that a control node reports for a task of the built-in jobs, until the node
+/// stops.
 async fn hear_ends(cluster: Cluster, by: Boot, mut events: ClusterEvents) {
     while let Some(event) = events.next().await {
         let ClusterEvent::Job(JobEvent::InstanceChanged { tag, to, node: Some(worker), reason, .. }) = event

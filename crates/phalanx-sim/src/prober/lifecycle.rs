@@ -1,4 +1,5 @@
-//! An operator who runs finite jobs and rolling updates, and cuts a worker's link at the moments when that hurts most.
+//! A simulated operator that runs finite jobs and rolling updates, and cuts a worker's link at the most
+//! critical moments.
 
 use std::time::Duration;
 
@@ -28,7 +29,7 @@ const CUT: Duration = Duration::from_secs(25);
 /// How long a job may take to finish, or an update to complete, after the cut has healed.
 const PROGRESS_WITHIN: Duration = Duration::from_secs(180);
 
-/// A job class whose tasks do what their input says.
+/// A job class whose tasks follow the [`Script`] given as their input.
 pub(crate) struct Scripted;
 
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
@@ -96,7 +97,7 @@ fn spec(name: &str, script: Script, count: usize) -> JobSpec {
     spec
 }
 
-/// Which packets between a worker and the control nodes are dropped.
+/// The direction in which packets between a worker and the control nodes are dropped.
 #[derive(Clone, Copy)]
 enum Direction {
     FromWorker,
@@ -139,7 +140,8 @@ async fn await_state(cluster: &Cluster, spec: &JobSpec, wanted: &[JobState]) {
     }
 }
 
-/// Runs one finite job after another. Each loses its start, the answer to its start, or the query for its outcome at one worker.
+/// Runs one finite job after another. For each job, one worker loses the start call, the response to it, or
+/// the query for the task's outcome.
 pub(crate) async fn run_finite_jobs(cluster: Cluster) {
     let (mut random, workers) = (stream(cluster.world.seed, "finite jobs"), names(&cluster, Role::Worker));
     for round in 0_usize.. {

@@ -1,5 +1,5 @@
-//! A job class that proves promises: each call, event and transfer of it has a number, and both ends write down what they
-//! see.
+//! The built-in workloads that exercise the properties. Each call, event and transfer has a number, and both
+//! ends record it in the history.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -37,10 +37,10 @@ pub(crate) use steady::{Steady, SteadyJobs};
 pub(crate) use subscribers::{Subscribers, check_topics};
 pub(crate) use topics::use_topics;
 
-/// How often it is looked whether a control node has started.
+/// Interval between checks for newly started control nodes.
 const LOOK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Begins something at each boot of each control node, for as long as the simulation runs.
+/// Calls `begin` once for each boot of each control node, for as long as the simulation runs.
 async fn on_each_control(cluster: &Cluster, begin: impl Fn(Process, Control)) {
     let mut seen: BTreeSet<Boot> = BTreeSet::new();
     loop {

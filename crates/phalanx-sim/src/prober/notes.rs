@@ -1,5 +1,5 @@
-//! Changes that the cluster has to remember: each control node counts in a job without tasks, and in the labels of a worker
-//! that is not there.
+//! Changes that the cluster must persist. Each control node writes an increasing number to a job without
+//! tasks and to the labels of a nonexistent worker.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -15,24 +15,25 @@ use crate::cluster::Cluster;
 use crate::properties::name;
 use crate::world::random::stream;
 
-/// How many confirmed changes of each control node are remembered: those of half a minute at least.
+/// Number of confirmed changes kept per control node. Covers about half a minute.
 const CONFIRMED_MAX: usize = 16;
 
-/// How soon every control node accepts changes when nothing goes wrong any more, and how soon all know of one.
+/// Time after the faults within which every control node must accept a change, and time within which all
+/// others must then learn of it.
 const CHANGES_WITHIN: Duration = Duration::from_secs(10);
 
 /// A change that a control node has confirmed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Note {
-    /// When.
+    /// The time of the confirmation, measured from the start of the run.
     at: Duration,
-    /// What the job and the labels say: more than before.
+    /// The number written to the job and the labels. Increases with each change.
     number: u64,
-    /// The version of the job.
+    /// The job's version after the change.
     version: u64,
 }
 
-/// What control nodes have confirmed, by their names.
+/// The most recent confirmed changes of each control node.
 #[derive(Debug, Default)]
 pub(crate) struct Notes(Mutex<BTreeMap<NodeId, Vec<Note>>>);
 
@@ -49,7 +50,7 @@ impl Notes {
         notes.drain(..surplus);
     }
 
-    /// The last change of each control node that was confirmed by then.
+    /// Returns each control node's last change that was confirmed at or before `then`.
     pub(crate) fn confirmed_by(&self, then: Duration) -> BTreeMap<NodeId, Note> {
         let notes = self.lock();
         let last = notes.iter().filter_map(|(writer, notes)| {
@@ -59,53 +60,60 @@ impl Notes {
     }
 }
 
-/// The job that a control node counts in.
+/// Returns the name of the job to which a control node writes its numbers.
 fn job_of(writer: &NodeId) -> JobName {
-    format!("{JOBS}note/{writer}").parse().expect("it is the name of a job")
+    format!("{JOBS}note/{writer}").parse().expect("the job name should be valid")
 }
 
-/// The worker whose labels it counts in, and which never comes.
+/// Returns the name of the nonexistent worker to whose labels a control node writes its numbers.
 fn worker_of(writer: &NodeId) -> NodeId {
-    format!("noted-by-{writer}").parse().expect("it is the name of a node")
+    format!("noted-by-{writer}").parse().expect("the node ID should be valid")
 }
 
-/// Writes a number down at a control node. Says which version the job has then, or why it was not written.
+/// Writes a new number to a control node's job and labels. Returns the confirmed change, or the reason for
+/// the failure.
 async fn write(cluster: &Cluster, control: &Control) -> Result<Note, String> {
     let (writer, number) = (control.id(), cluster.number());
-    let spec = Jobs::spec::<Steady>(job_of(writer), &number, Count::Exactly(0)).expect("a number fits a job");
-    let labels = number.to_string().parse().expect("a number is a label");
+    let spec = Jobs::spec::<Steady>(job_of(writer), &number, Count::Exactly(0))
+        .expect("a number should be a valid job input");
+    let labels = number.to_string().parse().expect("a number should be a valid label");
     let writing = async {
         let spec = control.jobs().apply(spec).await.map_err(|error| error.to_string())?;
         control.set_labels(worker_of(writer), labels).await.map_err(|error| error.to_string())?;
         Ok::<_, String>(spec.version)
     };
-    let version = timeout(ANSWER_TIME, writing).await.map_err(|_| "it does not answer".to_owned())??;
+    let version = timeout(ANSWER_TIME, writing).await.map_err(|_| "the request timed out".to_owned())??;
     Ok(Note { at: cluster.elapsed(), number, version })
 }
 
-/// What a control node has not heard of these changes, if anything. Later ones are as good.
+/// Describes one of the given changes that a control node has not received, if any. A later change by the
+/// same writer counts as received.
 pub(crate) async fn unheard(control: &Control, notes: &BTreeMap<NodeId, Note>) -> Option<String> {
     for (writer, note) in notes {
         let job = control.jobs().job(&job_of(writer)).await;
         let job = job.and_then(|job| postcard::from_bytes::<u64>(&job.spec.body).ok());
         if job.is_none_or(|number| number < note.number) {
-            return Some(format!("job {}: {job:?} instead of {}", job_of(writer), note.number));
+            return Some(format!("job {} (found {job:?}, expected {})", job_of(writer), note.number));
         }
         let labels = control.labels_of(worker_of(writer)).await;
         let labels = labels.and_then(|labels| labels.items().first()?.name().parse::<u64>().ok());
         if labels.is_none_or(|number| number < note.number) {
-            return Some(format!("labels of {}: {labels:?} instead of {}", worker_of(writer), note.number));
+            return Some(format!(
+                "the labels of {} (found {labels:?}, expected {})",
+                worker_of(writer),
+                note.number
+            ));
         }
     }
     None
 }
 
-/// Whether a control node says that it serves.
+/// Returns whether a control node reports that the cluster has formed and its metadata is in sync.
 pub(crate) fn is_ready(control: &Control) -> bool {
     control.formation().borrow().is_formed() && control.knowledge().borrow().is_whole
 }
 
-/// Changes something at a control node each few seconds, for as long as it runs.
+/// Makes a change on a control node every few seconds, for as long as the node runs.
 pub(crate) async fn keep_noting(cluster: Cluster, boot: Boot, control: Control) {
     let mut random = stream(cluster.world.seed, &format!("notes {}", boot));
     loop {
@@ -119,7 +127,7 @@ pub(crate) async fn keep_noting(cluster: Cluster, boot: Boot, control: Control) 
     }
 }
 
-/// Nothing goes wrong any more: each control node accepts a change, and all know of it soon.
+/// Checks after the faults that every control node accepts a change, and that all others learn of it in time.
 pub(crate) async fn check_changes(cluster: &Cluster) {
     let controls = cluster.running_controls();
     for control in &controls {
@@ -128,7 +136,7 @@ pub(crate) async fn check_changes(cluster: &Cluster) {
             match write(cluster, control).await {
                 Ok(note) => break note,
                 Err(why) if cluster.elapsed() >= limit => {
-                    let what = format!("{} accepts no change: {why}", control.id());
+                    let what = format!("{} does not accept changes: {why}", control.id());
                     return cluster.history().violated(name::CHANGES_REACH_ALL, what);
                 }
                 Err(_) => sleep(LOOK_INTERVAL).await,
@@ -139,7 +147,7 @@ pub(crate) async fn check_changes(cluster: &Cluster) {
         for other in &controls {
             while let Some(unheard) = unheard(other, &note).await {
                 if cluster.elapsed() >= limit {
-                    let what = format!("{} has not heard of {unheard}", other.id());
+                    let what = format!("{} has not received the change to {unheard}", other.id());
                     return cluster.history().violated(name::CHANGES_REACH_ALL, what);
                 }
                 sleep(LOOK_INTERVAL).await;
@@ -148,17 +156,20 @@ pub(crate) async fn check_changes(cluster: &Cluster) {
     }
 }
 
-/// A control node has started after the stop of all nodes. As soon as it says that it is ready, it knows what was confirmed
-/// before, and a change is a change of that.
+/// Checks a control node that has just become ready after a blackout. It must know all previously confirmed
+/// changes, and a new change must increase the job's version.
 pub(crate) async fn check_memory(cluster: &Cluster, control: &Control, known: &BTreeMap<NodeId, Note>) {
     let history = cluster.history();
     if let Some(unheard) = unheard(control, known).await {
-        history.violated(name::READY_KNOWS, format!("{} is ready and does not know {unheard}", control.id()));
+        history.violated(
+            name::READY_KNOWS,
+            format!("{} is ready but lacks the change to {unheard}", control.id()),
+        );
     }
     for wanted in history.wanted_jobs() {
-        let name = wanted.job.parse().expect("it is the name of a job");
+        let name = wanted.job.parse().expect("the job name should be valid");
         if control.jobs().job(&name).await.is_none() {
-            let what = format!("{} is ready and does not know job {name}", control.id());
+            let what = format!("{} is ready but does not know job {name}", control.id());
             history.violated(name::READY_KNOWS, what);
         }
     }
@@ -166,7 +177,10 @@ pub(crate) async fn check_memory(cluster: &Cluster, control: &Control, known: &B
     if let Ok(Note { version, .. }) = write(cluster, control).await
         && version <= before
     {
-        let what = format!("{} changes version {before} of its job to version {version}", control.id());
+        let what = format!(
+            "{} changed its job from version {before} to version {version}, which is not higher",
+            control.id()
+        );
         history.violated(name::READY_KNOWS, what);
     }
 }

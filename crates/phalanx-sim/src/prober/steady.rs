@@ -1,4 +1,4 @@
-//! The job class whose tasks the cluster keeps at their number: a task of it runs until it is told to stop.
+//! The job class of the built-in supervised jobs.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use tokio::time::sleep;
 use crate::job_entry::JobEntry;
 use crate::world::NodeSeams;
 
-/// The contract.
+/// A job class whose tasks run until they are stopped.
 pub(crate) struct Steady;
 
 impl JobClass for Steady {
@@ -16,7 +16,7 @@ impl JobClass for Steady {
     const VERSION: u32 = 1;
     type Request = Nothing;
     type Reply = Nothing;
-    /// Anything: another number is another task.
+    /// An arbitrary number. Changing it changes the job's task definition.
     type Task = u64;
     type Output = ();
     type Command = Nothing;
@@ -25,19 +25,20 @@ impl JobClass for Steady {
     type Error = String;
 }
 
-/// The worker's half.
+/// The job handler of [`Steady`], which runs on workers.
 pub(crate) struct SteadyJobs {
     seams: NodeSeams,
 }
 
 impl SteadyJobs {
-    /// For this node.
+    /// Creates the job handler for the node that `seams` describes.
     pub(crate) fn new(seams: &NodeSeams) -> Self {
         Self { seams: seams.clone() }
     }
 }
 
-/// Tells the history that a task runs, and when it does so no more: also where its future is dropped.
+/// A guard that records a task's start in the history, and its end on drop. This also covers a task whose
+/// future is dropped.
 pub(super) struct Running<'a> {
     seams: &'a NodeSeams,
     instance: Instance,
@@ -62,12 +63,13 @@ impl Drop for Running<'_> {
 
 impl JobHandler<Steady> for SteadyJobs {
     async fn task(&self, cx: TaskContext<Steady>, _: u64) -> Result<(), String> {
-        let instance = cx.instance().cloned().ok_or("it was started by hand, and not as a part of a job")?;
+        let instance = cx.instance().cloned().ok_or("the task is not part of a job")?;
         let attempt = instance.attempt();
         let _running = Running::begin(&self.seams, instance);
         while let Some(signal) = cx.recv().await {
             if let Signal::Stop { .. } = signal {
-                // Most programs end well when they are told to stop, now sooner, now later; some do not listen at all.
+                // Model real programs: most exit cleanly after a varying delay, and some ignore the stop
+                // signal.
                 sleep(Duration::from_millis(attempt % 4 * 500)).await;
                 if attempt % 5 != 4 {
                     return Ok(());

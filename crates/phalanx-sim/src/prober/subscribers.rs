@@ -1,4 +1,4 @@
-//! The subscribers of the kit's programs, and whether control nodes agree about them.
+//! The subscribers of the topic workload, and the check that control nodes agree on them.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -17,8 +17,8 @@ use crate::history::History;
 use crate::properties::name;
 use crate::topic_entry::TopicEntry;
 
-/// Subscribers that read only when they are told to, by their numbers. So the kit sees what a control node has taken for them at any
-/// moment, though its process may sleep.
+/// All subscribers of the topic workload, by number. They are polled from outside their node's process, so
+/// that the simulator sees what has been delivered to them even while the process is paused.
 #[derive(Default)]
 pub(crate) struct Subscribers(Mutex<BTreeMap<u64, Subscriber>>);
 
@@ -28,7 +28,7 @@ struct Subscriber {
     messages: TopicSubscriber<Bytes>,
 }
 
-/// The filters of one control node, and how many subscribers each has.
+/// The number of subscribers of each filter on one control node.
 type Filters = BTreeMap<TopicFilter, usize>;
 
 impl Subscribers {
@@ -36,7 +36,8 @@ impl Subscribers {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Adds one that has subscribed, as the entry says. Returns its number.
+    /// Records a [`TopicEntry::Subscribed`] entry and registers its subscriber. Returns the subscriber's
+    /// number.
     pub(super) fn add(
         &self,
         history: &History,
@@ -44,7 +45,7 @@ impl Subscribers {
         messages: TopicSubscriber<Bytes>,
     ) -> u64 {
         let TopicEntry::Subscribed { subscriber, at, filter, .. } = subscribed else {
-            unreachable!("the kit adds none that has not subscribed")
+            unreachable!("a subscriber is only added with a `Subscribed` entry")
         };
         history.record_topic(subscribed);
         self.lock().insert(*subscriber, Subscriber { at: at.clone(), filter: filter.clone(), messages });
@@ -59,16 +60,16 @@ impl Subscribers {
         }
     }
 
-    /// Reads all that has come for all of them.
+    /// Reads the pending messages of all subscribers and records them in the history.
     pub(super) fn read(&self, history: &History) {
         self.lock().retain(|number, subscriber| {
             while let Some(message) = subscriber.messages.next().now_or_never() {
                 let Some(message) = message else {
-                    // Its node has stopped.
+                    // The subscriber's node has stopped.
                     history.record_topic(&TopicEntry::Unsubscribed { subscriber: *number });
                     return false;
                 };
-                // One without numbers says only that nothing is retained any more.
+                // A message without numbers only clears the retained message.
                 if let Some((publisher, message_number)) = numbers(message.payload()) {
                     history.record_topic(&TopicEntry::Got {
                         subscriber: *number,
@@ -90,31 +91,39 @@ impl Subscribers {
         filters
     }
 
-    /// What control nodes do not agree on, if anything: who subscribes to what, and what is retained.
+    /// Describes a disagreement between the control nodes about subscriptions or retained messages, if there
+    /// is one.
     async fn disagreement(&self, controls: &[Control]) -> Option<String> {
         let (filters, mut first) = (self.filters(), None);
         for control in controls {
             let looking = async { (control.topics().status().await, retained(control).await) };
             let Ok((status, retained)) = timeout(ANSWER_TIME, looking).await else {
-                return Some(format!("{} does not say what it knows", control.id()));
+                return Some(format!("{} did not report its topic status in time", control.id()));
             };
             let own = filters.get(control.boot()).cloned().unwrap_or_default();
             if status.filters != own {
-                return Some(format!("{} has {:?} instead of {own:?}", control.id(), status.filters));
+                return Some(format!(
+                    "{} has the filters {:?}, expected {own:?}",
+                    control.id(),
+                    status.filters
+                ));
             }
             let others = filters.iter().filter(|(boot, _)| *boot != control.boot());
             let others: usize = others.map(|(_, filters)| filters.len()).sum();
             let known = status.exchange;
             if (known.routes, known.routes_of_others) != (own.len() as u64, others as u64) {
-                let what = format!("{} and {others} filters", own.len());
-                return Some(format!("{} knows {known:?} instead of {what}", control.id()));
+                let what = format!("{} local and {others} remote filters", own.len());
+                return Some(format!("{} reports {known:?}, expected {what}", control.id()));
             }
             if known.outbox_bytes > 0 {
-                return Some(format!("{} has not given others all they want: {known:?}", control.id()));
+                return Some(format!(
+                    "{} still has undelivered messages for other control nodes: {known:?}",
+                    control.id()
+                ));
             }
             let (named, same) = first.get_or_insert_with(|| (control.id().clone(), retained.clone()));
             if *same != retained {
-                return Some(format!("{named} retains {same:?}, and {} {retained:?}", control.id()));
+                return Some(format!("{named} retains {same:?}, but {} retains {retained:?}", control.id()));
             }
         }
         None
@@ -126,10 +135,10 @@ fn numbers(payload: &[u8]) -> Option<(u64, u64)> {
     Some((publisher.parse().ok()?, number.parse().ok()?))
 }
 
-/// Everything that a control node retains.
+/// Returns all retained messages of a control node.
 async fn retained(control: &Control) -> Vec<(TopicName, Bytes)> {
     let mut all: Vec<(TopicName, Bytes)> = Vec::new();
-    // A node that stops retains nothing.
+    // An error means that the node is stopping, so it retains nothing.
     while let Ok(page) = control.topics().retained("#", all.last().map(|(topic, _)| topic)).await
         && !page.is_empty()
     {
@@ -138,7 +147,8 @@ async fn retained(control: &Control) -> Vec<(TopicName, Bytes)> {
     all
 }
 
-/// Nothing goes wrong any more: control nodes agree within this time, and what is published at any of them comes to all subscribers.
+/// Checks after the faults that the control nodes agree on topics in the time `within`, and that a message
+/// published on any of them reaches all subscribers.
 pub(crate) async fn check_topics(cluster: &Cluster, subscribers: &Arc<Subscribers>, within: Duration) {
     let (history, limit) = (cluster.history(), cluster.elapsed() + within);
     let controls = loop {
@@ -158,7 +168,7 @@ pub(crate) async fn check_topics(cluster: &Cluster, subscribers: &Arc<Subscriber
         let program = Program::new(cluster, subscribers, control);
         for topic in TOPICS {
             if let Err(error) = program.say(publisher, topic).await {
-                let what = format!("{node} publishes nothing on {topic}: {error}");
+                let what = format!("{node} cannot publish on {topic}: {error}");
                 history.violated(name::TOPICS_AGREE, what);
             }
         }

@@ -1,4 +1,4 @@
-//! Programs at the control nodes that publish and subscribe while anything may go wrong.
+//! The topic workload: clients on the control nodes publish and subscribe during faults.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,17 +18,18 @@ use crate::topic_entry::TopicEntry;
 use crate::world::World;
 use crate::world::random::stream;
 
-/// What the programs say: the numbers of the publisher and of the message. An empty message ends what is retained.
+/// The topic family of the workload. A payload holds the publisher's number and the message's number. An
+/// empty payload clears the retained message.
 const TALK: Topic<Bytes> = Topic::bytes("phalanx-sim/#");
 
-/// Where they say it.
+/// The topics for messages that are not retained.
 pub(super) const TOPICS: [&str; 4] =
     ["phalanx-sim/1/heat", "phalanx-sim/1/cold", "phalanx-sim/2/heat", "phalanx-sim/2/cold"];
 
-/// Where the last word stays.
+/// The topics for retained messages.
 const LAST_WORDS: [&str; 2] = ["phalanx-sim/last/heat", "phalanx-sim/last/cold"];
 
-/// What they subscribe to.
+/// The filters that the clients subscribe to.
 const FILTERS: [&str; 8] = [
     "#",
     "phalanx-sim/#",
@@ -40,31 +41,32 @@ const FILTERS: [&str; 8] = [
     "+/+/+",
 ];
 
-/// How many programs publish at each control node.
+/// Number of publishers on each control node.
 const PUBLISHERS: usize = 2;
 
-/// How many subscribe there. The first of them stays.
+/// Number of subscribers on a control node. The first one never unsubscribes.
 const SUBSCRIBERS: usize = 3;
 
-/// How many messages a program publishes at one moment, at most.
+/// Maximum number of messages that a publisher sends at once.
 const BURST_MAX: usize = 5;
 
-/// How long a subscriber waits at most until other control nodes know of it. After that some may not.
+/// Longest time that subscribing waits for the other control nodes to learn of the subscription. If it takes
+/// this long, some may not know of it.
 const KNOWN_WITHIN: Duration = Duration::from_secs(2);
 
-/// Lets programs publish and subscribe at each control node, until nothing goes wrong any more.
+/// Runs publishers and subscribers on every control node until the faults end.
 pub(crate) async fn use_topics(cluster: Cluster, subscribers: Arc<Subscribers>) {
     on_each_control(&cluster, |process, control| {
         let program = Program::new(&cluster, &subscribers, control);
         let random = |purpose: &str, number: usize| {
             stream(cluster.world.seed, &format!("{purpose} {number} {}", process.boot))
         };
-        // Beside the process, so that it sees every change even where that sleeps.
+        // Spawn outside the node's process, so that it sees every change even while the process is paused.
         tokio::spawn(program.clone().look_who_is_gone());
         for number in 0..PUBLISHERS {
             World::run_in(&process, Box::pin(program.clone().publish(random("publisher", number))));
         }
-        // Some have no subscribers, whatever those had that ran there before.
+        // Some boots get no subscribers, even if the node's previous boot had some.
         if random("subscribers", 0).u8(..3) > 0 {
             for number in 0..SUBSCRIBERS {
                 let subscribing = program.clone().subscribe(random("subscriber", number), number == 0);
@@ -75,7 +77,7 @@ pub(crate) async fn use_topics(cluster: Cluster, subscribers: Arc<Subscribers>) 
     .await;
 }
 
-/// A program at a control node.
+/// A client that publishes and subscribes on one control node.
 #[derive(Clone)]
 pub(super) struct Program {
     cluster: Cluster,
@@ -88,7 +90,7 @@ impl Program {
         Self { cluster: cluster.clone(), subscribers: subscribers.clone(), control }
     }
 
-    /// Publishes a few messages now and then.
+    /// Publishes a burst of messages at random intervals until the faults end.
     async fn publish(self, mut random: fastrand::Rng) {
         let publisher = self.cluster.number();
         loop {
@@ -96,7 +98,7 @@ impl Program {
             let Some(_work) = self.cluster.hands.work().await else { return };
             let topics: Vec<&str> =
                 (0..random.usize(1..=BURST_MAX)).map(|_| TOPICS[random.usize(..TOPICS.len())]).collect();
-            // They may fail as long as anything does; the history knows which of them did.
+            // Publishing may fail during faults. The history records each failure.
             join_all(topics.into_iter().map(|topic| self.say(publisher, topic))).await;
             if random.u8(..4) == 0 {
                 let topic = LAST_WORDS[random.usize(..LAST_WORDS.len())];
@@ -109,12 +111,12 @@ impl Program {
         }
     }
 
-    /// Publishes a message, and writes down what becomes of it.
+    /// Publishes one message and records its outcome in the history.
     pub(super) async fn say(&self, publisher: u64, topic: &str) -> Result<(), TopicPublishError> {
         let (history, number) = (self.cluster.history(), self.cluster.number());
         let sight = Sight::begin(&self.control);
         let at = self.control.boot().clone();
-        let name = topic.parse().expect("it is the name of a topic");
+        let name = topic.parse().expect("the topic name should be valid");
         history.record_topic(&TopicEntry::Published { publisher, number, at, topic: name });
         let text = Bytes::from(format!("{publisher} {number}"));
         let message = self.control.topics().publish(topic, &TALK, &text);
@@ -127,20 +129,21 @@ impl Program {
         said
     }
 
-    /// Subscribes to something for a while, and then to something else.
+    /// Repeatedly subscribes to a random filter for a random time. If `stays` is set, keeps the first
+    /// subscription instead.
     async fn subscribe(self, mut random: fastrand::Rng, stays: bool) {
         loop {
             sleep(Duration::from_millis(random.u64(..4_000))).await;
             let Some(work) = self.cluster.hands.work().await else { return };
             let (begin, sight) = (self.cluster.elapsed(), Sight::begin(&self.control));
             let topic = TALK.at(FILTERS[random.usize(..FILTERS.len())]);
-            // The node stops.
+            // Subscribing fails only if the node is stopping.
             let Ok(messages) = self.control.topics().subscribe(&topic).await else { return };
             let is_known = self.cluster.elapsed() < begin + KNOWN_WITHIN;
             let subscribed = TopicEntry::Subscribed {
                 subscriber: self.cluster.number(),
                 at: self.control.boot().clone(),
-                filter: topic.filter().parse().expect("a filter that was subscribed to is one"),
+                filter: topic.filter().parse().expect("the filter of an active subscription should be valid"),
                 known_by: if is_known { sight.alive_all_the_while() } else { Vec::new() },
             };
             let subscriber = self.subscribers.add(self.cluster.history(), &subscribed, messages);
@@ -149,13 +152,13 @@ impl Program {
                 return;
             }
             sleep(Duration::from_millis(random.u64(500..30_000))).await;
-            // Once nothing goes wrong any more it stays.
+            // Keep the subscription once the faults have ended.
             let Some(_work) = self.cluster.hands.work().await else { return };
             self.subscribers.remove(self.cluster.history(), subscriber);
         }
     }
 
-    /// Writes down which other control nodes this one gives up: it keeps nothing more for them.
+    /// Records each control node that this one declares dead, which discards the messages queued for it.
     async fn look_who_is_gone(self) {
         let (mut view, mut gone) = (self.control.cluster(), BTreeSet::new());
         loop {
@@ -181,7 +184,7 @@ fn gone_ones(view: &ClusterView) -> BTreeSet<Boot> {
     away.filter(is_gone).cloned().collect()
 }
 
-/// Which control nodes one of them sees alive.
+/// Tracks which control nodes one control node considers alive over a period.
 struct Sight {
     view: watch::Receiver<Arc<ClusterView>>,
     alive: Vec<Boot>,
@@ -195,7 +198,8 @@ impl Sight {
         Self { view, alive }
     }
 
-    /// Those that it has seen alive since the begin. None where anything has changed: one may have been away meanwhile.
+    /// Returns the control nodes that were alive for the whole period. Returns none if the view changed at
+    /// all, because any node may have been unreachable in between.
     fn alive_all_the_while(self) -> Vec<Boot> {
         if self.view.has_changed().is_ok_and(|has_changed| !has_changed) { self.alive } else { Vec::new() }
     }

@@ -1,4 +1,5 @@
-//! Requests, starts and commands: each runs at most once, has one outcome, and that is true and in time.
+//! Checks requests, task starts and commands: each runs at most once and has one outcome, which is accurate
+//! and arrives in time.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,10 +9,10 @@ use phalanx_base::{Boot, NodeId};
 use super::{Broken, Counts, name};
 use crate::history::{End, Entry};
 
-/// How long after its deadline a call may take to say so.
+/// Time by which a call's outcome may be later than its deadline.
 const GRACE: Duration = Duration::from_secs(1);
 
-/// How long a task that has started may take to run, on a node that may be stopped meanwhile.
+/// Time that a started task may take to run its handler, since its worker may be paused.
 const START_TIME: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Default)]
@@ -21,7 +22,7 @@ struct Call {
     starts: bool,
     deadline: Duration,
     ran: u64,
-    /// The worker has ended before its task ran.
+    /// Whether the worker stopped before the task's handler ran.
     starts_in_vain: bool,
     end: Option<End>,
 }
@@ -44,7 +45,7 @@ impl Calls {
                     if call.at.as_ref() == Some(boot) && call.end.is_none() {
                         call.end = Some(End::Abandoned);
                     }
-                    // What has not run a line by now never will.
+                    // A task whose handler has not run yet never will.
                     if call.starts && call.worker.as_ref() == Some(&boot.node) {
                         call.starts_in_vain |= call.ran == 0;
                     }
@@ -56,19 +57,19 @@ impl Calls {
                 if call.worker.as_ref().is_some_and(|asked| asked != worker) {
                     broken.push((
                         name::CALL_ONCE,
-                        format!("call {number} was for {:?}, and runs on {worker}", call.worker),
+                        format!("call {number} was addressed to {:?} but ran on {worker}", call.worker),
                     ));
                 }
                 if call.ran > 1 {
                     broken.push((
                         name::CALL_ONCE,
-                        format!("call {number} runs {} times, now on {worker}", call.ran),
+                        format!("call {number} ran {} times, most recently on {worker}", call.ran),
                     ));
                 }
                 if call.end == Some(End::NotExecuted) {
                     broken.push((
                         name::CALL_ONCE,
-                        format!("call {number} runs on {worker} and was said not to"),
+                        format!("call {number} ran on {worker} after it was reported as not executed"),
                     ));
                 }
             }
@@ -89,19 +90,18 @@ impl Calls {
     ) {
         let call = self.calls.entry(number).or_default();
         if let Some(before) = call.end {
-            broken
-                .push((name::ONE_OUTCOME, format!("call {number} ended as {before:?}, and now as {end:?}")));
+            broken.push((
+                name::ONE_OUTCOME,
+                format!("call {number} ended as {before:?}, and again as {end:?}"),
+            ));
         }
         call.end = Some(end);
         match end {
             End::NotExecuted if call.ran > 0 => {
-                broken.push((
-                    name::CALL_ONCE,
-                    format!("call {number} ran, and is said not to have been executed"),
-                ));
+                broken.push((name::CALL_ONCE, format!("call {number} ran but was reported as not executed")));
             }
             End::Done if call.ran == 0 && !call.starts => {
-                broken.push((name::CALL_ONCE, format!("call {number} is said to be done, and never ran")));
+                broken.push((name::CALL_ONCE, format!("call {number} was reported as done but never ran")));
             }
             _ => {}
         }
@@ -118,9 +118,9 @@ impl Calls {
             missing.map(|(number, _)| (name::CALL_IN_TIME, format!("call {number} never ended"))).collect();
         let vain = |call: &Call| call.end == Some(End::Done) && call.ran == 0 && !call.starts_in_vain;
         let vain = self.calls.iter().filter(|(_, call)| vain(call) && call.deadline + START_TIME < at);
-        broken.extend(
-            vain.map(|(number, _)| (name::CALL_ONCE, format!("task {number} is said to run, and never did"))),
-        );
+        broken.extend(vain.map(|(number, _)| {
+            (name::CALL_ONCE, format!("task {number} was reported as started but never ran"))
+        }));
         broken
     }
 
@@ -148,7 +148,7 @@ mod tests {
         asked().then(&ran(1)).then(&answered(1, End::Done)).wait(LONG).breaks_nothing();
         asked().then(&ran(1)).then(&answered(1, End::Aborted)).wait(LONG).breaks_nothing();
         asked().then(&answered(1, End::NotExecuted)).wait(LONG).breaks_nothing();
-        // A call whose outcome is unknown may have been heard, at once or later, or not at all.
+        // A call with an unknown outcome may run before the outcome is reported, afterwards, or never.
         asked().then(&answered(1, End::Unknown)).wait(LONG).breaks_nothing();
         asked().then(&ran(1)).then(&answered(1, End::Unknown)).wait(LONG).breaks_nothing();
         asked().then(&answered(1, End::Unknown)).then(&ran(1)).wait(LONG).breaks_nothing();
@@ -179,7 +179,7 @@ mod tests {
         started().wait(DEADLINE).breaks_nothing();
         started().wait(LONG).end().breaks(&[name::CALL_ONCE]);
         started().then(&ran(1)).then(&ran(1)).breaks(&[name::CALL_ONCE]);
-        // With its worker's process the task has ended.
+        // The task ends with its worker's process.
         started().then(&stopped("w")).wait(LONG).breaks_nothing();
     }
 
@@ -195,7 +195,7 @@ mod tests {
         let (in_time, late) = (DEADLINE + GRACE, DEADLINE + GRACE + Duration::from_millis(1));
         asked().wait(in_time).then(&answered(1, End::Unknown)).breaks_nothing();
         asked().wait(late).then(&answered(1, End::Unknown)).breaks(&[name::CALL_IN_TIME]);
-        // A node that was stopped could not say it in time.
+        // A paused node cannot report the outcome in time.
         let hindered = Entry::Answered { number: 1, end: End::Unknown, hindered: true };
         asked().wait(late).then(&hindered).breaks_nothing();
     }
@@ -209,7 +209,7 @@ mod tests {
     #[test]
     fn nobody_answers_the_dead() {
         asked().then(&stopped("a")).wait(LONG).breaks_nothing();
-        // Another node's death is no excuse, nor is that of another boot.
+        // The stop of another node, or of another boot of the caller, does not excuse the call.
         asked().then(&stopped("b")).wait(LONG).end().breaks(&[name::CALL_IN_TIME]);
         let earlier = Boot { generation: phalanx_base::Generation::from_u64(0), ..boot("a") };
         let stopped = Entry::Stopped { boot: earlier, killed: true };

@@ -1,4 +1,5 @@
-//! Events: in order, once where nothing fails, acknowledged after their handler, and there in the end.
+//! Checks task events: they are handled in order, handled once unless something fails, acknowledged only
+//! after they are handled, and eventually delivered.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -9,25 +10,25 @@ use phalanx_jobs::wire::TaskId;
 use super::{Broken, Counts, name};
 use crate::history::Entry;
 
-/// How long an event may take where nothing is wrong any more.
+/// Time within which an event must arrive once the faults have ended.
 const ARRIVES_WITHIN: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Default)]
 struct Log {
-    /// Up to which number it was handled, and in which era of its worker.
+    /// The highest sequence number that has been handled. `handled_in` is the worker's epoch at that time.
     handled: u64,
     handled_in: u64,
     ended: bool,
-    /// What was emitted and not handled, with its time.
+    /// The sequence number and emit time of each event that has not been handled yet.
     waiting: VecDeque<(u64, Duration)>,
 }
 
-/// An era of a worker begins when it changes hands otherwise than by a handover: what was handled in one may be handled
-/// again in another.
+/// The ownership epochs of a worker. A new epoch starts when the worker changes its owner without a handover.
+/// An event handled in one epoch may be handled again in another.
 #[derive(Debug, Default)]
 struct Eras {
     present: u64,
-    /// In which era each control node was granted the worker last.
+    /// The epoch in which each control node last became the worker's owner.
     granted_in: BTreeMap<Boot, u64>,
 }
 
@@ -35,7 +36,7 @@ struct Eras {
 pub(super) struct Events {
     logs: BTreeMap<(Boot, TaskId), Log>,
     eras: BTreeMap<Boot, Eras>,
-    /// The present boot of each worker that runs.
+    /// The current boot of each running worker.
     running: BTreeMap<NodeId, Boot>,
     quiet_since: Option<Duration>,
     handled: u64,
@@ -58,17 +59,19 @@ impl Events {
             Entry::Emitted { worker, task, sequence } => {
                 let Some(boot) = self.running.get(worker) else { return };
                 let log = self.logs.entry((boot.clone(), task.clone())).or_default();
-                // On a slow node a task gets its turn to say so after the event has been heard.
+                // On a slow node, a task may record an event only after the handler has processed it.
                 if *sequence > log.handled {
                     log.waiting.push_back((*sequence, at));
                 }
             }
             Entry::Acknowledged { worker, task, through } => {
-                // Of tasks whose class writes no history nothing is known.
+                // Skip tasks whose job class records no history.
                 let Some(log) = self.logs.get(&(worker.clone(), task.clone())) else { return };
                 if *through > log.handled {
-                    let what =
-                        format!("{through} of {task} is acknowledged, and {} was handled last", log.handled);
+                    let what = format!(
+                        "event {through} of {task} was acknowledged, but the last handled event is {}",
+                        log.handled
+                    );
                     broken.push((name::ACKNOWLEDGED_AFTER, what));
                 }
             }
@@ -83,27 +86,34 @@ impl Events {
             self.eras.get(worker).and_then(|eras| eras.granted_in.get(control)).copied().unwrap_or_default();
         let log = self.logs.entry((worker.clone(), task.clone())).or_default();
         let (first, last) = *sequences;
-        let shown = format!("{control} handles {first} to {last} of {task}");
-        // A new boot of the worker ends the logs of the one before it: a gap to the end of all numbers, then the end.
+        let shown = format!("{control} handled events {first} to {last} of {task}");
+        // When a worker restarts, the event logs of its previous boot end with a gap up to `u64::MAX`,
+        // followed by the end of the task.
         let lost = *ends && first == u64::MAX && *after == u64::MAX;
         if lost {
             log.ended = true;
             return;
         }
         if after.checked_add(1) != Some(first) || last < first {
-            broken.push((name::EVENTS_IN_ORDER, format!("{shown}, and its state knows {after}")));
+            broken.push((name::EVENTS_IN_ORDER, format!("{shown}, but its checkpoint is at {after}")));
         }
         if *after > log.handled {
-            let what = format!("{shown}: its state knows {after}, and only {} was handled", log.handled);
+            let what = format!(
+                "{shown} with its checkpoint at {after}, but the last handled event is {}",
+                log.handled
+            );
             broken.push((name::EVENTS_IN_ORDER, what));
         }
         if first <= log.handled {
             self.again += 1;
             if era == log.handled_in {
-                broken.push((name::EVENT_ONCE, format!("{shown}, and {} was handled before", log.handled)));
+                broken.push((
+                    name::EVENT_ONCE,
+                    format!("{shown}, but events up to {} were already handled", log.handled),
+                ));
             }
         } else if log.ended {
-            broken.push((name::EVENTS_IN_ORDER, format!("{shown} after its end")));
+            broken.push((name::EVENTS_IN_ORDER, format!("{shown} after the task ended")));
         }
         if last >= log.handled {
             (log.handled, log.handled_in) = (last, era);
@@ -125,8 +135,9 @@ impl Events {
                 && runs
                 && (*emitted).max(quiet) + ARRIVES_WITHIN < at
             {
-                let what =
-                    format!("event {sequence} of {task} on {worker}, told at {emitted:.1?}, has not arrived");
+                let what = format!(
+                    "event {sequence} of {task} on {worker}, emitted at {emitted:.1?}, never arrived"
+                );
                 broken.push((name::EVENTS_ARRIVE, what));
             }
         }
@@ -148,7 +159,7 @@ mod tests {
 
     const SECOND: Duration = Duration::from_secs(1);
 
-    /// `w` belongs to `a`, and has told three events.
+    /// Returns a history in which `a` owns `w`, and `w` has emitted three events.
     fn told() -> Story {
         let story = Story::begin().then(&granted("a", 1));
         story.then(&emitted(1)).then(&emitted(2)).then(&emitted(3))
@@ -175,7 +186,8 @@ mod tests {
 
     #[test]
     fn a_state_that_has_forgotten_something_breaks_the_order() {
-        // The state after a loss is that of the last acknowledgement, and events go on where it ends.
+        // After a failover, the handler has the last acknowledged checkpoint, and events must resume from
+        // there.
         let story = told().then(&handled("a", 1)).then(&handled("a", 2)).then(&granted("b", 2));
         story.then(&handled_after("b", (3, 3), 0)).breaks(&[name::EVENTS_IN_ORDER]);
     }

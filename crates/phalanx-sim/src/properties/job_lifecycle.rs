@@ -1,4 +1,4 @@
-//! Jobs that finish or change: a success is final, and an unhealthy version does not spread.
+//! Checks finite jobs and rolling updates: a success is final, and an unhealthy version does not spread.
 
 use std::collections::BTreeMap;
 
@@ -20,9 +20,9 @@ pub(super) struct Lifecycle {
 enum Success {
     /// Only this boot of a worker knows the outcome.
     AtWorker(Boot),
-    /// A control node has reported it.
+    /// A control node has reported the success.
     Reported,
-    /// The worker stopped first, so the cluster may never learn it.
+    /// The worker stopped before the success was reported, so the cluster may never learn of it.
     Unknowable,
 }
 
@@ -30,7 +30,7 @@ enum Success {
 struct Update {
     version: u64,
     max_parallel: u32,
-    /// The instances that have started the version, and whether each has been healthy in it.
+    /// The instances that have started the new version, and whether each has been healthy on it.
     replaced: BTreeMap<String, bool>,
 }
 
@@ -57,7 +57,7 @@ impl Lifecycle {
             JobEntry::Began { worker, instance } => {
                 let known =
                     self.successes.get(&place(instance)).filter(|known| **known != Success::Unknowable);
-                let what = |_| format!("{instance} begins on {worker} after a success");
+                let what = |_| format!("{instance} started on {worker} after the instance had succeeded");
                 broken.extend(known.map(what).map(|what| (name::SUCCESS_IS_FINAL, what)));
             }
             JobEntry::Updating { job, version, max_parallel } => {
@@ -72,7 +72,8 @@ impl Lifecycle {
                 let unhealthy = update.replaced.values().filter(|was_healthy| !**was_healthy).count();
                 if unhealthy > update.max_parallel as usize {
                     let what = format!(
-                        "with {instance}, {unhealthy} instances of version {version} have not been healthy"
+                        "after {instance} was replaced, {unhealthy} instances of version {version} have \
+                         never been healthy"
                     );
                     broken.push((name::UPDATE_IS_BOUNDED, what));
                 }
@@ -90,7 +91,7 @@ mod tests {
     use super::*;
 
     fn instance(name: &str, attempt: u64) -> Instance {
-        Instance::new("web", name, attempt).expect("short names")
+        Instance::new("web", name, attempt).expect("the job and instance names should be valid")
     }
 
     #[test]

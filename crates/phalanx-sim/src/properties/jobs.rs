@@ -1,4 +1,4 @@
-//! Jobs: each instance of one runs once, and what is told of it is so.
+//! Checks jobs: each instance has one running task, and its reported outcome is accurate.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,10 +10,10 @@ use super::{Broken, name};
 use crate::history::Entry;
 use crate::job_entry::{JobEntry, WantedJob};
 
-/// A job and the name of one of its instances.
+/// A job name and the name of one of the job's instances.
 pub(super) type Place = (String, String);
 
-/// A task that runs.
+/// A running task of a job.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Run {
     worker: Boot,
@@ -24,9 +24,9 @@ struct Run {
 pub(crate) struct Jobs {
     wanted: BTreeMap<String, Wanted>,
     running: BTreeMap<Place, Vec<Run>>,
-    /// The latest attempt that each boot of a worker has begun.
+    /// The latest attempt of each instance that each worker boot has started.
     latest: BTreeMap<(Boot, Place), u64>,
-    /// Whether anything has gone wrong so far. Workers that drain are nothing wrong.
+    /// Whether any fault has started so far. A drain is not a fault.
     has_gone_wrong: bool,
     lifecycle: Lifecycle,
 }
@@ -34,7 +34,7 @@ pub(crate) struct Jobs {
 #[derive(Debug)]
 struct Wanted {
     job: WantedJob,
-    /// Whether it has had all of its tasks.
+    /// Whether all of the job's tasks have run at the same time at least once.
     was_placed: bool,
 }
 
@@ -43,7 +43,7 @@ pub(super) fn place(instance: &Instance) -> Place {
 }
 
 impl Jobs {
-    /// What happens to nodes.
+    /// Checks an entry about a node or a fault.
     pub(super) fn check(&mut self, entry: &Entry, broken: &mut Vec<Broken>) {
         match entry {
             Entry::FaultBegan(_) => self.has_gone_wrong = true,
@@ -59,7 +59,7 @@ impl Jobs {
         }
     }
 
-    /// What happens to jobs.
+    /// Checks an entry about a job.
     pub(super) fn check_job(&mut self, entry: &JobEntry, broken: &mut Vec<Broken>) {
         self.lifecycle.check(entry, broken);
         match entry {
@@ -79,16 +79,16 @@ impl Jobs {
             JobEntry::ToldEnd { by, worker, instance, state, reason } => {
                 let (place, attempt) = (place(instance), instance.attempt());
                 let said =
-                    format!("{by} says that {place:?}, attempt {attempt} on {worker}, {state}: {reason}");
+                    format!("{by} reported attempt {attempt} of {place:?} on {worker} as {state} ({reason})");
                 let runs = self.running.get(&place).is_some_and(|runs| {
                     runs.iter().any(|run| run.worker.node == *worker && run.attempt == attempt)
                 });
                 match state {
                     InstanceState::Succeeded if !self.lifecycle.has_succeeded(&place) => {
-                        broken.push((name::TRUE_END, format!("{said}; it was stopped, or lost")));
+                        broken.push((name::TRUE_END, format!("{said}, but the task did not succeed")));
                     }
                     InstanceState::Failed | InstanceState::Killed if runs => {
-                        broken.push((name::TRUE_END, format!("{said}; it runs")));
+                        broken.push((name::TRUE_END, format!("{said}, but the task is still running")));
                     }
                     _ => {}
                 }
@@ -102,11 +102,13 @@ impl Jobs {
         let here = |run: &&Run| run.worker == *worker;
         let latest = self.latest.entry((worker.clone(), place.clone())).or_default();
         if let Some(run) = runs.iter().find(here) {
-            let what =
-                format!("{place:?}, attempt {attempt}, begins on {worker} beside attempt {}", run.attempt);
+            let what = format!(
+                "attempt {attempt} of {place:?} started on {worker} while attempt {} was running there",
+                run.attempt
+            );
             broken.push((name::ONE_ATTEMPT, what));
         } else if *latest >= attempt {
-            let what = format!("{place:?}, attempt {attempt}, begins on {worker} after attempt {latest}");
+            let what = format!("attempt {attempt} of {place:?} started on {worker} after attempt {latest}");
             broken.push((name::ONE_ATTEMPT, what));
         }
         *latest = (*latest).max(attempt);
@@ -114,7 +116,7 @@ impl Jobs {
         let is_alone = self.wanted.get(&place.0).is_some_and(stops);
         if let Some(run) = runs.iter().find(|run| !here(run)).filter(|_| is_alone) {
             let what = format!(
-                "{place:?}, attempt {attempt}, begins on {worker} while attempt {} runs on {}",
+                "attempt {attempt} of {place:?} started on {worker} while attempt {} was running on {}",
                 run.attempt, run.worker
             );
             broken.push((name::NEVER_TWICE, what));
@@ -125,7 +127,8 @@ impl Jobs {
         }
     }
 
-    /// While nothing has gone wrong, only workers that drain take tasks away.
+    /// Checks that no job is missing more than `max_parallel` tasks. Applies only before the first fault,
+    /// when drains are the only cause of missing tasks.
     fn check_shortage(&self, broken: &mut Vec<Broken>) {
         if self.has_gone_wrong {
             return;
@@ -133,13 +136,15 @@ impl Jobs {
         for wanted in self.wanted.values().filter(|wanted| wanted.was_placed) {
             let (missing, most) = (shortage(&self.running, &wanted.job), wanted.job.max_parallel);
             if missing > most {
-                let what = format!("{missing} tasks of {} are missing, and {most} may be", wanted.job.job);
+                let what =
+                    format!("{missing} tasks of {} are missing, but the limit is {most}", wanted.job.job);
                 broken.push((name::FEW_MISSING, what));
             }
         }
     }
 
-    /// What is wrong with the tasks of the jobs, if anything. `workers` are those that run, and whether each takes tasks.
+    /// Describes a mismatch between the wanted jobs and the running tasks, if there is one. `workers` maps
+    /// each running worker to whether it accepts tasks.
     pub(crate) fn unkept(&self, workers: &BTreeMap<NodeId, bool>) -> Option<String> {
         self.wanted.values().find_map(|wanted| {
             let job = &wanted.job;
@@ -151,13 +156,22 @@ impl Jobs {
                 self.running.iter().filter(|((name, _), runs)| *name == job.job && !runs.is_empty());
             let surplus = runs.find(|((_, instance), _)| !expected.contains(instance));
             if let Some(((_, instance), runs)) = surplus {
-                return Some(format!("{} has no instance {instance}, and it runs: {runs:?}", job.job));
+                return Some(format!(
+                    "job {} should have no instance {instance}, but it is running: {runs:?}",
+                    job.job
+                ));
             }
             expected.iter().find_map(|instance| {
                 let runs = self.running.get(&(job.job.clone(), instance.clone())).map(Vec::as_slice);
                 let is_kept = matches!(runs, Some([run]) if workers.get(&run.worker.node) == Some(&true));
-                (!is_kept)
-                    .then(|| format!("instance {instance} of {} runs at {:?}", job.job, runs.unwrap_or(&[])))
+                (!is_kept).then(|| {
+                    format!(
+                        "instance {instance} of {} should have one task on a worker that accepts tasks, \
+                         but has {:?}",
+                        job.job,
+                        runs.unwrap_or(&[])
+                    )
+                })
             })
         })
     }
@@ -170,7 +184,7 @@ impl Jobs {
         self.wanted.values().map(|wanted| wanted.job.clone()).collect()
     }
 
-    /// The tasks that run: where, and which.
+    /// Returns the worker and instance of each running task.
     pub(crate) fn running(&self) -> Vec<(NodeId, Instance)> {
         let all = self.running.iter().flat_map(|(place, runs)| runs.iter().map(move |run| (place, run)));
         all.filter_map(|((job, name), run)| {
@@ -180,7 +194,8 @@ impl Jobs {
     }
 }
 
-/// How many tasks of a job are missing. One on each worker has none missing where its worker drains.
+/// Returns the number of missing tasks of a job. Always 0 for a per-node job, because its task is not
+/// replaced when a worker drains.
 fn shortage(running: &BTreeMap<Place, Vec<Run>>, job: &WantedJob) -> u32 {
     let Count::Exactly(count) = job.count else { return 0 };
     let is_running = |index: &u32| {
@@ -204,7 +219,7 @@ mod tests {
     }
 
     fn instance(name: &str, attempt: u64) -> Instance {
-        Instance::new(JOB, name, attempt).expect("short names")
+        Instance::new(JOB, name, attempt).expect("the job and instance names should be valid")
     }
 
     fn began(worker: Boot, name: &str, attempt: u64) -> JobEntry {
@@ -220,7 +235,7 @@ mod tests {
         JobEntry::ToldEnd { by, worker, instance, state, reason: "so it is".to_owned() }
     }
 
-    /// A job of two tasks on two workers.
+    /// Returns a history in which a job has two tasks on two workers.
     fn two() -> Story {
         let story = Story::begin().then_job(&wanted(Count::Exactly(2), LostPolicy::Keep));
         story.then_job(&began(boot("w"), "#0", 1)).then_job(&began(boot("x"), "#1", 1))
@@ -236,9 +251,15 @@ mod tests {
         assert_eq!(two().unkept(&ready), None);
         assert!(two().unkept(&workers(&[("w", true), ("x", false)])).is_some());
         assert!(two().then_job(&ended(boot("w"), "#0", 1)).unkept(&ready).is_some());
-        assert!(two().then_job(&began(boot("x"), "#0", 2)).unkept(&ready).is_some(), "it runs twice");
-        assert!(two().then_job(&began(boot("x"), "#2", 1)).unkept(&ready).is_some(), "there is no third");
-        assert!(two().then(&stopped("w")).unkept(&ready).is_some(), "it has died with its worker");
+        assert!(
+            two().then_job(&began(boot("x"), "#0", 2)).unkept(&ready).is_some(),
+            "an instance runs twice"
+        );
+        assert!(
+            two().then_job(&began(boot("x"), "#2", 1)).unkept(&ready).is_some(),
+            "the job has no third instance"
+        );
+        assert!(two().then(&stopped("w")).unkept(&ready).is_some(), "the task died with its worker");
     }
 
     #[test]
@@ -257,7 +278,7 @@ mod tests {
         let over = || two().then_job(&ended(boot("w"), "#0", 1));
         over().then_job(&began(boot("w"), "#0", 2)).breaks_nothing();
         over().then_job(&began(boot("w"), "#0", 1)).breaks(&[name::ONE_ATTEMPT]);
-        // Another boot has forgotten which attempts there were; those who start them have not.
+        // A restarted worker does not know the earlier attempts. Only the job supervisor does.
         let anew = two().then(&stopped("w")).then_job(&began(next_boot("w"), "#0", 1));
         anew.breaks_nothing();
     }
@@ -277,7 +298,7 @@ mod tests {
         let one_less = || two().then_job(&ended(boot("w"), "#0", 1));
         one_less().breaks_nothing();
         one_less().then_job(&ended(boot("x"), "#1", 1)).breaks(&[name::FEW_MISSING]);
-        // Faults may take all of them.
+        // A fault may remove all tasks.
         let fault = Entry::FaultBegan("a fault".to_owned());
         one_less().then(&fault).then_job(&ended(boot("x"), "#1", 1)).breaks_nothing();
     }

@@ -1,8 +1,9 @@
-//! The promises, each a checker of its own that looks at one entry after the other and says which one broke it.
+//! The properties that a simulation checks. Each checker examines the history entry by entry and reports the
+//! entries that violate its properties.
 //!
-//! The names are those of the promises: *always* must hold after every entry, *in the end* once the faults are over and
-//! everything has had its time. What two processes of different versions do to each other, and how large a buffer is, no
-//! history shows: recorded vectors and the tests of each cap do.
+//! A property whose name starts with *always* must hold after every entry. One that starts with *eventually*
+//! must hold within its deadline after the faults end. A history cannot show compatibility between versions
+//! or buffer sizes. Recorded test vectors and the tests of each limit cover those.
 
 mod calls;
 mod events;
@@ -28,117 +29,122 @@ use crate::history::Entry;
 use crate::job_entry::JobEntry;
 use crate::topic_entry::TopicEntry;
 
-/// The names of the promises.
+/// The names of the properties, as they appear in [`Violation::property`](crate::Violation::property).
 pub mod name {
-    /// A worker begins nothing whose generation and fence are not the present ones.
-    pub const PRESENT_FENCE: &str = "always: nothing begins but under the present fence";
-    /// No fence of a worker's boot is granted twice.
+    /// A worker starts a call only if the call carries the worker's current generation and fence.
+    pub const PRESENT_FENCE: &str = "always: a call starts only under the current fence";
+    /// One boot of a worker never issues the same fence twice.
     pub const FENCE_ONCE: &str = "always: no fence is granted twice";
-    /// A call begins at most once, and its end says what is so.
-    pub const CALL_ONCE: &str = "always: a call runs at most once, and its outcome is true";
-    /// A call has one end.
+    /// A call runs at most once, and its reported outcome matches what happened.
+    pub const CALL_ONCE: &str = "always: a call runs at most once, and its reported outcome is accurate";
+    /// A caller receives exactly one outcome for each call.
     pub const ONE_OUTCOME: &str = "always: a call has exactly one outcome";
-    /// A call ends in time.
-    pub const CALL_IN_TIME: &str = "in the end: every call ends by its deadline and a second";
-    /// A task starts at most once, and ends once.
-    pub const TASK_ONCE: &str = "always: a task starts at most once, and its end never changes";
-    /// The commands of a task come in order.
-    pub const COMMANDS_IN_ORDER: &str = "always: commands come in order";
-    /// The events of a task come in order, each missing one in a gap.
-    pub const EVENTS_IN_ORDER: &str = "always: events come in order, and what is missing is in one gap";
-    /// No event is handled twice where nothing has failed.
+    /// A call ends at most one second after its deadline.
+    pub const CALL_IN_TIME: &str = "eventually: every call ends within 1 s of its deadline";
+    /// A task starts at most once, and its outcome never changes.
+    pub const TASK_ONCE: &str = "always: a task starts at most once, and its outcome never changes";
+    /// A task receives its commands in the order in which they were sent.
+    pub const COMMANDS_IN_ORDER: &str = "always: commands arrive in order";
+    /// A task's events are handled in order, and each lost event is covered by a gap.
+    pub const EVENTS_IN_ORDER: &str =
+        "always: events arrive in order, and each lost event is in exactly one gap";
+    /// An event is handled a second time only after a failure.
     pub const EVENT_ONCE: &str = "always: no event is handled twice without a failure";
-    /// An event is acknowledged after its handler.
-    pub const ACKNOWLEDGED_AFTER: &str = "always: an event is acknowledged after its handler";
-    /// Who has handed a worker over does nothing more for it.
-    pub const FORMER_HOLDER: &str = "always: nothing new of a former owner takes effect";
-    /// Equal rosters give equal owners.
+    /// An event is acknowledged only after its handler has run.
+    pub const ACKNOWLEDGED_AFTER: &str = "always: an event is acknowledged only after it is handled";
+    /// A control node that has handed a worker over handles no more of the worker's events.
+    pub const FORMER_HOLDER: &str = "always: a former owner handles no events after a handover";
+    /// Control nodes with equal rosters assign each partition to the same owner.
     pub const EQUAL_OWNERS: &str = "always: equal rosters give equal owners";
-    /// One change of the roster moves not much more than it must.
-    pub const FEW_MOVES: &str = "always: a change moves at most 1.15 times what it must";
-    /// A node that is granted a worker is a control node of this cluster.
+    /// A roster change moves at most 15% more partitions than necessary.
+    pub const FEW_MOVES: &str = "always: a roster change moves at most 1.15 times the necessary partitions";
+    /// A worker's owner is always a control node of this cluster.
     pub const AUTHENTICATED: &str = "always: an owner is an authenticated control node";
-    /// A transfer is whole.
-    pub const WHOLE_TRANSFER: &str = "always: a transfer that has arrived is whole";
-    /// No task of the framework panics.
+    /// A transfer that completes delivers exactly the bytes that were sent.
+    pub const WHOLE_TRANSFER: &str = "always: a completed transfer is intact";
+    /// No async task of a node panics.
     pub const NO_PANIC: &str = "always: nothing panics";
-    /// All control nodes see the same.
-    pub const VIEWS_AGREE: &str = "in the end: views agree within 30 s";
+    /// After the faults, all control nodes see each other alive and have the same roster.
+    pub const VIEWS_AGREE: &str = "eventually: membership views agree within 30 s";
     /// Every worker has exactly one proxy that serves it.
-    pub const ONE_PROXY: &str = "in the end: every worker has one serving proxy within 60 s";
-    /// Every worker is at its owner by the ring.
-    pub const AT_OWNER: &str = "in the end: every worker is at its owner by the ring";
-    /// Every event arrives.
-    pub const EVENTS_ARRIVE: &str = "in the end: every event or its gap arrives within 60 s";
-    /// Where nothing happens, no worker moves.
-    pub const QUIET: &str = "in the end: quiet time has no move";
-    /// A worker runs one attempt of an instance at a time, and none after a later one.
+    pub const ONE_PROXY: &str = "eventually: every worker has one serving proxy within 60 s";
+    /// Every worker is hosted by the owner that the ring assigns.
+    pub const AT_OWNER: &str = "eventually: every worker is hosted by the owner that the ring assigns";
+    /// Every emitted event reaches its handler or is reported in a gap.
+    pub const EVENTS_ARRIVE: &str = "eventually: every event or its gap arrives within 60 s";
+    /// No worker changes its owner once the cluster has settled after the last fault.
+    pub const QUIET: &str = "eventually: no worker moves in a settled cluster";
+    /// A worker runs one attempt of an instance at a time, and never starts an earlier attempt after a later
+    /// one.
     pub const ONE_ATTEMPT: &str =
-        "always: a worker runs one attempt of an instance, and none after a later one";
-    /// A job whose tasks end by themselves on a lost worker has none of them twice.
-    pub const NEVER_TWICE: &str = "always: what a lost worker ends by itself never runs twice";
-    /// While workers drain, a job has nearly all of its tasks.
-    pub const FEW_MISSING: &str = "always: drains take no more tasks of a job away than its policy says";
-    /// What is told of the end of a task is so.
-    pub const TRUE_END: &str = "always: the end that is told of a job's task is its end";
-    /// Every instance of every job runs once, and each control node says so.
-    pub const JOB_KEPT: &str = "in the end: every instance of a job runs exactly once within 60 s";
+        "always: a worker runs the attempts of an instance one at a time and in order";
+    /// An instance of a job with `LostPolicy::StopAfter` never runs on two workers at once.
+    pub const NEVER_TWICE: &str =
+        "always: an instance with the stop-after policy never runs on two workers at once";
+    /// While workers drain, a job is missing at most `max_parallel` tasks.
+    pub const FEW_MISSING: &str = "always: drains remove at most max-parallel tasks of a job at a time";
+    /// The outcome that a control node reports for a job's task matches what happened.
+    pub const TRUE_END: &str = "always: the reported outcome of a job's task is accurate";
+    /// Every instance of every job has exactly one running task, and every control node reports that.
+    pub const JOB_KEPT: &str = "eventually: every instance of a job has exactly one task within 60 s";
     /// An instance whose task has succeeded does not start again, unless its worker stopped before any control node knew the outcome.
     pub const SUCCESS_IS_FINAL: &str = "always: a task that reported success never runs again";
-    /// An unhealthy version does not spread.
+    /// A rolling update replaces at most `max_parallel` instances with a version that is not healthy.
     pub const UPDATE_IS_BOUNDED: &str =
         "always: an update replaces at most max-parallel instances while the new ones are unhealthy";
-    /// Jobs that run once come to an end, and a healthy version is rolled out.
+    /// A finite job ends, and a rolling update to a healthy version completes.
     pub const JOB_PROGRESSES: &str =
-        "in the end: a finite job ends, and a healthy update completes, within 180 s";
-    /// A change at any control node is accepted, and reaches all.
+        "eventually: a finite job ends, and a healthy update completes, within 180 s";
+    /// Every control node accepts changes and replicates them to all others.
     pub const CHANGES_REACH_ALL: &str =
-        "in the end: every control node accepts changes, and all know of one within 10 s";
-    /// After the stop of a whole cluster a control node that is ready knows what was changed before.
+        "eventually: every control node accepts changes and replicates them within 10 s";
+    /// After a restart of the whole cluster, a ready control node knows all changes that were confirmed
+    /// before.
     pub const READY_KNOWS: &str =
         "always: a control node that is ready knows what was confirmed before the cluster stopped";
 
-    /// A message that was acknowledged to its publisher is in the hands of the subscribers.
+    /// When a publisher gets its acknowledgement, the message has reached every subscriber on a live control
+    /// node.
     pub const CONFIRMED_IS_THERE: &str =
-        "always: an acknowledged message is with each subscriber whose control node is alive";
+        "always: an acknowledged message has reached each subscriber whose control node is alive";
     /// No subscriber gets a message twice.
     pub const MESSAGE_ONCE: &str = "always: no subscriber gets a message twice";
-    /// A subscriber gets the messages of a publisher in their order.
-    pub const MESSAGES_IN_ORDER: &str = "always: the messages of a publisher come in order";
-    /// What was acknowledged while a control node was away comes to its subscribers later.
+    /// A subscriber receives each publisher's messages in the order in which they were published.
+    pub const MESSAGES_IN_ORDER: &str = "always: the messages of a publisher arrive in order";
+    /// Messages acknowledged while a control node was unreachable reach its subscribers later.
     pub const MISSED_COMES: &str =
-        "in the end: a control node that was away gets the messages that it has missed";
-    /// All control nodes know who subscribes to what, and what is retained.
+        "eventually: a control node that was unreachable receives the messages that it missed";
+    /// All control nodes agree on the subscriptions and retained messages, and can publish.
     pub const TOPICS_AGREE: &str =
-        "in the end: control nodes agree on filters and retained messages within 10 s, and publish";
+        "eventually: control nodes agree on filters and retained messages within 10 s, and can publish";
 
-    /// Each part of a set of data has its copies again.
-    pub const DATA_WHOLE: &str = "in the end: each part of a set has its copies, all equal, within 60 s";
-    /// What the sums say of copies is so.
-    pub const EQUAL_SUMS: &str = "in the end: copies with equal sums have equal entries";
-    /// An acknowledged object is there.
+    /// Every shard of a set has all its replicas again after the faults.
+    pub const DATA_WHOLE: &str = "eventually: every shard of a set has all its replicas in sync within 60 s";
+    /// Replicas with equal checksums have equal entries.
+    pub const EQUAL_SUMS: &str = "eventually: replicas with equal checksums have equal entries";
+    /// A read returns the last acknowledged write of an object, or a later one.
     pub const DATA_KEPT: &str =
-        "in the end: every control node reads what was acknowledged last, or something later";
-    /// No clock locks a writer out.
-    pub const DATA_WRITES: &str = "in the end: every control node writes every object";
+        "eventually: every control node reads the last acknowledged write or a later one";
+    /// Every control node can overwrite every object, whatever its clock shows.
+    pub const DATA_WRITES: &str = "eventually: every control node can write every object";
 
     /// Damaged bytes are never served.
     pub const DATA_INTACT: &str = "always: a read returns the bytes that were written";
-    /// A list that misses an object fails.
+    /// A listing either contains every acknowledged object or fails.
     pub const LIST_COMPLETE: &str = "always: a successful list has every acknowledged object";
     /// One intact replica is enough to restore the others.
     pub const DAMAGE_REPAIRED: &str =
         "always: damage is repaired within 90 s while one intact replica exists";
 
-    /// Those about data, which [`ALL`] does not have.
+    /// The properties of replicated object storage. Not included in [`ALL`].
     pub const OF_DATA: &[&str] =
         &[DATA_WHOLE, EQUAL_SUMS, DATA_KEPT, DATA_WRITES, DATA_INTACT, LIST_COMPLETE, DAMAGE_REPAIRED];
 
-    /// Those about topics, which [`ALL`] does not have.
+    /// The properties of topics. Not included in [`ALL`].
     pub const OF_TOPICS: &[&str] =
         &[CONFIRMED_IS_THERE, MESSAGE_ONCE, MESSAGES_IN_ORDER, MISSED_COMES, TOPICS_AGREE];
 
-    /// Those about jobs, which [`ALL`] does not have.
+    /// The properties of jobs. Not included in [`ALL`].
     pub const OF_JOBS: &[&str] = &[
         ONE_ATTEMPT,
         NEVER_TWICE,
@@ -152,7 +158,7 @@ pub mod name {
         JOB_PROGRESSES,
     ];
 
-    /// Those about ownership, calls, tasks and events.
+    /// The properties of ownership, calls, tasks and events.
     pub const ALL: [&str; 21] = [
         PRESENT_FENCE,
         FENCE_ONCE,
@@ -178,35 +184,35 @@ pub mod name {
     ];
 }
 
-/// A promise that an entry breaks, and how.
+/// The name of a violated property and a description of the violation.
 pub(crate) type Broken = (&'static str, String);
 
-/// How much has happened in a run: a history in which nothing does proves nothing.
+/// Counts of the activity in a run. Use them to check that a passing run did exercise the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Counts {
-    /// Calls, whatever became of them.
+    /// The number of calls, whatever their outcome.
     pub calls: u64,
-    /// Calls with an answer.
+    /// The number of calls that returned the handler's reply or error.
     pub calls_done: u64,
-    /// Calls whose outcome the caller cannot know.
+    /// The number of calls whose outcome the caller cannot know.
     pub calls_unknown: u64,
-    /// Tasks that began.
+    /// The number of tasks whose outcome a caller received.
     pub tasks: u64,
-    /// Events that were handled.
+    /// The number of events, gaps and task ends that were handled.
     pub events: u64,
-    /// Events that were handled once more after a failure.
+    /// The number of events that were handled again after a failure.
     pub events_again: u64,
-    /// Gaps.
+    /// The number of gaps reported for lost events.
     pub gaps: u64,
-    /// How often a worker was granted.
+    /// The number of times that a worker accepted an owner.
     pub grants: u64,
-    /// How often by a handover.
+    /// The number of grants that were handovers.
     pub handovers: u64,
-    /// Transfers that arrived.
+    /// The number of transfers that were received to their end.
     pub transfers: u64,
 }
 
-/// All checkers.
+/// The state of all property checkers.
 #[derive(Debug, Default)]
 pub(crate) struct Properties {
     grants: Grants,
@@ -219,7 +225,7 @@ pub(crate) struct Properties {
 }
 
 impl Properties {
-    /// What an entry breaks.
+    /// Checks an entry and returns the properties that it violates.
     pub(crate) fn check(&mut self, at: Duration, entry: &Entry) -> Vec<Broken> {
         let mut broken = Vec::new();
         self.grants.check(at, entry, &mut broken);
@@ -232,7 +238,10 @@ impl Properties {
             Entry::Received { number, whole } => {
                 self.transfers += 1;
                 if !whole {
-                    broken.push((name::WHOLE_TRANSFER, format!("transfer {number} is not what was sent")));
+                    broken.push((
+                        name::WHOLE_TRANSFER,
+                        format!("transfer {number} differs from what was sent"),
+                    ));
                 }
             }
             Entry::Panicked { node, words } => broken.push((name::NO_PANIC, format!("on {node}: {words}"))),
@@ -241,14 +250,14 @@ impl Properties {
         broken
     }
 
-    /// What an entry about a job breaks.
+    /// Checks a job entry and returns the properties that it violates.
     pub(crate) fn check_job(&mut self, entry: &JobEntry) -> Vec<Broken> {
         let mut broken = Vec::new();
         self.jobs.check_job(entry, &mut broken);
         broken
     }
 
-    /// What an entry about a topic breaks.
+    /// Checks a topic entry and returns the properties that it violates.
     pub(crate) fn check_topic(&mut self, entry: &TopicEntry) -> Vec<Broken> {
         let mut broken = Vec::new();
         self.topics.check_topic(entry, &mut broken);
@@ -259,12 +268,12 @@ impl Properties {
         self.topics.counts()
     }
 
-    /// The jobs, for those who compare them with what control nodes say.
+    /// Returns the job checker, whose state is compared with what the control nodes report.
     pub(crate) fn jobs(&self) -> &Jobs {
         &self.jobs
     }
 
-    /// What the end breaks.
+    /// Returns the violations that can only be detected at the end of the run.
     pub(crate) fn finish(&mut self, at: Duration) -> Vec<Broken> {
         let mut broken = self.calls.finish(at);
         broken.extend(self.events.finish(at));

@@ -1,4 +1,4 @@
-//! Who owns whom, and what is done in whose name.
+//! Checks worker ownership: grants, fences, and the calls and events that depend on them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -8,17 +8,17 @@ use phalanx_base::{Boot, Fence};
 use super::{Broken, Counts, name};
 use crate::history::Entry;
 
-/// How long after the last fault workers may still move: until all have a proxy, the cluster has settled, and all are at
-/// home.
+/// Time after the last fault during which workers may still move: until each has a proxy, the cluster has
+/// settled, and each is hosted by its owner.
 const MOVES_UNTIL: Duration = Duration::from_secs(90);
 
-/// What is known of one boot of a worker.
+/// The ownership state of one boot of a worker.
 #[derive(Debug, Default)]
 struct Held {
     present: Option<(Boot, Fence)>,
-    /// The greatest fence so far.
+    /// The highest fence that the worker has issued.
     issued: Fence,
-    /// Who has handed it over, and was not granted it since.
+    /// The control nodes that handed the worker over and have not owned it since.
     given_away_by: BTreeSet<Boot>,
 }
 
@@ -42,7 +42,7 @@ impl Grants {
                 if self.quiet_since.is_some_and(|since| at > since + MOVES_UNTIL) {
                     broken.push((
                         name::QUIET,
-                        format!("{worker} was granted to {control} although nothing had happened"),
+                        format!("{worker} moved to {control} although the cluster had settled"),
                     ));
                 }
             }
@@ -52,19 +52,20 @@ impl Grants {
             Entry::Begun { worker, call, fence } => {
                 let present = self.workers.get(worker).and_then(|held| held.present.as_ref());
                 if present.is_none_or(|(_, present)| present != fence) {
-                    let shown =
-                        present.map_or("none".to_owned(), |(control, fence)| format!("{fence} of {control}"));
-                    let what =
-                        format!("{worker} has begun {call} under {fence}, and the present fence is {shown}");
+                    let shown = present
+                        .map_or("none".to_owned(), |(control, fence)| format!("{fence} (owner {control})"));
+                    let what = format!(
+                        "{worker} started call {call} under fence {fence}, but the current fence is \
+                         {shown}"
+                    );
                     broken.push((name::PRESENT_FENCE, what));
                 }
             }
             Entry::Handled { at: control, worker, task, sequences, .. }
                 if self.workers.get(worker).is_some_and(|held| held.given_away_by.contains(control)) =>
             {
-                let what = format!(
-                    "{control} has handled {sequences:?} of {task} after it had handed {worker} over"
-                );
+                let what =
+                    format!("{control} handled events {sequences:?} of {task} after handing {worker} over");
                 broken.push((name::FORMER_HOLDER, what));
             }
             _ => {}
@@ -84,12 +85,12 @@ impl Grants {
         if !self.controls.contains(control) {
             broken.push((
                 name::AUTHENTICATED,
-                format!("{worker} was granted to {control}, which is no control node"),
+                format!("{worker} accepted {control} as its owner, which is not a control node"),
             ));
         }
         let held = self.workers.entry(worker.clone()).or_default();
         if fence <= held.issued {
-            let what = format!("{worker} has granted {fence} to {control} after {}", held.issued);
+            let what = format!("{worker} issued fence {fence} to {control} after fence {}", held.issued);
             broken.push((name::FENCE_ONCE, what));
         }
         held.issued = held.issued.max(fence);
@@ -150,7 +151,7 @@ mod tests {
         owned().then(&granted("b", 1)).breaks(&[name::FENCE_ONCE]);
         owned().then(&granted("a", 1)).breaks(&[name::FENCE_ONCE]);
         owned().then(&granted("b", 5)).then(&granted("a", 4)).breaks(&[name::FENCE_ONCE]);
-        // Neither does an orphan forget what it has granted.
+        // A worker without an owner still remembers the fences that it issued.
         owned().then(&orphaned()).then(&granted("b", 1)).breaks(&[name::FENCE_ONCE]);
     }
 

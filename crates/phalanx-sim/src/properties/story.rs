@@ -1,4 +1,5 @@
-//! Histories by hand, for the tests of the checkers: each must speak up when its promise is broken, and only then.
+//! Builds histories for the checkers' tests, which verify that each checker reports a violation exactly when
+//! its property is violated.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,7 +12,7 @@ use crate::history::{End, Entry};
 use crate::job_entry::JobEntry;
 use crate::topic_entry::TopicEntry;
 
-/// A history that is told entry by entry, and what it has broken so far.
+/// A history that a test builds entry by entry, with the properties violated so far.
 pub(super) struct Story {
     properties: Properties,
     now: Duration,
@@ -19,45 +20,45 @@ pub(super) struct Story {
 }
 
 impl Story {
-    /// The control nodes `a` and `b` run, and the worker `w`.
+    /// Returns a history in which the control nodes `a` and `b` and the worker `w` have started.
     pub(super) fn begin() -> Self {
         let story = Self { properties: Properties::default(), now: Duration::ZERO, broken: Vec::new() };
         story.then(&started("a", true)).then(&started("b", true)).then(&started("w", false))
     }
 
-    /// This happens.
+    /// Appends an entry and checks it.
     pub(super) fn then(mut self, entry: &Entry) -> Self {
         let broken = self.properties.check(self.now, entry);
         self.broken.extend(broken.into_iter().map(|(name, _)| name));
         self
     }
 
-    /// This happens to a job.
+    /// Appends a job entry and checks it.
     pub(super) fn then_job(mut self, entry: &JobEntry) -> Self {
         let broken = self.properties.check_job(entry);
         self.broken.extend(broken.into_iter().map(|(name, _)| name));
         self
     }
 
-    /// This happens to a message or a subscriber.
+    /// Appends a topic entry and checks it.
     pub(super) fn then_topic(mut self, entry: &TopicEntry) -> Self {
         let broken = self.properties.check_topic(entry);
         self.broken.extend(broken.into_iter().map(|(name, _)| name));
         self
     }
 
-    /// What is wrong with the jobs by now.
+    /// Describes a mismatch between the wanted jobs and the running tasks, if there is one.
     pub(super) fn unkept(&self, workers: &BTreeMap<NodeId, bool>) -> Option<String> {
         self.properties.jobs().unkept(workers)
     }
 
-    /// So much time goes by.
+    /// Advances the simulated time.
     pub(super) fn wait(mut self, time: Duration) -> Self {
         self.now += time;
         self
     }
 
-    /// It is over.
+    /// Runs the checks for the end of a run.
     pub(super) fn end(mut self) -> Self {
         let broken = self.properties.finish(self.now);
         self.broken.extend(broken.into_iter().map(|(name, _)| name));
@@ -68,31 +69,31 @@ impl Story {
         self.properties.counts()
     }
 
-    /// Exactly these promises were broken, in this order.
+    /// Asserts that exactly these properties were violated, in this order.
     #[track_caller]
     pub(super) fn breaks(self, names: &[&str]) {
         assert_eq!(self.broken, names);
     }
 
-    /// No promise was broken, and none is when it ends here.
+    /// Ends the run and asserts that no property was violated.
     #[track_caller]
     pub(super) fn breaks_nothing(self) {
         self.end().breaks(&[]);
     }
 }
 
-/// The first boot of a node.
+/// Returns the first boot of a node.
 pub(super) fn boot(node: &str) -> Boot {
     Boot { node: id(node), generation: Generation::from_u64(1) }
 }
 
-/// The boot after that.
+/// Returns the second boot of a node.
 pub(super) fn next_boot(node: &str) -> Boot {
     Boot { node: id(node), generation: Generation::from_u64(2) }
 }
 
 fn id(node: &str) -> NodeId {
-    node.parse().expect("the name of a node")
+    node.parse().expect("the node ID should be valid")
 }
 
 pub(super) fn started(node: &str, is_control: bool) -> Entry {
@@ -103,12 +104,13 @@ pub(super) fn stopped(node: &str) -> Entry {
     Entry::Stopped { boot: boot(node), killed: true }
 }
 
-/// `w` takes an owner, since it has none or the former one is lost.
+/// Returns an entry in which `w` accepts an owner without a handover, because it has none or lost the
+/// previous one.
 pub(super) fn granted(control: &str, fence: u64) -> Entry {
     Entry::Granted { worker: boot("w"), control: boot(control), fence: Fence(fence), given: false }
 }
 
-/// `w` takes an owner to whom the former one has handed it over.
+/// Returns an entry in which `w` accepts an owner through a handover.
 pub(super) fn given(control: &str, fence: u64) -> Entry {
     Entry::Granted { worker: boot("w"), control: boot(control), fence: Fence(fence), given: true }
 }
@@ -122,12 +124,12 @@ pub(super) fn begun(fence: u64) -> Entry {
     Entry::Begun { worker: boot("w"), call, fence: Fence(fence) }
 }
 
-/// `a` asks `w`.
+/// Returns an entry in which `a` sends a request to `w`.
 pub(super) fn called(number: u64, deadline: Duration) -> Entry {
     Entry::Called { number, at: boot("a"), worker: id("w"), starts: false, deadline }
 }
 
-/// `a` asks `w` to start a task.
+/// Returns an entry in which `a` calls `w` to start a task.
 pub(super) fn asked_to_start(number: u64, deadline: Duration) -> Entry {
     Entry::Called { number, at: boot("a"), worker: id("w"), starts: true, deadline }
 }
@@ -140,7 +142,7 @@ pub(super) fn answered(number: u64, end: End) -> Entry {
     Entry::Answered { number, end, hindered: false }
 }
 
-/// The one task of which events are told.
+/// Returns the ID of the task that emits all events in these histories.
 pub(super) fn task() -> TaskId {
     TaskId(CallId { caller: boot("a"), sequence: 1 })
 }
@@ -153,24 +155,24 @@ pub(super) fn acknowledged(through: u64) -> Entry {
     Entry::Acknowledged { worker: boot("w"), task: task(), through }
 }
 
-/// A handler whose state knows what came before has an event.
+/// Returns an entry in which a handler with an up-to-date checkpoint processes one event.
 pub(super) fn handled(control: &str, sequence: u64) -> Entry {
     handled_after(control, (sequence, sequence), sequence - 1)
 }
 
-/// A handler whose state knows this much has these events.
+/// Returns an entry in which a handler whose checkpoint is at `after` processes these events.
 pub(super) fn handled_after(control: &str, sequences: (u64, u64), after: u64) -> Entry {
     let (at, worker) = (boot(control), boot("w"));
     Entry::Handled { at, worker, task: task(), sequences, after, ends: false, gap: false }
 }
 
-/// A handler whose state knows what came before hears that these are missing.
+/// Returns an entry in which a handler with an up-to-date checkpoint processes a gap from `first` to `last`.
 pub(super) fn missing(control: &str, first: u64, last: u64) -> Entry {
     let (at, worker, sequences) = (boot(control), boot("w"), (first, last));
     Entry::Handled { at, worker, task: task(), sequences, after: first - 1, ends: false, gap: true }
 }
 
-/// A handler whose state knows this much hears that the task has ended.
+/// Returns an entry in which a handler whose checkpoint is at `after` processes the end of the task.
 pub(super) fn ended(control: &str, sequence: u64, after: u64) -> Entry {
     let (at, worker, sequences) = (boot(control), boot("w"), (sequence, sequence));
     Entry::Handled { at, worker, task: task(), sequences, after, ends: true, gap: false }

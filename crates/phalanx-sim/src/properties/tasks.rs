@@ -1,4 +1,4 @@
-//! Tasks: each ends once, and takes its commands in their order.
+//! Checks tasks: each has one outcome and receives its commands in order.
 
 use std::collections::BTreeMap;
 
@@ -19,14 +19,14 @@ impl TaskEnds {
                 if before != how {
                     broken.push((
                         name::TASK_ONCE,
-                        format!("task {task} has ended as {before}, and now as {how}"),
+                        format!("task {task} ended as {before}, and later as {how}"),
                     ));
                 }
             }
             Entry::Commanded { task, command } => {
                 let last = self.last_commands.entry(*task).or_default();
                 if command <= last {
-                    let what = format!("task {task} was given command {command} after {last}");
+                    let what = format!("task {task} received command {command} after command {last}");
                     broken.push((name::COMMANDS_IN_ORDER, what));
                 }
                 *last = (*last).max(*command);
@@ -67,7 +67,7 @@ mod tests {
 
     #[test]
     fn commands_that_grow_are_in_order_even_if_some_are_missing() {
-        // One that was not executed leaves a hole, and each task has numbers of its own.
+        // A command that was not executed leaves a gap, and each task numbers its commands separately.
         Story::begin().then(&commanded(1, 1)).then(&commanded(1, 3)).then(&commanded(2, 1)).breaks_nothing();
     }
 

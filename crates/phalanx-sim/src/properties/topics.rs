@@ -1,4 +1,4 @@
-//! Topics: what was acknowledged to its publisher is with the subscribers, once and in order.
+//! Checks topics: an acknowledged message reaches its subscribers, once and in order.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,26 +9,27 @@ use super::{Broken, name};
 use crate::history::Entry;
 use crate::topic_entry::TopicEntry;
 
-/// How much has happened on topics: a history without messages proves nothing.
+/// Counts of the topic messages in a run. Use them to check that a passing run did exercise topics.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct TopicCounts {
-    /// Messages that were published.
+    /// The number of messages that were published.
     pub published: u64,
-    /// Those that were acknowledged to their publishers.
+    /// The number of messages that were acknowledged to their publishers.
     pub confirmed: u64,
-    /// How many times a subscriber got one.
+    /// The number of deliveries of a message to a subscriber.
     pub got: u64,
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct Topics {
     subscribers: BTreeMap<u64, Subscriber>,
-    /// The messages whose publishers wait, by their numbers.
+    /// The messages whose publishers are waiting for an acknowledgement, by message number.
     under_way: BTreeMap<u64, Message>,
-    /// Acknowledged messages that have not come to a control node, which was away.
+    /// Acknowledged messages that have not reached some subscribers yet, because their control node was
+    /// unreachable.
     late: Vec<Message>,
-    /// Which control node has given up which other one.
+    /// Pairs of control nodes in which the first has declared the second dead.
     gave_up: BTreeSet<(Boot, Boot)>,
     counts: TopicCounts,
 }
@@ -37,12 +38,12 @@ pub(crate) struct Topics {
 struct Subscriber {
     at: Boot,
     filter: TopicFilter,
-    /// The control nodes that know of it.
+    /// The control nodes that know of this subscriber.
     known_by: BTreeSet<Boot>,
-    /// Those that have started since.
+    /// The control nodes that started after this subscriber subscribed.
     later: BTreeSet<Boot>,
     got: BTreeSet<u64>,
-    /// The last message of each publisher.
+    /// The number of the last message received from each publisher.
     last: BTreeMap<u64, u64>,
 }
 
@@ -50,21 +51,21 @@ struct Subscriber {
 struct Message {
     number: u64,
     from: Boot,
-    /// The subscribers that are to get it.
+    /// The subscribers that must receive this message.
     to: Vec<u64>,
 }
 
 impl Topics {
-    /// What happens to nodes.
+    /// Updates the state for a control node that starts or a node that stops.
     pub(super) fn check(&mut self, entry: &Entry) {
         match entry {
-            // It sends everything to the others until it knows what they want.
+            // A new control node sends every message to its peers until it has learned their subscriptions.
             Entry::Started { boot, is_control: true } => {
                 for subscriber in self.subscribers.values_mut() {
                     subscriber.later.insert(boot.clone());
                 }
             }
-            // Its subscribers die with it, and so does what it has not given to others.
+            // A node's subscribers stop with it, and the messages that it has not forwarded are lost.
             Entry::Stopped { boot, .. } => {
                 self.subscribers.retain(|_, subscriber| subscriber.at != *boot);
                 self.under_way.retain(|_, message| message.from != *boot);
@@ -74,7 +75,7 @@ impl Topics {
         }
     }
 
-    /// What happens to messages and subscribers.
+    /// Checks an entry about a message or a subscriber.
     pub(super) fn check_topic(&mut self, entry: &TopicEntry, broken: &mut Vec<Broken>) {
         match entry {
             TopicEntry::Subscribed { subscriber, at, filter, known_by } => {
@@ -109,8 +110,9 @@ impl Topics {
                         if self.gave_up.contains(&(from.clone(), at.clone())) {
                             continue;
                         }
-                        let what =
-                            format!("message {number} of {from} has never come to {subscriber} at {at}");
+                        let what = format!(
+                            "message {number} from {from} never reached subscriber {subscriber} on {at}"
+                        );
                         broken.push((name::MISSED_COMES, what));
                     }
                 }
@@ -121,7 +123,7 @@ impl Topics {
         }
     }
 
-    /// The subscribers that have not got a message which is theirs, and where they are.
+    /// Returns each subscriber that must receive the message but has not, with its control node.
     fn missing(&self, message: &Message) -> Vec<(u64, Boot)> {
         let missing = message.to.iter().filter_map(|number| {
             let subscriber = self.subscribers.get(number)?;
@@ -131,7 +133,8 @@ impl Topics {
         missing.collect()
     }
 
-    /// A publisher waits for the control nodes that its own one sees alive, and for no others: these get the message when they are back.
+    /// Checks an acknowledged message. A publisher waits only for the control nodes that its own control node
+    /// considers alive. The others must receive the message when they are reachable again.
     fn confirm(&mut self, number: u64, alive: &[Boot], broken: &mut Vec<Broken>) {
         self.counts.confirmed += 1;
         let Some(mut message) = self.under_way.remove(&number) else { return };
@@ -139,11 +142,14 @@ impl Topics {
         let (there, away): (Vec<_>, Vec<_>) =
             self.missing(&message).into_iter().partition(|(_, at)| *at == from || alive.contains(at));
         for (subscriber, at) in there {
-            let what =
-                format!("message {number} of {from} is acknowledged, and not with {subscriber} at {at}");
+            let what = format!(
+                "message {number} from {from} was acknowledged but has not reached subscriber \
+                 {subscriber} on {at}"
+            );
             broken.push((name::CONFIRMED_IS_THERE, what));
         }
-        // A control node that starts while others are cut off from it keeps nothing for them: it has never met them.
+        // A control node that starts during a partition queues nothing for the peers that it has never been
+        // connected to.
         let has_met = |subscriber: &u64| self.subscribers[subscriber].known_by.contains(&from);
         message.to = away.into_iter().map(|(subscriber, _)| subscriber).filter(has_met).collect();
         if !message.to.is_empty() {
@@ -158,13 +164,15 @@ impl Topics {
         is_retained: bool,
         broken: &mut Vec<Broken>,
     ) {
-        // A node that has died says no more, but what had come to it can still be read.
+        // Messages delivered to a node before it died can still be read afterwards. Ignore them.
         let Some(Subscriber { at, got, last, .. }) = self.subscribers.get_mut(&subscriber) else { return };
-        let said = format!("{subscriber} at {at} gets message {number} of publisher {publisher}");
+        let said =
+            format!("subscriber {subscriber} on {at} received message {number} of publisher {publisher}");
         if got.contains(&number) {
             return broken.push((name::MESSAGE_ONCE, format!("{said} again")));
         }
-        // Control nodes tell each other what is retained on ways of its own, so this may come before the message itself, and before others.
+        // Retained messages are replicated separately, so a retained copy may arrive before the live message
+        // and before earlier ones.
         if is_retained {
             return;
         }
@@ -189,15 +197,16 @@ mod tests {
     const PUBLISHER: u64 = 1;
     const SUBSCRIBER: u64 = 2;
 
-    /// A program at `b` has subscribed, and `a` knows.
+    /// Returns a history in which a client on `b` has subscribed, and `a` knows of it.
     fn subscribed() -> Story {
-        let (filter, known_by) = (TopicFilter::new("plant/+").expect("it is a filter"), vec![boot("a")]);
+        let (filter, known_by) =
+            (TopicFilter::new("plant/+").expect("the filter should be valid"), vec![boot("a")]);
         let (subscriber, at) = (SUBSCRIBER, boot("b"));
         Story::begin().then_topic(&TopicEntry::Subscribed { subscriber, at, filter, known_by })
     }
 
     fn published(number: u64, at: Boot) -> TopicEntry {
-        let topic = phalanx::TopicName::new("plant/7").expect("it is a topic");
+        let topic = phalanx::TopicName::new("plant/7").expect("the topic name should be valid");
         TopicEntry::Published { publisher: PUBLISHER, number, at, topic }
     }
 

@@ -1,5 +1,5 @@
-//! The two clocks of a simulation: the one that all nodes share and that only grows, and each node's time of day, which may
-//! jump.
+//! The clocks of a simulation: a monotonic clock that all nodes share, and a wall clock per machine, which
+//! can jump.
 
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
@@ -7,17 +7,17 @@ use std::time::Duration;
 use phalanx::WallClock;
 use tokio::time::Instant;
 
-/// When a simulation begins, in milliseconds since the Unix epoch: the first of January 2026.
+/// The wall-clock time at the start of a simulation (1 January 2026), in milliseconds since the Unix epoch.
 const BEGIN_UNIX_MS: u64 = 1_767_225_600_000;
 
-/// The time since the simulation began.
+/// The monotonic clock of a simulation, which measures the time since its start.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Clock {
     begin: Instant,
 }
 
 impl Clock {
-    /// Begins now.
+    /// Returns a clock that starts now.
     pub(crate) fn start() -> Self {
         Self { begin: Instant::now() }
     }
@@ -31,7 +31,7 @@ impl Clock {
     }
 }
 
-/// One machine's time of day.
+/// The wall clock of one machine.
 #[derive(Debug)]
 pub(crate) struct TimeOfDay {
     clock: Clock,
@@ -43,7 +43,7 @@ impl TimeOfDay {
         Self { clock, ahead_ms: AtomicI64::new(0) }
     }
 
-    /// Lets it be so far ahead of the true time, or behind it.
+    /// Sets the clock's offset from the true time. A negative offset sets the clock back.
     pub(crate) fn jump(&self, ahead_ms: i64) {
         self.ahead_ms.store(ahead_ms, Ordering::Relaxed);
     }

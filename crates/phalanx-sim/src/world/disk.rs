@@ -1,4 +1,4 @@
-//! A machine's disk: it outlives the processes, can be full, can fail, and can be lost.
+//! A machine's simulated disk, which outlives its processes and can fill up, fail or be erased.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -6,18 +6,18 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use phalanx::{Store, StoreError};
 
-/// What the disk does now.
+/// The current condition of a disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) enum Health {
     #[default]
     Good,
-    /// It reads, and does not write.
+    /// Reads succeed and writes fail.
     Full,
-    /// It does neither.
+    /// Reads and writes fail.
     Failing,
 }
 
-/// A node's disk.
+/// An in-memory [`Store`] that simulates a node's disk.
 #[derive(Debug, Default)]
 pub(crate) struct Disk(Mutex<(BTreeMap<String, Vec<u8>>, Health)>);
 
@@ -30,7 +30,7 @@ impl Disk {
         self.lock().1 = health;
     }
 
-    /// Loses everything, as when a machine is replaced.
+    /// Erases the disk, as when a machine is replaced.
     pub(crate) fn wipe(&self) {
         self.lock().0.clear();
     }
@@ -40,7 +40,7 @@ impl Store for Disk {
     fn read(&self, name: &str) -> Result<Option<Vec<u8>>, StoreError> {
         let disk = self.lock();
         match disk.1 {
-            Health::Failing => Err(StoreError(Box::new(io::Error::other("the disk fails")))),
+            Health::Failing => Err(StoreError(Box::new(io::Error::other("simulated disk failure")))),
             Health::Good | Health::Full => Ok(disk.0.get(name).cloned()),
         }
     }
@@ -53,7 +53,7 @@ impl Store for Disk {
                 Ok(())
             }
             Health::Full => Err(StoreError(Box::new(io::Error::from(io::ErrorKind::StorageFull)))),
-            Health::Failing => Err(StoreError(Box::new(io::Error::other("the disk fails")))),
+            Health::Failing => Err(StoreError(Box::new(io::Error::other("simulated disk failure")))),
         }
     }
 }

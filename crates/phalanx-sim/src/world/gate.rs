@@ -1,4 +1,5 @@
-//! The tasks of one simulated process: killed, paused and slowed down all together, quinn's and the user's among them.
+//! Kills, pauses and slows down all async tasks of a simulated process together, including quinn's and the
+//! user's.
 
 use std::any::Any;
 use std::collections::BTreeMap;
@@ -13,30 +14,30 @@ use phalanx_base::{Spawn, Work};
 use tokio::sync::Notify;
 use tokio::time::Sleep;
 
-/// What to do with the word of a task that has panicked.
+/// A callback that receives the panic message of an async task.
 pub(crate) type OnPanic = Arc<dyn Fn(&str) + Send + Sync>;
 
-/// What the scheduler does to a process.
+/// The scheduling state of a process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Life {
     Running,
-    /// As after SIGSTOP: nothing of it runs, and its timers fire when it goes on.
+    /// Suspended as by SIGSTOP: no task runs, and expired timers fire when the process resumes.
     Paused,
     Dead,
 }
 
 struct State {
     life: Life,
-    /// How long each task waits for its turn.
+    /// The delay before each poll of a task.
     lag: Duration,
-    /// How often it was stopped or slowed down.
+    /// The number of times that the process was paused, resumed or changed speed.
     hindrances: u64,
-    /// Who is to be woken when any of this changes, by the order of their starts.
+    /// The wakers of the process's tasks, in spawn order. All are woken when the state changes.
     tasks: BTreeMap<u64, Waker>,
     next_task: u64,
 }
 
-/// One simulated process, from its start to its death.
+/// Controls when the async tasks of one simulated process may run.
 pub(crate) struct Gate {
     state: Mutex<State>,
     died: Notify,
@@ -59,13 +60,13 @@ impl Gate {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Ends the process at once: none of its tasks runs again.
+    /// Kills the process immediately. None of its tasks runs again.
     pub(crate) fn kill(&self) {
         self.change(|state| state.life = Life::Dead);
         self.died.notify_waiters();
     }
 
-    /// Waits for the death of the process.
+    /// Waits until the process is killed.
     pub(crate) async fn dead(&self) {
         let mut died = pin!(self.died.notified());
         died.as_mut().enable();
@@ -74,7 +75,7 @@ impl Gate {
         }
     }
 
-    /// Stops the process, or lets it go on. A dead one stays dead.
+    /// Pauses or resumes the process. Has no effect on a killed process.
     pub(crate) fn pause(&self, paused: bool) {
         self.change(|state| {
             if state.life != Life::Dead {
@@ -84,7 +85,7 @@ impl Gate {
         });
     }
 
-    /// Makes each task wait so long for each of its turns.
+    /// Delays each poll of the process's tasks by `lag`.
     pub(crate) fn slow_down(&self, lag: Duration) {
         self.change(|state| {
             state.lag = lag;
@@ -92,17 +93,17 @@ impl Gate {
         });
     }
 
-    /// Whether it runs, at whatever speed.
+    /// Returns whether the process is neither paused nor killed. It may be slowed down.
     pub(crate) fn is_running(&self) -> bool {
         self.lock().life == Life::Running
     }
 
-    /// Grows whenever it is stopped, slowed down, or let go on.
+    /// Returns a counter that increases whenever the process is paused, resumed or changes speed.
     pub(crate) fn hindrances(&self) -> u64 {
         self.lock().hindrances
     }
 
-    /// Whether it is slowed down now.
+    /// Returns whether the process is currently slowed down.
     pub(crate) fn is_slow(&self) -> bool {
         !self.lock().lag.is_zero()
     }
@@ -120,7 +121,7 @@ impl Gate {
         wakers.into_iter().for_each(Waker::wake);
     }
 
-    /// Runs work as a task of this process.
+    /// Wraps `work` in a future that runs as a task of this process.
     pub(crate) fn run(self: &Arc<Self>, work: Work) -> Gated {
         let id = {
             let mut state = self.lock();
@@ -131,12 +132,12 @@ impl Gate {
     }
 }
 
-/// Work that runs only while its process does.
+/// A future that makes progress only while its process is running.
 pub(crate) struct Gated {
     gate: Arc<Gate>,
     id: u64,
     work: Option<Work>,
-    /// When a slow process gives it its next turn.
+    /// The timer that delays the next poll while the process is slowed down.
     turn: Option<Pin<Box<Sleep>>>,
 }
 
@@ -181,18 +182,18 @@ impl Future for Gated {
 
 fn message(panic: &(dyn Any + Send)) -> &str {
     let text = panic.downcast_ref::<&str>().copied();
-    text.or_else(|| panic.downcast_ref::<String>().map(String::as_str)).unwrap_or("a panic without a text")
+    text.or_else(|| panic.downcast_ref::<String>().map(String::as_str)).unwrap_or("a panic without a message")
 }
 
 impl Drop for Gated {
     fn drop(&mut self) {
-        // The work goes first: it may look at its process.
+        // Drop the future before taking the lock, because its destructor may access the gate.
         self.work = None;
         self.gate.lock().tasks.remove(&self.id);
     }
 }
 
-/// Starts work as tasks of one process. What would block runs at once: a simulation has one thread.
+/// Spawns work as tasks of one process. Blocking work runs inline, because a simulation has only one thread.
 pub(crate) struct GatedSpawn(pub(crate) Arc<Gate>);
 
 impl Spawn for GatedSpawn {

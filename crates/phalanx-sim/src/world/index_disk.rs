@@ -1,4 +1,4 @@
-//! The disks on which workers keep data: what was not synced is gone when the process is killed.
+//! The workers' data disks. Data that was not synced is lost when the process is killed.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -7,38 +7,39 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use phalanx_data::{DataServer, Depot, DepotConfig, IndexFile};
 use tokio::time::Instant;
 
-/// How much each worker keeps: more than any simulation writes.
+/// Storage capacity of each worker, in bytes. More than any simulation writes.
 const BYTES_MAX: u64 = 1 << 30;
 
-/// When simulations take place, in milliseconds since the Unix epoch.
+/// The time at which a data server's clock starts, in milliseconds since the Unix epoch.
 const BEGIN_MS: u64 = 1_750_000_000_000;
 
 fn lock<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
     of.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// The disks of all workers of a simulation, and who keeps data on them now.
+/// The data disks of all workers in a simulation, and the data servers that use them.
 #[derive(Default)]
 pub(crate) struct IndexDisks {
     disks: Mutex<BTreeMap<String, Arc<Mutex<Synced>>>>,
     servers: Mutex<BTreeMap<String, DataServer>>,
 }
 
-/// What outlives the processes.
+/// The synced contents of a disk, which survive its processes.
 #[derive(Default)]
 struct Synced {
     bytes: Vec<u8>,
-    /// Which opening of the file may write: one of a dead process may not.
+    /// The number of the latest open of the file. Only that handle may sync, which excludes dead processes.
     opening: u64,
 }
 
 impl IndexDisks {
-    /// A new process on a machine keeps the data that is on its disk.
+    /// Creates the data server for a new process on a machine, with the data that is on the machine's disk.
     pub(crate) fn server(&self, machine: &str) -> DataServer {
         let disk = lock(&self.disks).entry(machine.to_owned()).or_default().clone();
         let config = DepotConfig { cluster: "sim".to_owned(), bytes_max: BYTES_MAX };
         let open_file = move || Ok(Box::new(File::open(disk.clone())) as Box<dyn IndexFile>);
-        let depot = Depot::over(config, open_file).expect("a store opens or rebuilds any index in memory");
+        let depot = Depot::over(config, open_file)
+            .expect("a replica store should open or rebuild any in-memory index");
         let begin = Instant::now();
         let server = DataServer::new(depot, move || {
             let since = Instant::now().saturating_duration_since(begin).as_millis();
@@ -48,7 +49,7 @@ impl IndexDisks {
         server
     }
 
-    /// The synced bytes of a machine's index.
+    /// Returns the synced bytes of a machine's index.
     pub(crate) fn snapshot(&self, machine: &str) -> Vec<u8> {
         lock(&self.disks).get(machine).map(|disk| lock(disk).bytes.clone()).unwrap_or_default()
     }
@@ -62,20 +63,20 @@ impl IndexDisks {
         }
     }
 
-    /// Who keeps data on each machine, as it was started last.
+    /// Returns the most recently started data server of each machine.
     pub(crate) fn servers(&self) -> BTreeMap<String, DataServer> {
         lock(&self.servers).clone()
     }
 }
 
-/// The file as one process sees it.
+/// One process's handle to the index file.
 struct File {
     disk: Arc<Mutex<Synced>>,
     opening: u64,
     now: Mutex<Now>,
 }
 
-/// What is written, and since the last sync.
+/// The file's contents as the process sees them, and the byte ranges written since the last sync.
 struct Now {
     bytes: Vec<u8>,
     unsynced: Vec<(usize, usize)>,
@@ -127,7 +128,7 @@ impl IndexFile for File {
     fn sync(&self) -> io::Result<()> {
         let (mut now, mut synced) = (lock(&self.now), lock(&self.disk));
         if synced.opening != self.opening {
-            return Err(io::Error::other("this process is dead"));
+            return Err(io::Error::other("the process that opened this file is dead"));
         }
         let unsynced = std::mem::take(&mut now.unsynced);
         synced.bytes.resize(now.bytes.len(), 0);

@@ -1,4 +1,4 @@
-//! A machine: what outlives the processes on it.
+//! A simulated machine: the state that outlives the processes on it.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ pub(crate) struct Machine {
     pub(crate) time: Arc<TimeOfDay>,
     pub(crate) resolver: Arc<SimResolver>,
     boots: AtomicU64,
-    /// How many want that nothing runs here.
+    /// The number of active faults that keep this machine's node from starting.
     holds: AtomicU32,
 }
 
@@ -38,7 +38,7 @@ impl Machine {
         self.boots.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Lets nothing start here, until it was [released](Self::release) as often.
+    /// Prevents the node from starting until [`release`](Self::release) has been called once for each hold.
     pub(crate) fn hold(&self) {
         self.holds.fetch_add(1, Ordering::Relaxed);
     }

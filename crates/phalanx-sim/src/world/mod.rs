@@ -1,4 +1,4 @@
-//! Everything of a simulation that is not the cluster's own code: machines, their processes, the network, the clocks.
+//! The simulated environment of the nodes: machines, processes, the network and clocks.
 
 pub(crate) mod clock;
 mod disk;
@@ -32,40 +32,40 @@ pub(crate) use machine::Machine;
 use names::{Names, SimResolver};
 use random::{SeededEntropy, stream, tls};
 
-/// The port that every control node has.
+/// The port on which every node listens.
 const PORT: u16 = 7000;
 
-/// How long after a node has ended by itself, or could not start, its supervisor starts it again.
+/// Delay before a node is restarted after it exited on its own or failed to start.
 const RESTART_PAUSE: Duration = Duration::from_secs(1);
 
-/// What the user adds to a control node's builder.
+/// The user's function that customizes a control node's builder.
 pub(crate) type MakeControl = Arc<dyn Fn(ControlBuilder, &NodeSeams) -> ControlBuilder + Send + Sync>;
-/// What the user adds to a worker's builder.
+/// The user's function that customizes a worker's builder.
 pub(crate) type MakeWorker = Arc<dyn Fn(WorkerBuilder, &NodeSeams) -> WorkerBuilder + Send + Sync>;
 
-/// What a node of a simulation is built with beside its own settings.
+/// The simulation context of one node, passed to the functions that customize its builder.
 #[derive(Clone)]
 pub struct NodeSeams {
-    /// The machine's name, which is the node's too.
+    /// The name of the node and of its machine.
     pub name: String,
-    /// Where it may write what happens.
+    /// The run's history, in which the node's handlers can record entries.
     pub history: Arc<History>,
-    /// Which boot it is, once it has started.
+    /// The node's boot. Set once the node has started.
     pub boot: Arc<OnceLock<Boot>>,
-    /// The seed of the run, for what should differ from run to run.
+    /// The seed of the run, for behaviour that should vary between runs.
     pub seed: u64,
 }
 
-/// What a simulation is made of.
+/// The settings from which a [`World`] is built.
 pub(crate) struct Plan {
     pub(crate) controls: usize,
     pub(crate) workers: usize,
     pub(crate) config: Config,
-    /// Whether the nodes are told each other's names.
+    /// Whether every node is configured with the addresses of the control nodes.
     pub(crate) introduced: bool,
     pub(crate) make_control: MakeControl,
     pub(crate) make_worker: MakeWorker,
-    /// Where workers keep data, if they do.
+    /// The workers' data disks, if object storage is enabled.
     pub(crate) data: Option<Arc<IndexDisks>>,
 }
 
@@ -85,7 +85,7 @@ impl Running {
     }
 }
 
-/// A process on a machine.
+/// A node's process on a simulated machine.
 #[derive(Clone)]
 pub(crate) struct Process {
     pub(crate) boot: Boot,
@@ -93,7 +93,7 @@ pub(crate) struct Process {
     pub(crate) node: Running,
 }
 
-/// One simulated world.
+/// The machines, processes, network, clock and history of one run.
 pub(crate) struct World {
     pub(crate) seed: u64,
     pub(crate) clock: Clock,
@@ -108,7 +108,7 @@ pub(crate) struct World {
 }
 
 impl World {
-    /// A world in which nothing runs yet. Must be called within the simulation's runtime.
+    /// Creates a world in which no node runs yet. Must be called within the simulation's runtime.
     pub(crate) fn new(seed: u64, plan: Plan) -> Arc<Self> {
         let clock = Clock::start();
         let trace = Arc::new(Trace::new());
@@ -134,20 +134,21 @@ impl World {
         self.processes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The machine of that name.
+    /// Returns the machine with this name.
     ///
     /// # Panics
-    /// When there is none: the scenario is wrong.
+    ///
+    /// Panics if there is no such machine, which is a bug in the scenario.
     pub(crate) fn machine(&self, name: &str) -> &Machine {
-        self.machines.get(name).unwrap_or_else(|| panic!("no machine is called {name:?}"))
+        self.machines.get(name).unwrap_or_else(|| panic!("the simulation has no node named {name:?}"))
     }
 
-    /// The process that runs on a machine.
+    /// Returns the process that runs on a machine, if any.
     pub(crate) fn process(&self, name: &str) -> Option<Process> {
         self.processes().get(name).cloned()
     }
 
-    /// Every control node that runs, paused ones among them.
+    /// Returns every running control node, including paused ones.
     pub(crate) fn controls(&self) -> Vec<(Process, Control)> {
         let control = |process: &Process| match &process.node {
             Running::Control(control) => Some((process.clone(), control.as_ref().clone())),
@@ -156,7 +157,7 @@ impl World {
         self.processes().values().filter_map(control).collect()
     }
 
-    /// Every worker that runs, paused ones among them.
+    /// Returns every running worker, including paused ones.
     pub(crate) fn workers(&self) -> Vec<(Process, Worker)> {
         let worker = |process: &Process| match &process.node {
             Running::Worker(worker) => Some((process.clone(), worker.clone())),
@@ -165,22 +166,23 @@ impl World {
         self.processes().values().filter_map(worker).collect()
     }
 
-    /// The workers' data disks, if they store data.
+    /// Returns the workers' data disks, if object storage is enabled.
     pub(crate) fn data_disks(&self) -> Option<&IndexDisks> {
         self.plan.data.as_deref()
     }
 
-    /// Who keeps data on each machine.
+    /// Returns the data server of each worker, by machine name.
     pub(crate) fn data_servers(&self) -> BTreeMap<String, DataServer> {
         self.plan.data.as_ref().map(|disks| disks.servers()).unwrap_or_default()
     }
 
-    /// Runs work as a part of a process: it is paused and killed with it.
+    /// Spawns `work` in a process, so that it is paused and killed with the process.
     pub(crate) fn run_in(process: &Process, work: Work) {
         tokio::spawn(process.gate.run(work));
     }
 
-    /// Starts the node of a machine, unless it runs or is held down; again and again, where that fails.
+    /// Starts a machine's node, unless it is running or a fault holds it down. Retries until the start
+    /// succeeds.
     pub(crate) async fn ensure(self: Arc<Self>, name: String) {
         loop {
             if self.machine(&name).is_held() || self.process(&name).is_some() {
@@ -196,7 +198,7 @@ impl World {
         }
     }
 
-    /// Waits for the end of a process that ends by itself, and starts the next one.
+    /// Spawns a task that restarts the node if its process exits on its own.
     fn supervise(self: Arc<Self>, name: String, process: Process) {
         tokio::spawn(async move {
             tokio::select! {
@@ -204,7 +206,7 @@ impl World {
                 () = process.gate.dead() => return,
                 () = process.node.stopped() => {}
             }
-            // The last of its links are still closing.
+            // Give the node's remaining links time to close.
             tokio::time::sleep(RESTART_PAUSE).await;
             if self.process(&name).is_some_and(|now| Arc::ptr_eq(&now.gate, &process.gate)) {
                 self.end(&name, false);
@@ -239,7 +241,7 @@ impl World {
                 let control = control.map_err(|error| error.to_string())?;
                 (control.boot().clone(), Running::Control(Box::new(control)))
             }
-            // No machine is an operator's.
+            // No simulated machine has the operator role.
             Role::Worker | Role::Operator => {
                 let builder = Worker::builder("sim", self.secret.worker_credential())
                     .id(name)
@@ -270,27 +272,27 @@ impl World {
             resolver: machine.resolver.clone(),
             store: machine.disk.clone(),
             spawn: Arc::new(GatedSpawn(gate.clone())),
-            // Two, so that what several shards do to each other is seen as well.
+            // Use two cores to exercise the interaction between proxy shards.
             cores: NonZeroUsize::MIN.saturating_add(1),
             observer: Arc::new(Recorder(self.history.clone())),
-            // What the real machine has to do would make a difference.
+            // Measuring the real machine's load would make runs nondeterministic.
             meter: None,
         }
     }
 
-    /// Every control node by its name; none where the nodes find each other by themselves.
+    /// Returns the addresses of all control nodes, or none if the nodes must discover each other.
     fn peers(&self) -> StaticPeers {
         if !self.plan.introduced {
             return StaticPeers::default();
         }
         let controls = self.machines.iter().filter(|(_, machine)| machine.role == Role::Control);
         let address = |(name, _): (&String, _)| -> Address {
-            format!("{}:{PORT}", host(name)).parse().expect("the name of a machine is a name")
+            format!("{}:{PORT}", host(name)).parse().expect("a machine name should form a valid address")
         };
         StaticPeers::new(controls.map(address))
     }
 
-    /// Ends the process of a machine at once, if one runs.
+    /// Kills a machine's process immediately, if one is running.
     pub(crate) fn end(&self, name: &str, killed: bool) {
         let Some(process) = self.processes().remove(name) else { return };
         self.wire.unbind(self.machine(name).ip);
@@ -298,13 +300,13 @@ impl World {
         self.history.record(&Entry::Stopped { boot: process.boot, killed });
     }
 
-    /// Ends everything that runs: the simulation is over.
+    /// Kills all processes at the end of the simulation.
     pub(crate) fn end_all(&self) {
         let processes = std::mem::take(&mut *self.processes());
         processes.values().for_each(|process| process.gate.kill());
     }
 
-    /// Lets the node of a machine end in order. Returns when it has.
+    /// Shuts a machine's node down gracefully, and waits until it has stopped.
     pub(crate) async fn shut_down(&self, name: &str) {
         let Some(process) = self.process(name) else { return };
         match &process.node {
@@ -314,7 +316,7 @@ impl World {
     }
 }
 
-/// The name that the name service knows a machine by.
+/// Returns the DNS name of a machine.
 fn host(name: &str) -> String {
     format!("{name}.sim")
 }

@@ -1,4 +1,4 @@
-//! The name service: every node has a name, and a machine may fail to look one up.
+//! Simulated DNS. Every node has a name, and a fault can make a machine's lookups fail.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -9,13 +9,13 @@ use std::time::Duration;
 use phalanx_base::DnsName;
 use phalanx_discovery::{BoxFuture, ResolveError, Resolver};
 
-/// How long a name server that is dead is waited for.
+/// Time that a lookup takes to fail while the name servers are down.
 const DEAD_SERVER_TIME: Duration = Duration::from_secs(5);
 
-/// What every name stands for.
+/// The IP address of each DNS name.
 pub(crate) type Names = Arc<BTreeMap<String, IpAddr>>;
 
-/// One machine's way of looking names up.
+/// The DNS resolver of one machine.
 pub(crate) struct SimResolver {
     names: Names,
     fails: AtomicBool,
@@ -36,7 +36,7 @@ impl Resolver for SimResolver {
         Box::pin(async move {
             if self.fails.load(Ordering::Relaxed) {
                 tokio::time::sleep(DEAD_SERVER_TIME).await;
-                let reason = "the name servers do not answer".to_owned();
+                let reason = "the name servers did not respond".to_owned();
                 return Err(ResolveError::Failed { name: name.clone(), reason });
             }
             match self.names.get(&name.to_string()) {

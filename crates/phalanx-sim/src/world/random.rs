@@ -1,4 +1,4 @@
-//! Randomness from the seed: for the nodes, and for TLS, whose keys would else come from the operating system.
+//! Seeded randomness for the nodes and for TLS, whose keys would otherwise come from the operating system.
 
 use std::cell::RefCell;
 use std::sync::{Mutex, PoisonError};
@@ -11,7 +11,8 @@ use rustls::crypto::{
 };
 use x25519_dalek::{PublicKey, StaticSecret};
 
-/// A stream of random bytes of its own for each purpose, so that one more draw here changes nothing there.
+/// Returns an independent random generator for each purpose, so that an extra draw for one purpose does not
+/// affect the others.
 pub(crate) fn stream(seed: u64, purpose: &str) -> fastrand::Rng {
     let mut hasher = blake3::Hasher::new();
     hasher.update(&seed.to_le_bytes()).update(purpose.as_bytes());
@@ -20,7 +21,7 @@ pub(crate) fn stream(seed: u64, purpose: &str) -> fastrand::Rng {
     fastrand::Rng::with_seed(u64::from_le_bytes(*first))
 }
 
-/// A node's source of randomness.
+/// A node's entropy source, derived from the seed.
 pub(crate) struct SeededEntropy(Mutex<fastrand::Rng>);
 
 impl SeededEntropy {
@@ -36,7 +37,8 @@ impl Entropy for SeededEntropy {
 }
 
 thread_local! {
-    // TLS wants its sources for ever, and a simulation has one thread: so there is one for all of its nodes.
+    // rustls requires `'static` providers. A simulation has one thread, so all its nodes share this
+    // generator.
     static TLS_RANDOM: RefCell<fastrand::Rng> = const { RefCell::new(fastrand::Rng::with_seed(0)) };
 }
 
@@ -44,7 +46,8 @@ fn draw(bytes: &mut [u8]) {
     TLS_RANDOM.with_borrow_mut(|random| random.fill(bytes));
 }
 
-/// The cryptography of a simulation that begins now on this thread: ring's ciphers and signatures, with keys from the seed.
+/// Returns the TLS provider for a simulation that starts on this thread: ring's ciphers and signatures, with
+/// keys derived from the seed.
 pub(crate) fn tls(seed: u64) -> TlsProvider {
     TLS_RANDOM.set(stream(seed, "tls"));
     let ring = rustls::crypto::ring::default_provider();
@@ -74,7 +77,7 @@ impl SupportedKxGroup for Seeded {
     }
 }
 
-/// A key exchange by X25519 (RFC 7748).
+/// An X25519 key exchange (RFC 7748).
 struct Exchange {
     secret: StaticSecret,
     public: PublicKey,

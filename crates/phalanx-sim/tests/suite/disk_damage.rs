@@ -1,4 +1,4 @@
-//! The workers' data disks are damaged while objects are written, read and listed.
+//! Damages the workers' data disks while objects are written, read and listed.
 
 use std::time::Duration;
 

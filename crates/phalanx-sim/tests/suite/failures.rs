@@ -1,5 +1,5 @@
-//! What becomes of a run that goes wrong: it ends in a panic that names its seed and how to see it again, with no more
-//! faults than it takes. The runs that fail are this same program, started again, as a user would.
+//! Tests of failing runs: the panic message names the seed, a minimal fault schedule and how to replay it.
+//! The failing runs execute in a child process of this test binary, as a user would replay them.
 
 use std::process::Command;
 use std::time::Duration;
@@ -10,16 +10,16 @@ use phalanx_sim::{Class, Cluster, Effect, Fault, Faults, Sim};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// Tells this program to fail, with the way to do it as its value.
+/// The environment variable that makes the `failing` test fail. Its value selects how.
 const FAIL: &str = "PHALANX_TEST_FAIL";
 
-/// A promise of the scenario's own.
+/// The name of a property that the scenario defines.
 const SAME_BOOT: &str = "mine: the worker never restarts";
 
-/// The number of the one episode that matters.
+/// The number of the only episode that causes the failure.
 const CRASH: usize = 2;
 
-/// Five faults, of which one makes the worker restart.
+/// Returns a simulation with five faults, one of which restarts the worker.
 fn faulty() -> Sim {
     let node = || "control-2".to_owned();
     let from = vec!["control-1".to_owned(), "worker-1".to_owned()];
@@ -35,13 +35,13 @@ fn faulty() -> Sim {
     sim::cluster().controls(2).workers(1).faults(faults).fault_time(10 * SECOND)
 }
 
-/// The boot of the worker at the begin, and that of it at the end.
+/// Returns the worker's boot at the start of the run and its boot at the end.
 async fn boots(cluster: &Cluster) -> (Boot, Boot) {
     cluster.wait_for("the worker runs", 3 * SECOND, || cluster.worker(1).is_some()).await;
-    let first = cluster.worker(1).expect("it was there").boot().clone();
+    let first = cluster.worker(1).expect("the worker should be running").boot().clone();
     cluster.sleep(10 * SECOND).await;
     cluster.wait_for("the worker runs again", 10 * SECOND, || cluster.worker(1).is_some()).await;
-    (first, cluster.worker(1).expect("it was there").boot().clone())
+    (first, cluster.worker(1).expect("the worker should be running").boot().clone())
 }
 
 async fn panics(cluster: Cluster) {
@@ -56,7 +56,7 @@ async fn breaks_a_promise(cluster: Cluster) {
     }
 }
 
-/// The program of a user that fails. As an ordinary test it does nothing.
+/// Fails like a user's test if [`FAIL`] is set. Does nothing otherwise.
 #[test]
 fn failing() {
     match std::env::var(FAIL).as_deref() {
@@ -66,7 +66,7 @@ fn failing() {
     }
 }
 
-/// What the failing program prints. It must fail.
+/// Runs the `failing` test in a child process, asserts that it fails, and returns its standard error.
 fn output(how: &str, replay: &[(&str, &str)]) -> String {
     let child = Command::new(std::env::current_exe().unwrap())
         .args(["failures::failing", "--exact", "--nocapture"])
@@ -75,7 +75,7 @@ fn output(how: &str, replay: &[(&str, &str)]) -> String {
         .output()
         .unwrap();
     let printed = String::from_utf8_lossy(&child.stderr).into_owned();
-    assert!(!child.status.success(), "it was to fail: {printed}");
+    assert!(!child.status.success(), "the child process should have failed: {printed}");
     printed
 }
 
@@ -86,7 +86,7 @@ fn a_scenario_that_panics_names_its_seed_and_the_replay_which_panics_too() {
     assert!(printed.contains("the worker has restarted"), "{printed}");
     let replay = format!("{}=40 {}={CRASH}", sim::SEED, sim::ONLY);
     assert!(printed.lines().any(|line| line.ends_with(&replay)), "no {replay} in {printed}");
-    // Another seed is enough to see that the variables are heard.
+    // A different seed shows that the environment variables are read.
     let again = output("panic", &[(sim::SEED, "7"), (sim::ONLY, "2")]);
     assert!(again.contains("seed 7: ") && again.contains("faults (1):"), "{again}");
 }
@@ -111,12 +111,12 @@ fn shrinking_leaves_only_what_matters() {
 
 #[test]
 fn what_does_not_hold_in_the_end_is_a_broken_promise() {
-    // Said to be over, and it is not.
+    // Call `settle` while a fault is still active.
     let report = sim::cluster().controls(2).workers(1).run_seed(1, async |cluster| {
         cluster.formed().await;
         let (from, to) = (vec!["control-1".to_owned()], vec!["control-2".to_owned(), "worker-1".to_owned()]);
         cluster.fault(Fault::Network { effect: Effect::Cut, from, to, both_ways: true }, 300 * SECOND);
-        // Until it has been noticed.
+        // Wait until the nodes have detected the partition.
         cluster.sleep(20 * SECOND).await;
         cluster.settle().await;
     });

@@ -1,5 +1,4 @@
-//! Each fault does what its name says, as seen from a scenario: one small cluster each, with a job class that counts how
-//! often it ran.
+//! Tests that each fault has its documented effect, on small clusters with a job class that counts its runs.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -14,7 +13,7 @@ use phalanx_sim::{Cluster, Effect, Fault, Sim};
 const SECOND: Duration = Duration::from_secs(1);
 const MINUTE: Duration = Duration::from_secs(60);
 
-/// The contract: say how often you were asked.
+/// A job class whose request returns the number of requests handled so far.
 struct Count;
 
 impl JobClass for Count {
@@ -30,7 +29,7 @@ impl JobClass for Count {
     type Error = Nothing;
 }
 
-/// Outlives the worker, so that what has run is known even if no answer came.
+/// A request counter that outlives the worker, so that a run is visible even if its reply is lost.
 #[derive(Clone, Default)]
 struct Counter(Arc<AtomicU64>);
 
@@ -46,7 +45,7 @@ impl JobHandler<Count> for Counter {
     }
 }
 
-/// A control node and a worker, on a good day.
+/// Returns a simulation with one control node, one worker and no faults.
 fn two(counter: &Counter) -> Sim {
     let counter = counter.clone();
     sim::cluster().workers(1).worker(move |builder, _| builder.job::<Count>(counter.clone()))
@@ -56,23 +55,23 @@ fn worker() -> NodeId {
     "worker-1".parse().unwrap()
 }
 
-/// Asks the worker, for two seconds.
+/// Sends a request to the worker, with a deadline of two seconds.
 async fn ask(cluster: &Cluster) -> Result<u64, CallError<Nothing>> {
     let options = CallOptions { deadline: 2 * SECOND, ..CallOptions::default() };
     cluster.any_control().worker(worker()).with(options).request::<Count>(()).await
 }
 
-/// How the control node sees the worker.
+/// Returns the worker's status according to a control node.
 async fn status(control: &Control) -> Option<NodeStatus> {
     let workers = control.workers().await;
     workers.into_iter().find(|info| info.worker == worker()).map(|info| info.status)
 }
 
 fn boot(cluster: &Cluster) -> Boot {
-    cluster.worker(1).expect("the worker runs").boot().clone()
+    cluster.worker(1).expect("the worker should be running").boot().clone()
 }
 
-/// The time of day at which a boot began, as its machine saw it, in milliseconds.
+/// Returns the time at which a boot started, in milliseconds on its machine's wall clock.
 fn begin_ms(boot: &Boot) -> u64 {
     boot.generation.as_u64() >> 16
 }
@@ -98,7 +97,7 @@ fn a_paused_worker_answers_nothing_and_then_goes_on() {
         cluster.formed().await;
         cluster.sleep(5 * SECOND).await;
         assert!(ask(&cluster).await.is_ok());
-        assert_eq!(boot(&cluster), before, "the process has only slept");
+        assert_eq!(boot(&cluster), before, "a pause should not restart the worker");
     });
 }
 
@@ -116,7 +115,7 @@ fn a_slow_worker_answers_late() {
         let begin = cluster.elapsed();
         ask(&cluster).await.unwrap();
         let slow = cluster.elapsed() - begin;
-        assert!(slow >= usual + lag, "{usual:?}, and slowed down {slow:?}");
+        assert!(slow >= usual + lag, "the request took {usual:?} normally and {slow:?} on the slow worker");
     });
 }
 
@@ -127,18 +126,18 @@ fn a_cut_in_one_direction_lets_the_other_through() {
         cluster.formed().await;
         let before = counter.runs();
         cluster.fault(cut("control-1", "worker-1"), 3 * SECOND);
-        // It begins with the next turn of its own task.
+        // Let the injection task start the fault.
         cluster.sleep(Duration::from_millis(10)).await;
         assert!(ask(&cluster).await.is_err());
-        assert_eq!(counter.runs(), before, "what is asked does not arrive");
+        assert_eq!(counter.runs(), before, "the request should not arrive");
         cluster.sleep(5 * SECOND).await;
         cluster.formed().await;
-        // What was on its way may have come meanwhile.
+        // The first request may have arrived after the cut ended.
         let before = counter.runs();
         cluster.fault(cut("worker-1", "control-1"), 3 * SECOND);
         cluster.sleep(Duration::from_millis(10)).await;
         assert!(ask(&cluster).await.is_err());
-        assert_eq!(counter.runs(), before + 1, "what is asked arrives, and the answer does not");
+        assert_eq!(counter.runs(), before + 1, "the request should arrive although the reply is lost");
     });
 }
 
@@ -155,18 +154,18 @@ fn a_host_says_that_its_process_has_died_and_a_dead_host_says_nothing() {
             while status(&control).await == Some(NodeStatus::Ready) {
                 cluster.sleep(Duration::from_millis(100)).await;
             }
-            assert!(cluster.worker(1).is_none(), "it does not run until the episode is over");
+            assert!(cluster.worker(1).is_none(), "the worker should stay down until the episode ends");
             noticed.push(cluster.elapsed() - begin);
             cluster.sleep(30 * SECOND).await;
         }
-        let [evidence, silence] = noticed[..] else { unreachable!("there were two") };
+        let [evidence, silence] = noticed[..] else { unreachable!("the loop runs twice") };
         assert!(evidence < 3 * SECOND, "noticed after {evidence:?}");
         assert!(silence > 5 * SECOND, "noticed after {silence:?}");
     });
 }
 
-/// The worker dies, is forgotten by those who knew it, and starts again while no name can be looked up. Whether it finds
-/// its way although nobody tells it where to go.
+/// Crashes the worker for long enough that the control node forgets it, and restarts it while DNS lookups
+/// fail. Returns whether the worker reconnects without DNS.
 async fn finds_its_way(cluster: &Cluster, wipe: bool) -> bool {
     cluster.formed().await;
     let before = boot(cluster);
@@ -176,7 +175,7 @@ async fn finds_its_way(cluster: &Cluster, wipe: bool) -> bool {
     let found = cluster.worker(1).is_some_and(|worker| worker.status() == NodeStatus::Ready);
     cluster.sleep(10 * SECOND).await;
     cluster.formed().await;
-    assert!(boot(cluster).generation > before.generation, "it has started again");
+    assert!(boot(cluster).generation > before.generation, "the worker should have restarted");
     found
 }
 
@@ -184,8 +183,11 @@ async fn finds_its_way(cluster: &Cluster, wipe: bool) -> bool {
 fn without_names_a_worker_finds_its_way_by_its_disk_and_not_without() {
     let counter = Counter::default();
     two(&counter).run(async |cluster| {
-        assert!(finds_its_way(&cluster, false).await, "its disk says where the control node was");
-        assert!(!finds_its_way(&cluster, true).await, "its disk is lost, and nobody tells it a name");
+        assert!(finds_its_way(&cluster, false).await, "the worker should use the address stored on its disk");
+        assert!(
+            !finds_its_way(&cluster, true).await,
+            "the worker should not reconnect without its disk and without DNS"
+        );
     });
 }
 
@@ -216,7 +218,7 @@ fn a_node_with_a_full_disk_works_on_and_starts_anew() {
         assert!(ask(&cluster).await.is_ok());
         cluster.during(crash(false), SECOND).await;
         cluster.sleep(5 * SECOND).await;
-        assert!(cluster.worker(1).is_some(), "it takes the next boot from its clock");
+        assert!(cluster.worker(1).is_some(), "the worker should derive its next generation from its clock");
         cluster.formed().await;
         assert!(ask(&cluster).await.is_ok());
     });
@@ -233,6 +235,6 @@ fn a_control_node_that_leaves_hands_its_workers_over() {
         }
     });
     assert!(report.is_good(), "{}", sim::explain(&report));
-    // Whichever hosts them: the second that leaves has what the first one gave away.
+    // Wherever the workers start, the second node to leave hosts all three by then.
     assert!(report.counts.handovers >= 3, "{:?}", report.counts);
 }

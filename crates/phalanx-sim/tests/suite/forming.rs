@@ -1,5 +1,5 @@
-//! Clusters that form by themselves, whatever discovery says: part of the truth, late, in any order, or nothing; with all
-//! nodes started at once, or in two groups that know nothing of each other for half a minute.
+//! Tests that a cluster forms although discovery results are partial, late, shuffled or missing. The nodes
+//! start together, or in two groups that know nothing of each other for 30 seconds.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -14,29 +14,30 @@ use phalanx_sim as sim;
 use phalanx_sim::{Cluster, Effect, Fault, Sim};
 use tokio::time::{Instant, sleep};
 
-/// How many control nodes there are.
+/// The number of control nodes.
 const CONTROLS: usize = 5;
 
-/// The last node of the first group.
+/// The number of the last control node in the first group.
 const FIRST_GROUP: usize = 3;
 
-/// How long the second group comes after the first, or knows nothing of it.
+/// Time for which the second group is not started, or is hidden from the first.
 const APART: Duration = Duration::from_secs(30);
 
-/// How soon after the two groups have met there is one cluster.
+/// Time after the groups meet within which they must form one cluster.
 const ONE_CLUSTER_WITHIN: Duration = Duration::from_secs(30);
 
-/// How soon every worker has an owner: one in three of its look-ups tells it of somebody, and failures make it ask less often.
+/// Time within which every worker must have an owner. Only one lookup in three returns a candidate, and a
+/// worker backs off after failures.
 const WORKERS_WITHIN: Duration = Duration::from_secs(300);
 
-/// How a race is run, from its seed.
+/// The start-up pattern of a run, chosen by its seed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Race {
     /// All nodes start at once.
     AtOnce,
     /// The second group starts later.
     OneGroupLater,
-    /// All start at once, and discovery tells each group of itself only for a while.
+    /// All nodes start at once, but for a while discovery returns only nodes of the same group.
     TwoGroups,
 }
 
@@ -45,19 +46,19 @@ impl Race {
         [Self::AtOnce, Self::OneGroupLater, Self::TwoGroups][(seed % 3) as usize]
     }
 
-    /// How many control nodes each of them waits for: every other race begins to serve with one.
+    /// Returns the number of control nodes that each one waits for. Half of the runs start serving with one.
     fn expected(seed: u64) -> usize {
         if (seed / 3).is_multiple_of(2) { CONTROLS } else { 1 }
     }
 }
 
-/// Whether a control node was told of one of the other group.
+/// Whether discovery has given any control node a member of the other group.
 #[derive(Clone, Default)]
 struct Meeting(Arc<Mutex<bool>>);
 
-/// Discovery that answers with a part of what there is, late, in any order, or not at all.
+/// A discovery strategy whose results are partial, late, shuffled or missing.
 struct Rumours {
-    /// Of a control node.
+    /// The group of the control node that uses this strategy. `None` on a worker.
     group: Option<usize>,
     race: Race,
     begin: Instant,
@@ -77,7 +78,7 @@ impl Discover for Rumours {
         let draw = |below: u64| context.entropy.bits64() % below;
         sleep(Duration::from_millis(draw(8_000))).await;
         if draw(4) == 0 {
-            return Err(DiscoverError::other("the source is away"));
+            return Err(DiscoverError::other("the discovery source is unavailable"));
         }
         let apart = self.race != Race::AtOnce && self.begin.elapsed() < APART;
         let mut told: Vec<usize> =
@@ -97,7 +98,7 @@ impl Discover for Rumours {
     }
 }
 
-/// The cluster of a race. What is told is told by each node's own strategy.
+/// Returns a simulation in which each node finds the others only through its own flaky discovery strategy.
 fn race(meetings: &Arc<Mutex<BTreeMap<u64, Meeting>>>) -> Sim {
     let meeting = {
         let meetings = meetings.clone();
@@ -128,7 +129,7 @@ fn start(node: &str, seed: u64) -> Duration {
     if is_late { APART } else { Duration::ZERO }
 }
 
-/// How many control nodes each of them sees alive; 0 for one that does not run.
+/// Returns the number of control nodes that each one sees alive, or 0 for one that is down.
 fn seen(cluster: &Cluster) -> Vec<usize> {
     let count = |number| match cluster.control(number) {
         Some(control) => {
@@ -145,16 +146,16 @@ fn run_races(seeds: u64, first: u64) {
     race(&meetings).seeds(seeds).first_seed(first).run(|cluster| {
         let meetings = meetings.clone();
         async move {
-            // Who knows nobody has met nobody.
+            // The groups have not met while any node is still alone.
             let told = || meetings.lock().unwrap().values().any(|meeting| *meeting.0.lock().unwrap());
             let met = || told() && seen(&cluster).iter().all(|seen| *seen > 1);
             cluster.wait_for("the groups meet", Duration::from_secs(180), met).await;
             let one = || seen(&cluster).iter().all(|seen| *seen == CONTROLS);
-            cluster.wait_for("one cluster", ONE_CLUSTER_WITHIN, one).await;
+            cluster.wait_for("the groups form one cluster", ONE_CLUSTER_WITHIN, one).await;
             let formed = || {
                 (1..=CONTROLS).all(|n| cluster.control(n).is_some_and(|c| c.formation().borrow().is_formed()))
             };
-            cluster.wait_for("everybody serves", Duration::from_secs(5), formed).await;
+            cluster.wait_for("every control node is serving", Duration::from_secs(5), formed).await;
             let ready =
                 || (1..=2).all(|n| cluster.worker(n).is_some_and(|w| w.status() == NodeStatus::Ready));
             cluster.wait_for("every worker has an owner", WORKERS_WITHIN, ready).await;
@@ -179,7 +180,7 @@ fn crash(node: &str) -> Fault {
     Fault::Crash { node: node.to_owned(), silent: false, wipe: false }
 }
 
-/// A cluster of three that waits for all of them, of which the last one comes late or never.
+/// Returns a simulation with three expected control nodes, the last of which starts late or never.
 fn three(last_comes_after: Option<Duration>) -> Sim {
     sim::cluster()
         .controls(3)
@@ -201,16 +202,19 @@ fn a_cluster_waits_for_whom_it_expects_says_so_and_gives_up() {
             Formation::Formed => 0,
         };
         let both = || seen(&one.formation().borrow()) == 2 && seen(&two.formation().borrow()) == 2;
-        cluster.wait_for("both say that two of three are here", Duration::from_secs(10), both).await;
+        cluster.wait_for("both report two of three control nodes", Duration::from_secs(10), both).await;
         assert!(one.formation().borrow().to_string().contains("2 of 3"));
         cluster.sleep(Duration::from_secs(5)).await;
-        assert!(one.workers().await.iter().all(|worker| worker.hosted.is_none()), "nobody serves yet");
+        assert!(
+            one.workers().await.iter().all(|worker| worker.hosted.is_none()),
+            "no control node should host a worker yet"
+        );
         let gave_up = || matches!(*two.formation().borrow(), Formation::GaveUp { seen: 2, expected: 3 });
-        cluster.wait_for("it gives up", Duration::from_secs(20), gave_up).await;
-        // It takes whoever comes after all.
+        cluster.wait_for("formation times out", Duration::from_secs(20), gave_up).await;
+        // A control node that joins after the deadline still completes the formation.
         cluster.during(crash("control-3"), Duration::from_secs(1)).await;
         let formed = || one.formation().borrow().is_formed() && two.formation().borrow().is_formed();
-        cluster.wait_for("it forms after all", Duration::from_secs(15), formed).await;
+        cluster.wait_for("the cluster forms", Duration::from_secs(15), formed).await;
         cluster.formed().await;
     });
 }
@@ -225,12 +229,15 @@ fn a_restart_waits_only_a_little_for_who_does_not_come_back() {
         cluster.during(crash("control-3"), Duration::from_secs(60)).await;
         let serves =
             |number: usize| cluster.control(number).is_some_and(|c| c.formation().borrow().is_formed());
-        assert!(serves(1) && serves(2), "two that have served before serve without the third");
+        assert!(
+            serves(1) && serves(2),
+            "two control nodes that have served before should serve without the third"
+        );
         cluster.formed().await;
     });
 }
 
-/// What a node was told about partitions since it began to listen.
+/// Returns how many network partitions a node has reported as occurred and as healed.
 fn partitions(events: &Arc<Mutex<Vec<ClusterEvent>>>) -> (usize, usize) {
     let events = events.lock().unwrap();
     let count = |wanted: MemberEvent| {
@@ -258,7 +265,7 @@ fn partitions_of_all_shapes_heal_again_and_again() {
             numbers.iter().map(|number| format!("control-{number}")).collect()
         };
         for round in 0..3 {
-            // Two sides, three sides, and one node that one other does not reach.
+            // Split into two sides, split into three sides, and cut one link.
             for cut in [
                 vec![(side(&[1, 2, 3]), side(&[4, 5]))],
                 vec![
@@ -274,20 +281,23 @@ fn partitions_of_all_shapes_heal_again_and_again() {
                 }
                 cluster.sleep(Duration::from_secs(20)).await;
                 let healed = || seen(&cluster).iter().all(|seen| *seen == CONTROLS);
-                cluster.wait_for("one view again", Duration::from_secs(30), healed).await;
+                cluster.wait_for("all views agree again", Duration::from_secs(30), healed).await;
             }
             let (occurred, healed) = partitions(&events[4]);
-            assert!(occurred > round && healed > round, "control-5 was cut off: {occurred} {healed}");
+            assert!(
+                occurred > round && healed > round,
+                "control-5 should report each partition: {occurred} occurred, {healed} healed"
+            );
             let larger_side = events[0].lock().unwrap();
             let away = ["control-4", "control-5"].map(|name| NodeId::new(name).unwrap()).to_vec();
             let suspected = ClusterEvent::PartitionSuspected { away };
             let told = larger_side.iter().filter(|event| **event == suspected);
-            assert!(told.count() > round, "the larger side tells it too: {larger_side:?}");
+            assert!(told.count() > round, "the larger side should report the partition too: {larger_side:?}");
             let ended = larger_side.iter().filter(|event| **event == ClusterEvent::PartitionEnded);
-            assert!(ended.count() > round, "and its end");
+            assert!(ended.count() > round, "the larger side should report the end of the partition");
         }
         let now: Vec<_> = (1..=CONTROLS).map(|n| cluster.control(n).unwrap().boot().clone()).collect();
-        assert_eq!(generations, now, "nobody was restarted");
+        assert_eq!(generations, now, "no control node should have restarted");
         let view = cluster.any_control().cluster().borrow().clone();
         assert!(view.members.iter().all(|member| member.liveness == Liveness::Alive));
     });

@@ -1,4 +1,5 @@
-//! The kit's jobs on small clusters: workers are drained and start anew, and a whole cluster stops after its disks were full.
+//! Tests the built-in jobs on small clusters: workers are drained and restarted, and a whole cluster stops
+//! after its disks were full.
 
 use std::time::Duration;
 
@@ -35,7 +36,8 @@ fn a_rolling_restart_costs_no_job_a_task() {
     assert!(report.is_good(), "{}", sim::explain(&report));
 }
 
-/// Both control nodes die before a disk has the records of the instances. The job is applied again, and finds its tasks.
+/// Both control nodes crash before the instance records are persisted. When the job is applied again, it
+/// adopts its running tasks.
 #[test]
 fn tasks_that_nobody_remembers_are_found() {
     let crash = |number: u8| Fault::Crash { node: format!("control-{number}"), silent: false, wipe: false };
@@ -49,7 +51,7 @@ fn tasks_that_nobody_remembers_are_found() {
     assert!(report.is_good(), "{}", sim::explain(&report));
 }
 
-/// A class that no worker has: the job is only remembered.
+/// A job class that no worker handles, so its job is stored but never runs.
 struct Idle;
 
 impl JobClass for Idle {
@@ -79,12 +81,12 @@ fn what_was_accepted_while_no_disk_wrote_outlives_a_blackout() {
         cluster.blackout(Blackout::Crash, SECOND).await;
         for number in [1, 2] {
             let control = cluster.control(number).unwrap();
-            assert!(control.jobs().job(&name).await.is_some(), "{} has forgotten it", control.id());
+            assert!(control.jobs().job(&name).await.is_some(), "{} lost the job", control.id());
         }
     });
 }
 
-/// It has lost its disk, and no two clocks agree.
+/// The restarted node has also lost its disk, and all three clocks differ.
 #[test]
 fn a_control_node_that_starts_with_a_wrong_clock_knows_the_jobs_once_it_is_ready() {
     sim::cluster().controls(3).run(async |cluster| {
@@ -105,6 +107,9 @@ fn a_control_node_that_starts_with_a_wrong_clock_knows_the_jobs_once_it_is_ready
                 .is_some_and(|one| one.formation().borrow().is_formed() && one.knowledge().borrow().is_whole)
         };
         cluster.wait_for("control-1 is ready", 20 * SECOND, is_ready).await;
-        assert!(cluster.control(1).unwrap().jobs().job(&name).await.is_some(), "it does not know the job");
+        assert!(
+            cluster.control(1).unwrap().jobs().job(&name).await.is_some(),
+            "control-1 should know the job"
+        );
     });
 }

@@ -1,5 +1,6 @@
-//! What each kind of caller hears of a worker that goes away, by each way into the cluster, and when: as soon as the worker's
-//! control node is sure, or when the caller's patience is over.
+//! Tests the result that each kind of caller gets when its worker is lost, on every route into the cluster.
+//! The result must arrive as soon as the worker's owner detects the loss, or when the caller's retry timeout
+//! expires.
 
 use std::convert::Infallible;
 use std::fmt::Debug;
@@ -21,16 +22,16 @@ use tokio::time::sleep;
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// How long the worker takes for whatever it is asked.
+/// Time that the worker takes for every request, command and task.
 const WORK: Duration = Duration::from_secs(40);
 
-/// What a caller may hear later than the control node has known it, or than its patience is over.
+/// Time by which a result may lag behind the owner's detection of the loss, or behind the retry timeout.
 const MARGIN: Duration = Duration::from_secs(2);
 
-/// The patience of callers that have much of it.
+/// The retry timeout of callers that wait longer than the default.
 const LONG: Duration = Duration::from_secs(25);
 
-/// Everything takes long.
+/// A job class whose requests, commands, transfers and tasks all take [`WORK`].
 struct Slow;
 
 impl JobClass for Slow {
@@ -75,22 +76,22 @@ impl JobHandler<Slow> for Slow {
             while transfer.next().await.is_some() {}
         }
         for transfer in going {
-            // Its reader may be gone.
+            // The transfer's reader may be gone.
             let _ = transfer.finish().await;
         }
         Ok(())
     }
 }
 
-/// What a caller waits for.
+/// The kind of call that a caller waits for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Asks {
     Request,
     Command,
     Output,
-    /// With [`LONG`] patience.
+    /// Waits for a task's output with [`LONG_RETRY_TIMEOUT`].
     PatientOutput,
-    /// With no patience at all.
+    /// Waits for a task's output with a retry timeout of zero.
     ImpatientOutput,
     Send,
     Fetch,
@@ -123,7 +124,7 @@ impl Asks {
         matches!(self, Self::Send | Self::Fetch)
     }
 
-    /// Asks, and says what it hears.
+    /// Makes the call and returns its result as text.
     async fn ask(self, worker: WorkerHandle) -> String {
         let patience = self.patience();
         let worker = worker.with(CallOptions { deadline: 2 * WORK, patience, ..CallOptions::default() });
@@ -156,7 +157,7 @@ fn heard<T, E: Debug>(end: Result<T, E>) -> String {
 const ANSWER: &str = "the answer";
 const AWAY: &str = "Unknown(NotConnected)";
 
-/// One caller, what it has heard, and when.
+/// The result that one caller received, and the time at which it arrived.
 struct Heard {
     asks: Asks,
     way: &'static str,
@@ -165,19 +166,21 @@ struct Heard {
 }
 
 impl Heard {
-    /// Checks what a caller has heard, and that it was between these times.
+    /// Asserts that the caller's result is the expected one, and that it arrived between `after` and `by`
+    /// plus [`MARGIN`].
     fn check(&self, what: &str, after: Duration, by: Duration) {
         let Self { asks, way, at, .. } = self;
-        assert_eq!(self.what, what, "{asks:?} by {way} at {at:?}");
+        assert_eq!(self.what, what, "{asks:?} via {way} at {at:?}");
         assert!(
             (after..by + MARGIN).contains(at),
-            "{asks:?} by {way} hears it at {at:?}, not {after:?} to {by:?}"
+            "{asks:?} via {way} returned at {at:?}, expected between {after:?} and {by:?}"
         );
     }
 }
 
-/// Lets callers of every kind wait for a worker, by each way into the cluster, while something happens to it; then checks what each has
-/// heard. What `happens` returns goes to the check: the time at which the control node knew, for one.
+/// Starts every kind of call to a worker on every route, injects a fault, and passes each caller's outcome to
+/// `check`. The time that `inject` returns, such as when the owner detected the loss, is passed to `check`
+/// too.
 fn hear(happens: &impl AsyncFn(&Cluster, &Control) -> Duration, check: impl Fn(&Heard, Duration)) {
     let sim = sim::cluster().controls(2).workers(1).worker(|builder, _| builder.job::<Slow>(Slow));
     sim.run(async |cluster| {
@@ -215,7 +218,7 @@ fn hear(happens: &impl AsyncFn(&Cluster, &Control) -> Duration, check: impl Fn(&
     });
 }
 
-/// Waits until its owner misses the worker, and says when that was.
+/// Waits until the owner reports the worker as disconnected, and returns the time at which it did.
 async fn missed(cluster: &Cluster, owner: &Control) -> Duration {
     loop {
         let workers = owner.workers().await;
@@ -240,7 +243,8 @@ fn cut() -> Fault {
 fn a_worker_that_is_killed() {
     let killed = async |cluster: &Cluster, owner: &Control| {
         for number in [1, 2] {
-            // An operator cannot give up a worker that is alive. Callers that hear of its loss later must not take it for given up.
+            // An operator cannot evict a live worker. The refused eviction must not affect callers that learn
+            // of the loss later.
             assert_eq!(cluster.control(number).unwrap().forget(worker()).await, Forgotten::Connected);
         }
         cluster.fault(crash(), 100 * SECOND);
@@ -310,7 +314,7 @@ fn worker() -> NodeId {
     "worker-1".parse().unwrap()
 }
 
-/// A program that is no node, and works through this control node.
+/// Returns a gateway for a client that is not a node and calls through this control node.
 fn gateway(control: &Control) -> Gateway {
     let me = Boot { node: "program".parse().unwrap(), generation: Generation::from_u64(1) };
     Gateway::start(me, Arc::new(Memory(control.clone())), &OnTokio)
@@ -332,7 +336,7 @@ impl Spawn for OnTokio {
     }
 }
 
-/// A link to a control node in memory, which is never lost.
+/// An in-memory link to a control node, which is never lost.
 struct Memory(Control);
 
 impl Carrier for Memory {

@@ -1,4 +1,4 @@
-//! Whole simulated clusters, in each of the ways that users have.
+//! Integration tests that simulate whole clusters through the public API.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
 

@@ -1,26 +1,27 @@
-//! A seed makes one run: in this process, in another one, today and tomorrow. The other process is this same program,
-//! started again.
+//! Tests that a seed always gives the same run, within one process and across processes. The other process is
+//! a child process of this test binary.
 
 use std::process::Command;
 use std::time::Duration;
 
 use phalanx_sim as sim;
 
-/// Tells this program to run one seed and to print its hash, with the seed as its value.
+/// The environment variable that makes the `other_process` test run the given seed and print its hash.
 const RUN_THIS: &str = "PHALANX_TEST_RUN_SEED";
 
-/// So long things go wrong.
+/// The period in which faults are injected.
 const FAULT_TIME: Duration = Duration::from_secs(15);
 
-/// All kinds of calls, all classes of faults, as many of them as there is room for.
+/// Runs a seed with all kinds of calls and as many faults of all classes as fit, and returns the hash of the
+/// run.
 fn hash_of(seed: u64) -> String {
     let faults = sim::Faults::all().episodes_per_minute(40.0);
     let cluster = sim::cluster().controls(2).workers(1).probed().faults(faults).fault_time(FAULT_TIME);
-    // What is broken says nothing about whether it is broken in the same way again.
+    // Violations are ignored, because a failing run must be reproducible too.
     cluster.run_seed(seed, async |cluster| cluster.sleep(FAULT_TIME).await).hash
 }
 
-/// The other process: prints the hash. As an ordinary test it does nothing.
+/// Prints the hash of a run if [`RUN_THIS`] is set. Does nothing otherwise.
 #[test]
 fn other_process() {
     let Ok(seed) = std::env::var(RUN_THIS) else { return };
@@ -41,12 +42,12 @@ fn hash_elsewhere(seed: u64) -> String {
 #[test]
 fn one_seed_makes_one_run_in_two_processes() {
     let first = [1, 2].map(hash_elsewhere);
-    assert_ne!(first[0], first[1], "each seed makes a run of its own");
+    assert_ne!(first[0], first[1], "different seeds should give different runs");
     assert_eq!(first, [1, 2].map(hash_elsewhere));
 }
 
 #[test]
 fn one_seed_makes_one_run_again_in_one_process() {
-    // What the first run has left behind in the process must not matter.
+    // State that the first run leaves in the process must not affect the second.
     assert_eq!(hash_of(1), hash_of(1));
 }

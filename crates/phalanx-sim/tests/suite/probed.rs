@@ -1,4 +1,4 @@
-//! The kit's own job class on small clusters: on a good day, and under faults.
+//! Runs the built-in probe job class on small clusters, with and without faults.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! What the simulator has found, each in the shortest scenario that shows it again.
+//! Regression tests for bugs that the simulator found, each reduced to a minimal scenario.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use phalanx_sim::{self as sim, Fault};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// A task that tells a number each half second, for ever.
+/// A job class whose task emits a number every half second, forever.
 struct Clock;
 
 impl JobClass for Clock {
@@ -37,7 +37,7 @@ impl JobHandler<Clock> for Ticking {
     }
 }
 
-/// Keeps the last number, and takes its time.
+/// A slow event handler that stores the last number as its state.
 struct Reading {
     pause: Duration,
     ended_after: std::sync::Arc<std::sync::Mutex<Vec<u64>>>,
@@ -52,20 +52,20 @@ impl EventHandler<Clock> for Reading {
     }
 
     async fn ended(&self, _: &EventContext, last: &mut u64, _: Result<(), TaskError<String>>) {
-        self.ended_after.lock().expect("no test panics with it").push(*last);
+        self.ended_after.lock().expect("the mutex should not be poisoned").push(*last);
     }
 }
 
 fn worker() -> NodeId {
-    NodeId::new("worker-1").expect("it is a name")
+    NodeId::new("worker-1").expect("the node ID should be valid")
 }
 
 fn crash(wipe: bool) -> Fault {
     Fault::Crash { node: "worker-1".to_owned(), silent: false, wipe }
 }
 
-/// A machine that lost its disk while its clock was behind came back as an earlier boot of itself. Everybody refused it,
-/// for ever.
+/// A worker that loses its disk while its clock is behind restarts with a lower generation. The control nodes
+/// must not refuse it forever.
 #[test]
 fn a_worker_that_lost_its_disk_and_whose_clock_is_behind_comes_back() {
     sim::cluster().controls(2).workers(1).run(async |cluster| {
@@ -78,24 +78,27 @@ fn a_worker_that_lost_its_disk_and_whose_clock_is_behind_comes_back() {
     });
 }
 
-/// Whoever waited for the end of a task asked again without a pause in the last moments of its patience, when its worker
-/// had gone: a circle that never ends where time stands still meanwhile.
+/// A caller that waits for a task on a lost worker must back off until its retry timeout expires. Retrying
+/// without a delay would loop forever, because simulated time would not advance.
 #[test]
 fn whoever_waits_for_a_task_whose_worker_is_gone_is_told() {
-    // One control node, which asks nobody else, so that a question takes no time at all.
+    // With one control node nothing is forwarded, so a retry takes no simulated time.
     let sim = sim::cluster().workers(1).worker(|builder, _| builder.job::<Clock>(Ticking));
     sim.run(async |cluster| {
         cluster.formed().await;
         let control = cluster.any_control();
-        let task = control.worker(worker()).start::<Clock>(()).await.expect("it starts");
+        let task = control.worker(worker()).start::<Clock>(()).await.expect("the task should start");
         cluster.fault(crash(false), 200 * SECOND);
-        let end = tokio::time::timeout(150 * SECOND, task.output()).await.expect("it ends in time");
+        let end = tokio::time::timeout(150 * SECOND, task.output())
+            .await
+            .expect("waiting for the output should end in time");
         assert!(matches!(end, Err(TaskError::Lost | TaskError::Unknown(_))), "{end:?}");
         cluster.sleep(100 * SECOND).await;
     });
 }
 
-/// A handler that had an event in hand when the worker started anew lost its state: the end found an empty one.
+/// An event handler that is processing an event when the worker restarts must keep its state for the end of
+/// the task.
 #[test]
 fn a_handler_with_an_event_in_hand_keeps_its_state_until_the_end() {
     let ended_after = std::sync::Arc::<std::sync::Mutex<Vec<u64>>>::default();
@@ -108,12 +111,12 @@ fn a_handler_with_an_event_in_hand_keeps_its_state_until_the_end() {
     );
     sim.run(async |cluster| {
         cluster.formed().await;
-        cluster.any_control().worker(worker()).start::<Clock>(()).await.expect("it starts");
-        // By now the handler has the second event in hand, and is at it when the next boot is there.
+        cluster.any_control().worker(worker()).start::<Clock>(()).await.expect("the task should start");
+        // The handler is now processing the second event, and still is when the worker's next boot connects.
         cluster.sleep(7 * SECOND).await;
         cluster.during(crash(false), SECOND / 2).await;
         cluster.sleep(60 * SECOND).await;
     });
-    let ended = seen.lock().expect("no test panics with it").clone();
+    let ended = seen.lock().expect("the mutex should not be poisoned").clone();
     assert!(matches!(ended[..], [last] if last > 0), "{ended:?}");
 }

@@ -1,4 +1,4 @@
-//! Two control nodes lose their link, and both still reach a third one.
+//! Tests relaying between two control nodes that lose their link but still reach a third.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -15,7 +15,8 @@ const SECOND: Duration = Duration::from_secs(1);
 /// Long enough for a cut link to time out and for a relay to be found.
 const DETECTION: Duration = Duration::from_secs(15);
 
-/// A request sleeps for some seconds. A task runs until it is stopped, and returns the number of bytes that it was sent.
+/// A job class whose request sleeps for some seconds. Its task runs until it is stopped, and returns the
+/// number of bytes that it received.
 struct Sleeper;
 
 impl JobClass for Sleeper {
@@ -76,7 +77,7 @@ fn cut(one: &Control, other: &Control) -> Fault {
     Fault::Network { effect: Effect::Cut, from, to, both_ways: true }
 }
 
-/// The control node that hosts the worker, and the two others.
+/// Returns the control node that hosts the worker, followed by the other two.
 async fn roles(cluster: &Cluster) -> [Control; 3] {
     cluster.formed().await;
     // Workers move to their owners once the roster has settled.
@@ -108,7 +109,7 @@ fn calls_tasks_and_transfers_are_relayed_until_the_link_is_back() {
         remote.clone().with(options).request::<Sleeper>(45).await.unwrap();
         cluster.fault(cut(&caller, &relay), 5 * SECOND);
         let options = CallOptions { deadline: SECOND, ..Default::default() };
-        remote.with(options).request::<Sleeper>(0).await.expect("the relay is no longer used");
+        remote.with(options).request::<Sleeper>(0).await.expect("the call should use the direct link again");
     });
 }
 
@@ -135,7 +136,7 @@ fn jobs_are_supervised_across_a_broken_link() {
         cluster.sleep(5 * SECOND).await;
         for control in [host, cut_off] {
             let running: Vec<usize> = control.jobs().list().await.iter().map(|job| job.running()).collect();
-            assert_eq!(running, [1; JOBS], "as {} sees it", control.id());
+            assert_eq!(running, [1; JOBS], "according to {}", control.id());
         }
     });
 }

@@ -1,4 +1,4 @@
-//! The kit's programs publish and subscribe at all control nodes of small clusters.
+//! Runs the built-in publishers and subscribers on all control nodes of small clusters.
 
 use std::time::Duration;
 
@@ -7,7 +7,8 @@ use phalanx_sim::{Fault, Faults};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// Three control nodes, and what goes wrong with them.
+/// Runs the topic workload on three control nodes under the given faults, and asserts that all properties
+/// hold.
 fn talks_well(faults: Faults) {
     let sim = sim::cluster().controls(3).topics().fault_time(40 * SECOND).faults(faults);
     let report = sim.run_seed(1, async |cluster| {
@@ -23,7 +24,8 @@ fn messages_come_once_and_in_order_under_every_class_of_fault() {
     talks_well(Faults::all().episodes_per_minute(26.0));
 }
 
-/// The others give it up meanwhile. What they have said to each other before must not come again.
+/// The other control nodes declare the isolated one dead. Messages exchanged before the partition must not be
+/// delivered again.
 #[test]
 fn a_control_node_that_was_given_up_gets_nothing_twice() {
     let cut = Fault::Network {

@@ -1,5 +1,6 @@
-//! A job class of a user's own under faults, by nothing but the documented interface: a bank, whose accounts must not be
-//! credited twice whatever happens to the nodes in between, and whose clerks count notes and tell each.
+//! Tests a user-defined job class under faults, using only the documented API. The class models a bank: no
+//! account may be credited twice whatever happens to the nodes, and tasks count banknotes and emit an event
+//! for each.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -13,36 +14,36 @@ use phalanx::{
 use phalanx_sim as sim;
 use phalanx_sim::{Cluster, Fault, Faults, Sim};
 
-/// For how long things go wrong.
+/// The period in which faults are injected.
 const FAULT_TIME: Duration = Duration::from_secs(30);
 
-/// How many notes a clerk counts, one a second.
+/// The number of banknotes that a task counts, at one per second.
 const NOTES: u64 = 20;
 
-/// The contract.
+/// The bank's job class.
 struct Banking;
 
 impl JobClass for Banking {
     const NAME: &'static str = "banking";
     const VERSION: u32 = 1;
-    /// Credit the account of that number.
+    /// The number of the account to credit.
     type Request = u64;
     type Reply = u64;
-    /// Count so many notes.
+    /// The number of banknotes to count.
     type Task = u64;
     type Output = u64;
     type Command = Nothing;
     type CommandReply = Nothing;
-    /// A note was counted.
+    /// The value of a banknote that was counted.
     type Event = u64;
     type Error = String;
 }
 
-/// What outlives every node, as a database elsewhere does.
+/// The bank's state, which outlives every node like an external database.
 #[derive(Default)]
 struct Vault {
     credits: BTreeMap<u64, u64>,
-    /// Of each task that its handler has seen to the end: the sum of its notes, and its output.
+    /// The sum of the events and the output of each task that the event handler followed to its end.
     counted: Vec<(u64, u64)>,
 }
 
@@ -57,7 +58,7 @@ impl Bank {
 
 impl JobHandler<Banking> for Bank {
     async fn request(&self, _: RequestContext, account: u64) -> Result<u64, String> {
-        // Half of the work before the credit and half of it after, so that a crash meets both.
+        // Sleep before and after the credit, so that a crash can occur on either side of it.
         tokio::time::sleep(Duration::from_millis(50)).await;
         *self.0.lock().unwrap().credits.entry(account).or_default() += 1;
         tokio::time::sleep(Duration::from_millis(50)).await;
@@ -81,7 +82,8 @@ impl EventHandler<Banking> for Bank {
     }
 
     async fn gap(&self, _: &EventContext, sum: &mut u64, missing: RangeInclusive<u64>) {
-        // A note's worth is its number, so that those that are missing are known. A task that is lost has no such end.
+        // A banknote's value equals its sequence number, so a gap's sum is known. Stop at `NOTES`, because
+        // the gap of a lost task is unbounded.
         *sum += missing.take_while(|note| *note <= NOTES).sum::<u64>();
     }
 
@@ -102,7 +104,7 @@ fn bank_of(bank: &Bank) -> Sim {
         .control(move |builder, _| builder.events::<Banking>(tellers.clone()))
 }
 
-/// Credits accounts, a new one each time, until the faults are over. Returns how many were credited for sure.
+/// Credits one new account after another until the faults end. Returns the number of confirmed credits.
 async fn bank_all_day(cluster: &Cluster, bank: &Bank) -> usize {
     let mut answered = 0;
     for account in 0.. {
@@ -119,7 +121,7 @@ async fn bank_all_day(cluster: &Cluster, bank: &Bank) -> usize {
             }
             Err(CallError::NotExecuted(_)) => assert_eq!(bank.credits_of(account), 0, "account {account}"),
             Err(CallError::Aborted(_) | CallError::Unknown(_)) => {}
-            Err(CallError::Failed(error)) => panic!("nothing in here fails: {error}"),
+            Err(CallError::Failed(error)) => panic!("the handler never fails, but returned: {error}"),
         }
         cluster.sleep(Duration::from_millis(200)).await;
     }
@@ -137,10 +139,10 @@ fn no_account_is_credited_twice_whatever_goes_wrong() {
     let bank = Bank::default();
     let faults = Faults::all().episodes_per_minute(8.0);
     bank_of(&bank).seeds(3).faults(faults).run(async |cluster| {
-        // The vault is the same for all seeds.
+        // Reset the vault, which all seeds share.
         *bank.0.lock().unwrap() = Vault::default();
         let answered = bank_all_day(&cluster, &bank).await;
-        assert!(answered > 10, "only {answered} calls were answered");
+        assert!(answered > 10, "only {answered} calls succeeded");
         is_balanced(&bank);
     });
 }
@@ -148,7 +150,7 @@ fn no_account_is_credited_twice_whatever_goes_wrong() {
 #[test]
 fn notes_are_counted_to_the_last_one_while_control_nodes_come_and_go() {
     let bank = Bank::default();
-    // The workers stay: with one of them its tasks would end.
+    // Only control nodes leave, because a worker's tasks would end with it.
     let leaves = |begin, number| {
         let leave = Fault::Leave { node: format!("control-{number}") };
         Faults::none().episode(Duration::from_secs(begin), Duration::from_secs(8), leave)
@@ -160,14 +162,14 @@ fn notes_are_counted_to_the_last_one_while_control_nodes_come_and_go() {
             cluster.formed().await;
             for worker in 1..=3 {
                 let worker = format!("worker-{worker}").parse::<phalanx::NodeId>().unwrap();
-                // Nobody waits for the outputs: the handlers of events hear how the tasks end.
+                // No caller waits for the outputs. The event handlers learn how the tasks end.
                 cluster.any_control().worker(&worker).start::<Banking>(NOTES).await.unwrap();
             }
             let all = || bank.0.lock().unwrap().counted.len() == 3;
-            cluster.wait_for("all have counted", Duration::from_secs(60), all).await;
+            cluster.wait_for("all three tasks have ended", Duration::from_secs(60), all).await;
         });
         assert!(report.is_good(), "{}", sim::explain(&report));
         let sum = NOTES * (NOTES + 1) / 2;
-        assert_eq!(bank.0.lock().unwrap().counted, [(sum, sum); 3], "each note is counted once");
+        assert_eq!(bank.0.lock().unwrap().counted, [(sum, sum); 3], "each banknote should be counted once");
     }
 }
