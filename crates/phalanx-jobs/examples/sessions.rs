@@ -1,5 +1,6 @@
-//! Two control nodes and a worker, as cores joined by hand: a attaches, events flow, a crashes, b goes on from the
-//! checkpoint. No network and no runtime; time is a number.
+//! Connects the cores of two control nodes and a worker directly. Control node `a` attaches, handles events
+//! and crashes, and `b` continues from the checkpoint. There is no network or runtime, and the clock is
+//! advanced manually.
 //!
 //! `cargo run -p phalanx-jobs --example sessions`
 #![allow(clippy::disallowed_methods, reason = "a manual clock has to begin somewhere")]
@@ -17,7 +18,7 @@ use phalanx_jobs::{
     WorkerIdentity, WorkerLink,
 };
 
-/// What a control node believes: the first of these that is alive acts.
+/// A control node's view of the cluster. The first live control node is the acting owner.
 struct View {
     me: NodeId,
     alive: Vec<NodeId>,
@@ -44,7 +45,7 @@ impl Owners for View {
     }
 }
 
-/// The cores, and the links between them by number.
+/// The cores and the numbered links between them.
 struct World {
     start: Instant,
     now: Instant,
@@ -104,7 +105,8 @@ impl World {
         Ok(id)
     }
 
-    /// Moves frames until nothing is under way. Handlers return after `handled` batches, and then hold what they have.
+    /// Delivers frames until none is in flight. Event handlers finish `handled` batches, and leave any
+    /// further batch unfinished.
     fn settle(&mut self, mut handled: usize) -> Result<(), Box<dyn Error>> {
         loop {
             if let Some(sent) = self.worker.poll_transmit() {
@@ -133,10 +135,10 @@ impl World {
 
     fn show(&self, name: &NodeId, message: &Message) {
         match message {
-            Message::Attach(_) => self.say(name.as_str(), "claims: ATTACH"),
+            Message::Attach(_) => self.say(name.as_str(), "claims the worker: ATTACH"),
             Message::Ack(ack) => self.say(name.as_str(), &format!("acknowledges through {}", ack.through)),
             Message::Release(release) => {
-                self.say(name.as_str(), &format!("releases to {}", release.owner.node));
+                self.say(name.as_str(), &format!("releases the worker to {}", release.owner.node));
             }
             _ => {}
         }
@@ -167,7 +169,7 @@ impl World {
     fn handle_batch(&mut self, name: &NodeId, batch: &Handle, handled: &mut usize) {
         if let Some(Some(state)) = &batch.restore {
             let state = String::from_utf8_lossy(state);
-            self.say(name.as_str(), &format!("begins with the checkpoint: {state}"));
+            self.say(name.as_str(), &format!("resumes from the checkpoint: {state}"));
         }
         let Some((last, _)) = batch.entries.last() else { return };
         let texts: Vec<String> = batch.entries.iter().map(|(number, body)| describe(*number, body)).collect();
@@ -209,7 +211,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     world.worker.handle_emit(&task, Bytes::from("dusk"));
     world.settle(0)?;
 
-    world.say("a", "crashes, with an event in hand that it has not acknowledged");
+    world.say("a", "crashes before it has acknowledged the last event");
     let (a, b) = (NodeId::new("a")?, NodeId::new("b")?);
     world.controls.remove(&a);
     world.worker.handle_link_lost(world.now, LinkNumber(1));
@@ -217,7 +219,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     world.settle(0)?;
 
     world.now += Duration::from_secs(2);
-    world.say("b", "sees a down: now it acts");
+    world.say("b", "sees that a is down and becomes the acting owner");
     if let Some(shard) = world.controls.get_mut(&b) {
         shard.handle_owners(world.now, Arc::new(View { me: b.clone(), alive: vec![b] }));
     }

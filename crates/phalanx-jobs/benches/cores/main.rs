@@ -1,5 +1,6 @@
-//! What the cores take for a small request, without sockets and threads: `cargo bench -p phalanx-jobs --bench cores` tells the
-//! time, and `cargo xtask instructions` counts instructions, which are the same whatever else the machine does.
+//! Benchmarks the cost of a small request in the cores, without sockets or threads.
+//! `cargo bench -p phalanx-jobs --bench cores` measures time. `cargo xtask instructions` counts instructions,
+//! which do not depend on the machine's load.
 
 #![allow(
     clippy::disallowed_methods,
@@ -20,7 +21,7 @@ use phalanx_jobs::{
     WorkerCore, WorkerEvent, WorkerIdentity, WorkerLink,
 };
 
-/// Something that is done again and again: its name, and how it is made ready.
+/// A benchmark: its name, and a setup function that returns the closure to run repeatedly.
 type Subject = (&'static str, fn() -> Box<dyn FnMut()>);
 
 const SUBJECTS: &[Subject] = &[
@@ -79,7 +80,7 @@ fn from_bytes() -> Box<dyn FnMut()> {
     Box::new(move || drop(divan::black_box(Message::from_frame(&frame))))
 }
 
-/// One control node, which owns everything.
+/// An [`Owners`] view in which a single control node owns every worker.
 struct Alone(NodeId);
 
 impl Owners for Alone {
@@ -112,7 +113,7 @@ impl Owners for Alone {
     }
 }
 
-/// A request from its control node's core to the worker's, and its outcome back.
+/// Benchmarks a request from the control node's core to the worker's core, and its outcome back.
 fn request() -> Box<dyn FnMut()> {
     let (mut now, control, worker) = (Instant::now(), boot("control-1"), boot("worker-1"));
     let identity = WorkerIdentity {
@@ -139,7 +140,7 @@ fn request() -> Box<dyn FnMut()> {
         ends.0.handle_call(now, &worker.node, call);
         carry(now, &mut ends.0, &mut ends.1);
         let Some(WorkerEvent::RunRequest { call, body, .. }) = ends.1.poll_event() else {
-            panic!("the worker runs it");
+            panic!("the worker should run the request");
         };
         ends.1.handle_answer(&call, Outcome::Done(body));
         carry(now, &mut ends.0, &mut ends.1);
@@ -148,14 +149,14 @@ fn request() -> Box<dyn FnMut()> {
     })
 }
 
-/// What is counted of that request, at both ends.
+/// Benchmarks the metrics that each end records for a request.
 fn request_counts() -> Box<dyn FnMut()> {
     let (mut counts, verb, begin) = (RequestCounts::default(), verb(), Instant::now());
     let (end, outcome) = (begin + Duration::from_micros(150), Outcome::Done(Bytes::new()));
     Box::new(move || counts.count(begin, end, divan::black_box(&verb), divan::black_box(&outcome)))
 }
 
-/// Carries frames until neither end has any.
+/// Delivers frames in both directions until neither core has any to send.
 fn carry(now: Instant, control: &mut ShardCore, worker: &mut WorkerCore) {
     loop {
         if let Some(Transmit { lane, frame, .. }) = control.poll_transmit() {

@@ -1,5 +1,5 @@
-//! A request from a caller to a handler and back, with the drivers of both ends and a link in memory between them: what a call takes
-//! without the network.
+//! Benchmarks a request from caller to handler and back, through both I/O drivers and an in-memory link.
+//! Measures the cost of a call without the network.
 
 use std::sync::Arc;
 
@@ -18,14 +18,14 @@ use tokio::sync::mpsc;
 use crate::{Alone, boot};
 
 job_class! {
-    /// Gives back what it is given.
+    /// A job class that echoes its request.
     struct Load = "load", version 1 {
         request: Bytes => Bytes,
         error: String,
     }
 }
 
-/// Makes both ends, and calls the worker again and again.
+/// Starts both ends and returns a closure that makes one call to the worker.
 pub(crate) fn whole_call() -> Box<dyn FnMut()> {
     let runtime = Builder::new_current_thread().enable_time().build().unwrap();
     let _entered = runtime.enter();
@@ -74,7 +74,7 @@ pub(crate) fn whole_call() -> Box<dyn FnMut()> {
     })
 }
 
-/// All on one thread.
+/// A spawner that runs all work on one thread.
 struct Here(tokio::runtime::Handle);
 
 impl Spawn for Here {
@@ -91,7 +91,8 @@ impl Spawn for Here {
     }
 }
 
-/// One end of a link in memory. The control node's has the worker, which takes the streams that are opened.
+/// One end of an in-memory link. On the control node's end, `acceptor` holds the worker that accepts the
+/// opened streams.
 struct Memory {
     peer: Boot,
     role: Role,
@@ -123,14 +124,14 @@ impl Carrier for Memory {
             drop(tokio::spawn(async move {
                 let here = Here(tokio::runtime::Handle::current());
                 let taken = accept(&link, lane, theirs, &worker, None, &here).await;
-                assert!(matches!(taken, Accepted::Taken), "the worker refuses a stream");
+                assert!(matches!(taken, Accepted::Taken), "the worker refused a stream");
             }));
             Ok(Stream { sink: Box::new(Frames(Some(to))), source: Box::new(Came(answers)) })
         })
     }
 
     fn close(&self, why: &str) {
-        panic!("a link in memory is closed: {why}");
+        panic!("the in-memory link was closed: {why}");
     }
 }
 

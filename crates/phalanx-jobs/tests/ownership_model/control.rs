@@ -1,5 +1,5 @@
-//! A control node in the model: the steward says the next step, and the rest does what the proxy does with it. How it
-//! gives its worker away, and is given one, is in `handover`.
+//! The model of a control node. The `Steward` chooses the next step, and this module carries it out as the
+//! proxy does. Handovers are in `handover`.
 
 use std::sync::LazyLock;
 
@@ -14,7 +14,7 @@ use crate::turn::Turn;
 use crate::world::{Claim, ClaimOf, Control, Node, small};
 
 impl Turn<'_> {
-    /// A link to the worker is up. Of two the newer one counts.
+    /// Handles a new link to the worker, which replaces any earlier link.
     pub(crate) fn handle_link(&mut self, node: Node, link: u8) {
         let generation = self.world.worker.generation;
         if self.control(node).link.is_some() {
@@ -33,7 +33,7 @@ impl Turn<'_> {
         self.follow_plan(node);
     }
 
-    /// The link is lost.
+    /// Handles the loss of a control node's link to the worker.
     pub(crate) fn lose(&mut self, node: Node) {
         let control = self.control(node);
         control.session = Session::default();
@@ -45,7 +45,7 @@ impl Turn<'_> {
         self.forget_links();
     }
 
-    /// This end closes the link.
+    /// Closes the link from the control node's end.
     pub(crate) fn close_at_control(&mut self, node: Node) {
         let link = self.control(node).link;
         self.lose(node);
@@ -54,7 +54,7 @@ impl Turn<'_> {
         }
     }
 
-    /// Does what the plan asks for.
+    /// Takes the step that the `Steward` chooses for this control node.
     pub(crate) fn follow_plan(&mut self, node: Node) {
         let acting = self.world.acting(self.rules, node);
         let holding = self.world.control(node).holding(acting);
@@ -88,7 +88,7 @@ impl Turn<'_> {
         self.say_to_worker(node, ToWorker::Attach(claim));
     }
 
-    /// A frame has come on the control lane.
+    /// Handles a frame that a control node received on the control lane.
     pub(crate) fn handle_at_control(&mut self, node: Node, frame: ToControl) {
         match frame {
             ToControl::Attached { fence, acked } if self.control(node).fence().is_none() => {
@@ -135,7 +135,8 @@ impl Turn<'_> {
         self.say_to_worker(node, ToWorker::Beat { fence, roster });
     }
 
-    /// The worker has another live owner: that one is asked for it, unless it has offered it already.
+    /// Handles a refused claim. The worker has another live owner, so ask that owner for a handover unless it
+    /// has already made an offer.
     fn handle_nack(&mut self, node: Node, present: Node, fence: u8) {
         let control = self.control(node);
         if !matches!(control.claim, Claim::Attaching { .. }) {
@@ -167,13 +168,13 @@ impl Turn<'_> {
         self.follow_plan(node);
     }
 
-    /// A refused claim is made again.
+    /// Retries a refused claim.
     pub(crate) fn retry(&mut self, node: Node) {
         self.control(node).claim = Claim::None;
         self.follow_plan(node);
     }
 
-    /// The control node says something under the fence that it believes to hold.
+    /// Sends a heartbeat under the fence that the control node believes it holds.
     pub(crate) fn beat(&mut self, node: Node) {
         let control = self.control(node);
         if let Some(fence) = control.fence() {
@@ -191,7 +192,7 @@ impl Turn<'_> {
         }
     }
 
-    /// An event has come.
+    /// Handles an event that a control node received from the worker.
     pub(crate) fn handle_event(&mut self, node: Node, event: Event) {
         let control = self.control(node);
         match control.session.admit(event.fence) {
@@ -210,7 +211,7 @@ impl Turn<'_> {
         }
     }
 
-    /// Gives the handler what has come and is not handled, unless it has something in hand.
+    /// Passes the received, unhandled events to the event handler, unless it is busy.
     pub(crate) fn dispatch(&mut self, node: Node) {
         let control = self.control(node);
         let (first, last) = (control.followed.cursor.handled() + 1, control.followed.cursor.received());
@@ -223,7 +224,7 @@ impl Turn<'_> {
         self.note_dispatch(generation, fence, first, last);
     }
 
-    /// The handler has returned.
+    /// Handles the return of the event handler.
     pub(crate) fn handle_handled(&mut self, node: Node) {
         let control = self.control(node);
         let Some(through) = control.followed.in_hand.take() else { return };
@@ -243,7 +244,7 @@ impl Turn<'_> {
         }
     }
 
-    /// It loses everything.
+    /// Crashes a control node, which loses all its state.
     pub(crate) fn crash(&mut self, node: Node) {
         let control = self.control(node);
         let boot = control.boot;
@@ -256,7 +257,7 @@ impl Turn<'_> {
         self.forget_links();
     }
 
-    /// It starts again.
+    /// Restarts a crashed control node with a new boot.
     pub(crate) fn restart(&mut self, node: Node) {
         let control = self.control(node);
         *control = Control::started(control.boot + 1, control.knows_change);
@@ -264,7 +265,7 @@ impl Turn<'_> {
 }
 
 impl Control {
-    /// Another node follows the events now.
+    /// Resets the event progress, for a new boot of the worker or after a handover.
     fn follow_anew(&mut self, generation: u8) {
         self.generation = generation;
         self.followed = Default::default();
@@ -298,7 +299,7 @@ impl Control {
     }
 }
 
-/// The acting owner as placement names it.
+/// Returns the [`Acting`] value that names this node as the acting owner.
 fn as_acting(node: Node) -> &'static Acting {
     static ACTING: LazyLock<[Acting; 2]> = LazyLock::new(|| {
         Node::ALL.map(|node| Acting {

@@ -1,10 +1,11 @@
-//! Whether the worker can always be served in the end: from each state that can be reached, by whatever faults, a state
-//! where the acting owner serves it can be reached without any further fault.
+//! Checks liveness: from every reachable state, a state in which the acting owner serves the worker must be
+//! reachable without further faults.
 //!
-//! The checker's own `eventually` does not see runs that go in circles, and would need fairness besides. So this looks at the
-//! whole graph: all states forwards, and then backwards from the goals along the steps that are no faults.
+//! The checker's own `eventually` does not detect cycles, and would also need a fairness assumption. This
+//! module therefore explores the whole graph: forwards to find all states, then backwards from the goal
+//! states along the steps that are not faults.
 
-#![expect(clippy::disallowed_types, reason = "the map is asked for single states, and never gone through")]
+#![expect(clippy::disallowed_types, reason = "the map is only used for lookups and never iterated")]
 
 use std::collections::HashMap;
 use std::collections::hash_map::{DefaultHasher, Entry};
@@ -17,17 +18,18 @@ use crate::network::Stage;
 use crate::rules::Rules;
 use crate::world::{Claim, World};
 
-/// What was found.
+/// The result of the reachability search.
 pub(crate) struct Reached {
     pub(crate) states: usize,
     pub(crate) goals: usize,
-    /// How many states cannot reach the goal any more.
+    /// The number of states from which no goal state is reachable.
     pub(crate) stuck: usize,
-    /// The shortest way to one of them.
+    /// The shortest sequence of actions that leads to a stuck state.
     pub(crate) way: Vec<Action>,
 }
 
-/// The node that should serve the worker does, everything is handled, and nobody else believes to be the owner.
+/// Returns whether the acting owner serves the worker, all events are acknowledged, and no other node
+/// believes it is the owner.
 fn is_goal(world: &World, rules: &Rules) -> bool {
     let Some(node) = world.acting_in_truth(rules) else { return true };
     let control = world.control(node);
@@ -39,7 +41,8 @@ fn is_goal(world: &World, rules: &Rules) -> bool {
     is_present && is_carried && is_alone && world.worker.acked == rules.events
 }
 
-/// A restart heals what a crash has done, but the cluster must do without.
+/// Returns whether an action is a fault or a restart. The cluster must reach the goal without restarting a
+/// crashed node.
 fn costs(action: Action) -> bool {
     matches!(action, Action::Fault(_) | Action::Restart(_))
 }
@@ -50,14 +53,14 @@ fn fingerprint(world: &World) -> u64 {
     hasher.finish()
 }
 
-/// The graph of all states. States are known by their hash, as in the checker.
+/// The graph of all reachable states. As in the checker, a state is identified by its hash.
 #[derive(Default)]
 struct Graph {
     numbers: HashMap<u64, u32>,
-    /// By which step each state was reached first.
+    /// The predecessor and action by which each state was first reached.
     parents: Vec<Option<(u32, Action)>>,
     goals: Vec<u32>,
-    /// For each step that is no fault, where it ends and where it starts.
+    /// The target and source state of each step that is not a fault.
     steps: Vec<(u32, u32)>,
 }
 
@@ -91,7 +94,8 @@ impl Graph {
         parent: Option<(u32, Action)>,
         frontier: &mut Vec<(u32, World)>,
     ) -> u32 {
-        let next = u32::try_from(self.parents.len()).expect("memory ends before the numbers do");
+        let next =
+            u32::try_from(self.parents.len()).expect("memory should run out before the state numbers do");
         match self.numbers.entry(fingerprint(&world)) {
             Entry::Occupied(known) => *known.get(),
             Entry::Vacant(new) => {
@@ -106,7 +110,7 @@ impl Graph {
         }
     }
 
-    /// Which states can reach a goal.
+    /// Returns for each state whether it can reach a goal state.
     fn saved(&mut self) -> Vec<bool> {
         self.steps.sort_unstable();
         let mut saved = vec![false; self.parents.len()];
@@ -133,11 +137,11 @@ impl Graph {
     }
 }
 
-/// Looks at every state.
+/// Explores every state and finds those that cannot reach the goal.
 pub(crate) fn reach(model: &Ownership) -> Reached {
     let mut graph = Graph::explore(model);
     let saved = graph.saved();
-    // States are numbered in the order of their distance.
+    // States are numbered in breadth-first order, so the first stuck state has the shortest path.
     let first_stuck = saved.iter().position(|saved| !saved).and_then(|state| u32::try_from(state).ok());
     Reached {
         states: saved.len(),

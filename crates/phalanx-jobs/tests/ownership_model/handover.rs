@@ -1,4 +1,5 @@
-//! How a worker changes hands in the model: the giver's steps are the core's, and both ends do what the proxy does.
+//! The model of a handover. The production `Handover` drives the owner's steps, and both ends act as the
+//! proxy does.
 
 use phalanx_jobs::{Handover, Stage as GivingStage};
 
@@ -8,7 +9,7 @@ use crate::turn::{Turn, start};
 use crate::world::{Claim, Node, Offer, Token, small};
 
 impl Turn<'_> {
-    /// Begins to give the worker to its acting owner.
+    /// Starts to hand the worker over to its acting owner.
     pub(crate) fn start_giving(&mut self, node: Node, remembers_question: bool) {
         let acting = self.world.acting(self.rules, node);
         let Claim::Active(fence) = self.control(node).claim else { return };
@@ -46,7 +47,7 @@ impl Turn<'_> {
         }
     }
 
-    /// A step of the handover has failed or had its time: this node is the owner as before.
+    /// Aborts a handover that failed or timed out. The node remains the owner and backs off.
     pub(crate) fn give_up_giving(&mut self, node: Node) {
         self.control(node).is_resting = true;
         self.keep(node);
@@ -66,7 +67,7 @@ impl Turn<'_> {
         }
     }
 
-    /// A word of the other control node has come.
+    /// Handles a message from the other control node.
     pub(crate) fn handle_word(&mut self, word: Word) {
         match word {
             Word::Wanted { to, generation } => self.handle_wanted(to, generation),
@@ -101,10 +102,11 @@ impl Turn<'_> {
         let claiming = matches!(control.claim, Claim::Attaching { .. });
         let key = (offer.token.generation, offer.token.fence, offer.number);
         let fits = mine && claiming && control.generation == offer.token.generation;
-        // Copies may come late, and after later offers.
+        // A duplicate may arrive late, even after newer offers.
         let is_late = Some(key) <= control.declined || Some(key) < control.taken;
         if !fits || is_late {
-            // Its token may be with the worker, and who declined it now would let the giver go on beside the next owner.
+            // The token of an accepted offer may already have reached the worker. Declining the offer now
+            // would let the old owner resume alongside the new one.
             if control.taken == Some(key) && !is_eager {
                 return;
             }

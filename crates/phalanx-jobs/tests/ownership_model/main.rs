@@ -1,17 +1,18 @@
-//! The protocol of ownership, checked in every state that it can reach: two control nodes, one worker, and a budget of
-//! faults.
+//! Model-checks the ownership protocol in every reachable state, with two control nodes, one worker and a
+//! budget of faults.
 //!
-//! The cores are those that run: the worker's `Arbiter` judges each claim, the `Steward` says each control node's next
-//! step, `Handover` leads the handover, and a `Cursor` follows the events. What lies between them in `WorkerCore` and `Proxy`
-//! is written anew here, small enough to be compared by value (`worker`, `control`), with the same names and in the same
-//! order. `promises` says what must hold in each state; `goal` that from each state the worker can be served again.
+//! The model uses the production cores: the worker's `Arbiter` decides each claim, the `Steward` chooses each
+//! control node's next step, `Handover` drives the handover, and a `Cursor` tracks the events. The `worker`
+//! and `control` modules reimplement the glue code of `WorkerCore` and `Proxy`, with the same steps in the
+//! same order, in a form small enough to compare by value. `properties` defines what must hold in each state,
+//! and `goal` checks that the worker can be served again from each state.
 //!
-//! See the numbers with `cargo test -p phalanx-jobs --test ownership_model -- --nocapture`; `--ignored` runs those that take
-//! minutes, best with `--release`.
+//! To see the state counts, run `cargo test -p phalanx-jobs --test ownership_model -- --nocapture`. Add
+//! `--ignored`, preferably with `--release`, for the tests that take minutes.
 
 #![allow(
     clippy::disallowed_methods,
-    reason = "the model's clock starts somewhere, and the checker's time is told"
+    reason = "the model's clock needs a start, and the checker's run time is printed"
 )]
 
 mod control;
@@ -35,7 +36,7 @@ use model::Ownership;
 use rules::{Budget, Mistake, Rules};
 use world::Node;
 
-/// Every promise holds in every state, and the goal can be reached from each.
+/// Asserts that every property holds in every state, and that the goal is reachable from every state.
 fn holds(name: &str, rules: Rules) {
     let model = Ownership { rules };
     let start = Instant::now();
@@ -45,12 +46,16 @@ fn holds(name: &str, rules: Rules) {
     let reached = goal::reach(&model);
     let whole = start.elapsed();
     println!("{name}: {states} states, checked in {checked:.1?}, with the goal in {whole:.1?}");
-    assert_eq!(reached.states, states, "both have looked at the same graph");
+    assert_eq!(reached.states, states, "the checker and the goal search should explore the same graph");
     assert!(reached.goals > 0, "{name}: the goal is never reached");
-    assert_eq!(reached.stuck, 0, "{name}: from here on the worker is never served: {:#?}", reached.way);
+    assert_eq!(
+        reached.stuck, 0,
+        "{name}: after these actions the worker can never be served: {:#?}",
+        reached.way
+    );
 }
 
-/// The checker finds that this promise is broken.
+/// Asserts that the checker finds a violation of `property` when the mutant is enabled.
 fn discovers(mistake: Mistake, promise: &'static str, rules: Rules) {
     let model = Ownership { rules: Rules { mistake: Some(mistake), ..rules } };
     let until = HasDiscoveries::AnyOf([promise].into());
@@ -58,7 +63,7 @@ fn discovers(mistake: Mistake, promise: &'static str, rules: Rules) {
     let way = checker.discovery(promise);
     let steps = way.map(|way| way.into_actions().len());
     println!("{mistake:?}: {steps:?} steps, found among {} states", checker.unique_state_count());
-    assert!(steps.is_some(), "{mistake:?} breaks \"{promise}\", and the checker must see it");
+    assert!(steps.is_some(), "the checker should find that {mistake:?} violates \"{promise}\"");
 }
 
 fn of(events: u8, budget: Budget) -> Rules {
@@ -69,34 +74,34 @@ fn none() -> Budget {
     Budget::default()
 }
 
-/// One change of the ring, without any fault.
+/// Returns rules with one ring change and no other fault.
 fn move_of(events: u8) -> Rules {
     of(events, Budget { ring_changes: 1, ..none() })
 }
 
-/// What the model takes for granted of time.
+/// Checks the timing assumptions that the model makes.
 #[test]
 fn the_timers_leave_the_margin() {
-    assert!(GIVING_STEP_MAX >= 2 * OFFER_MARGIN, "an offer can be used at all");
+    assert!(GIVING_STEP_MAX >= 2 * OFFER_MARGIN, "an offer should be usable for some time");
     assert!(
         Config::default().silence_max <= OFFER_MARGIN,
-        "a giver that hears nothing knows before it goes on"
+        "an owner should detect a silent link before it resumes after an offer"
     );
 }
 
 #[test]
 fn a_move_holds_whatever_becomes_of_the_words() {
     holds(
-        "a move, words lost and repeated",
+        "a move, messages lost and duplicated",
         of(2, Budget { losses: 1, duplicates: 1, ring_changes: 1, ..none() }),
     );
     let from_b = Rules { owner: Node::B, ..move_of(2) };
-    holds("a move the other way", from_b);
+    holds("a move in the other direction", from_b);
 }
 
 #[test]
 fn a_move_holds_when_timers_are_early() {
-    holds("a move, a timer early", of(2, Budget { early_timers: 1, ring_changes: 1, ..none() }));
+    holds("a move, an early timer", of(2, Budget { early_timers: 1, ring_changes: 1, ..none() }));
 }
 
 #[test]
@@ -153,7 +158,7 @@ fn a_false_suspicion_is_survived_beside_another_fault() {
 #[test]
 #[ignore = "half a million states"]
 fn frames_out_of_order_do_no_harm() {
-    holds("a move, disorder", of(1, Budget { disorders: 1, commands: 1, ring_changes: 1, ..none() }));
+    holds("a move, reordered frames", of(1, Budget { disorders: 1, commands: 1, ring_changes: 1, ..none() }));
 }
 
 #[test]
@@ -174,30 +179,34 @@ fn discovers_that_the_cursors_of_a_token_are_ignored() {
 
 #[test]
 fn discovers_that_an_offer_does_not_wait_for_handlers() {
-    discovers(Mistake::QuietNotAwaited, "a token is honoured after its giver has let go", move_of(2));
+    discovers(
+        Mistake::QuietNotAwaited,
+        "a token is accepted only after its issuer's handlers have returned",
+        move_of(2),
+    );
 }
 
 #[test]
 fn discovers_that_a_giver_goes_on_beside_its_offer() {
     let rules = of(2, Budget { early_timers: 1, ring_changes: 1, ..none() });
-    discovers(Mistake::MarginIgnored, "a token is honoured before its giver goes on", rules);
+    discovers(Mistake::MarginIgnored, "a token is accepted only before its issuer resumes", rules);
 }
 
 #[test]
 fn discovers_that_nobody_is_told_to_stand_down() {
-    discovers(Mistake::StandDownNotSent, "a giver handles nothing after the handover", move_of(1));
+    discovers(Mistake::StandDownNotSent, "a former owner handles no events after a handover", move_of(1));
 }
 
 #[test]
 fn discovers_that_a_former_owner_is_obeyed() {
     let rules = of(1, Budget { commands: 1, ring_changes: 1, ..none() });
-    discovers(Mistake::FormerOwnerObeyed, "commands run under the present fence only", rules);
+    discovers(Mistake::FormerOwnerObeyed, "commands run only under the current fence", rules);
 }
 
 #[test]
 fn discovers_that_a_former_owner_acknowledges() {
     let rules = of(1, Budget { suspicions: 1, ..none() });
-    discovers(Mistake::LateAcknowledgementsTaken, "nothing of a former owner takes effect", rules);
+    discovers(Mistake::LateAcknowledgementsTaken, "messages of a former owner have no effect", rules);
 }
 
 #[test]
@@ -209,7 +218,7 @@ fn discovers_that_fences_are_forgotten() {
 #[test]
 fn discovers_that_an_equal_fence_is_believed() {
     let rules = of(1, Budget { disorders: 1, ring_changes: 1, ..none() });
-    discovers(Mistake::EqualFenceBelieved, "fences grow at each control node", rules);
+    discovers(Mistake::EqualFenceBelieved, "fences increase at each control node", rules);
 }
 
 #[test]
@@ -219,6 +228,6 @@ fn discovers_that_a_refused_claim_is_not_repeated() {
     println!("ClaimNotRepeated: {} of {} states cannot reach the goal", reached.stuck, reached.states);
     assert!(
         reached.stuck > 0 && !reached.way.is_empty(),
-        "a worker whose plan has changed is left where it is"
+        "without retries, the worker should stay with its old owner after a ring change"
     );
 }

@@ -1,5 +1,5 @@
-//! The model as the checker sees it: the steps, and what each one does.
-//! When each step is possible is in `options`.
+//! The checker's interface to the model: the actions and their effects. `enabled_actions` defines when each
+//! action is possible.
 
 use stateright::{Model, Property};
 
@@ -10,75 +10,75 @@ use crate::rules::Rules;
 use crate::turn::Turn;
 use crate::world::{Node, World};
 
-/// A step.
+/// One step of the model.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Action {
-    /// The worker links to a control node.
+    /// The worker connects to a control node.
     Dial(Node),
-    /// Nobody is there.
+    /// The worker tries to connect to a control node that is down.
     DialInVain(Node),
-    /// The first frame of a lane arrives.
+    /// The first frame on a lane of a link is delivered.
     Deliver(u8, Lane),
-    /// The worker learns that a link is lost.
+    /// The worker detects that a link is lost.
     WorkerLearns(u8),
-    /// A control node learns that its link is lost.
+    /// A control node detects that its link is lost.
     ControlLearns(Node),
     Hear(Word),
-    /// The handler of events returns.
+    /// A control node's event handler returns.
     Handled(Node),
-    /// The owner tells how much of the roster it knows.
+    /// The owner sends a heartbeat with its roster version.
     Beat(Node),
     Command(Node),
 
-    /// The wait before a refused claim is made again is over.
+    /// The backoff after a refused claim expires.
     Retry(Node),
-    /// The pace lets the handover start; the question for it may be too old.
+    /// The rate limit allows a handover to start. The flag is false if the receiver's request has expired.
     StartGiving(Node, bool),
-    /// A step of the handover has had its time.
+    /// A step of the handover times out.
     GiveUp(Node),
-    /// The pause after a handover that failed is over.
+    /// The backoff after a failed handover expires.
     Rested(Node),
-    /// The offer that it holds may not be used any more.
+    /// The offer that a control node holds expires.
     OfferEnds(Node),
-    /// The worker has been silent for too long.
+    /// A control node's heartbeat timeout for the worker expires.
     ControlHearsNothing(Node),
-    /// The present owner has been silent for too long.
+    /// The worker's heartbeat timeout for its current owner expires.
     WorkerHearsNothing,
-    /// The replies of a former owner have had their time.
+    /// The time for which a former owner's link stays open for replies expires.
     LingerEnds(u8),
-    /// The present owner is not safe from rivals any more.
+    /// The period in which the current owner is protected from rival claims ends.
     Settled,
 
-    /// The ring's change is told by the other control node.
+    /// A control node learns of the ring change from the other one.
     LearnChange(Node),
-    /// The other one is down indeed.
+    /// A control node detects that the other one is down.
     Detect(Node),
-    /// The other one is up.
+    /// A control node sees that the other one is up.
     SeeUp(Node),
     Restart(Node),
 
     Fault(Fault),
 }
 
-/// A step that costs.
+/// A step that uses up part of the fault budget.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Fault {
     Cut(u8),
     Lose(Word),
     Duplicate(Word),
-    /// The first frame of a lane arrives and stays.
+    /// The first frame on a lane is delivered and also stays queued, so it arrives twice.
     Repeat(u8, Lane),
-    /// The second frame of a lane arrives before the first.
+    /// The second frame on a lane is delivered before the first.
     Overtake(u8, Lane),
     Crash(Node),
     RestartWorker,
     Suspect(Node),
     ChangeRing(Node),
-    /// A timer fires while that for which it waits is under way.
+    /// A timer fires while the message that it waits for is still in flight.
     Early(Timer),
 }
 
-/// The timers that can be early.
+/// The timers that can fire early.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Timer {
     Retry(Node),
@@ -87,7 +87,7 @@ pub(crate) enum Timer {
     LingerEnds(u8),
 }
 
-/// The protocol of ownership under some rules.
+/// The model of the ownership protocol under a set of rules.
 #[derive(Debug, Clone)]
 pub(crate) struct Ownership {
     pub(crate) rules: Rules,
@@ -200,7 +200,7 @@ impl Turn<'_> {
         }
     }
 
-    /// A frame of a lane arrives.
+    /// Delivers the frame at position `at` of a lane. If `stays` is set, the frame also remains queued.
     fn deliver(&mut self, number: u8, lane: Lane, at: usize, stays: bool) {
         fn take<T: Copy>(lane: &mut Vec<T>, at: usize, stays: bool) -> T {
             if stays { lane[at] } else { lane.remove(at) }

@@ -1,17 +1,17 @@
-//! What is under way: frames on the lanes of a link, which keep their order within a lane, and words between control
-//! nodes, which keep none.
+//! The messages in flight: frames on the lanes of a link, which are ordered within a lane, and messages
+//! between control nodes, which are unordered.
 
 use crate::world::{ClaimOf, Node, Offer};
 
-/// One end of a session, as far as fences go.
+/// The fence state of one end of a session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub(crate) struct Session {
     pub(crate) stage: Stage,
-    /// The greatest fence that it has held.
+    /// The highest fence that this session has held.
     pub(crate) held: u8,
 }
 
-/// How far a session is.
+/// The stage of a session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub(crate) enum Stage {
     #[default]
@@ -20,12 +20,12 @@ pub(crate) enum Stage {
     Retired,
 }
 
-/// What to do with a frame that needs the present fence.
+/// The verdict on a frame that requires the current fence.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Admitted {
     Yes,
     Late,
-    /// No honest peer sends it: the link is closed.
+    /// A correct peer never sends this frame, so the link is closed.
     Violation,
 }
 
@@ -59,8 +59,8 @@ pub(crate) enum ToWorker {
     Ack { fence: u8, through: u8 },
 }
 
-/// A frame to a control node, on the control lane. The one snapshot of the worker's log comes with the grant: both are
-/// sent together, on one lane.
+/// A frame to a control node on the control lane. The snapshot of the worker's only log is part of
+/// `Attached`, because both are sent together on one lane.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum ToControl {
     Attached { fence: u8, acked: u8 },
@@ -68,23 +68,23 @@ pub(crate) enum ToControl {
     StandDown { fence: u8 },
 }
 
-/// A command on its way to the worker, on the request lane.
+/// A command in flight to the worker, on the request lane.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) struct Command {
     pub(crate) generation: u8,
     pub(crate) fence: u8,
-    /// The boot of its sender, which no frame names: only the promises look at it.
+    /// The sender's boot. The real frame does not carry it, and only the property checks read it.
     pub(crate) boot: u8,
 }
 
-/// An event on its way to a control node, on the event lane.
+/// An event in flight to a control node, on the event lane.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) struct Event {
     pub(crate) fence: u8,
     pub(crate) sequence: u8,
 }
 
-/// The lanes on which something can wait.
+/// The lanes of a link on which frames can be queued.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum Lane {
     ToWorker,
@@ -97,14 +97,14 @@ impl Lane {
     pub(crate) const ALL: [Lane; 4] = [Lane::ToWorker, Lane::ToControl, Lane::Commands, Lane::Events];
 }
 
-/// A link between the worker and a control node. It is there while an end believes in it.
+/// A link between the worker and a control node. It exists until both ends have detected its loss.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct Link {
     pub(crate) number: u8,
     pub(crate) control: Node,
-    /// The boot of the control node that it leads to.
+    /// The boot of the control node that the link connects to.
     pub(crate) boot: u8,
-    /// Whether frames still pass.
+    /// Whether the link still delivers frames.
     pub(crate) is_alive: bool,
     /// The worker's session; `None` once the worker knows that the link is lost.
     pub(crate) session: Option<Session>,
@@ -142,7 +142,7 @@ impl Link {
         Lane::ALL.iter().all(|lane| self.waiting(*lane) == 0)
     }
 
-    /// Nothing passes any more.
+    /// Breaks the link and drops all frames in flight.
     pub(crate) fn cut(&mut self) {
         self.is_alive = false;
         self.to_worker.clear();
@@ -152,8 +152,8 @@ impl Link {
     }
 }
 
-/// What control nodes say to each other about the worker. The same word said again while it is under way is one word: the
-/// second changes nothing that its loss would not.
+/// A handover message between the control nodes. Identical messages in flight are merged, which is equivalent
+/// to losing the second one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum Word {
     Wanted { to: Node, generation: u8 },

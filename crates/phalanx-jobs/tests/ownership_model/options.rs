@@ -1,9 +1,13 @@
-//! What may happen next.
+//! Determines which actions are possible in a state.
 //!
-//! Timers have no numbers here. A timer may fire when nothing for which it waits is under way, since each is much longer
-//! than a message needs; and a few times, within the budget, before that. Two times are part of the protocol and are
-//! kept: an owner is safe from a rival for a while (the arbiter's own clock), and no frame is under way for longer than
-//! the margin by which an offer ends before its giver goes on.
+//! Timers have no durations in the model. Each is much longer than a message's latency, so it may fire once
+//! nothing that it waits for is in flight. It may also fire earlier, within the fault budget.
+//!
+//! Two timing rules are part of the protocol and always hold:
+//!
+//! - An owner is protected from rival claims for a period, measured by the arbiter's clock.
+//! - No frame is in flight for longer than the margin between an offer's expiry and the moment its issuer
+//!   resumes.
 
 use phalanx_jobs::Stage as GivingStage;
 
@@ -12,7 +16,7 @@ use crate::network::{Lane, Stage, ToControl, ToWorker, Word};
 use crate::rules::{Mistake, Rules};
 use crate::world::{Claim, Node, Offer, Token, World};
 
-/// The steps that are possible in a state.
+/// Collects the actions that are possible in a state.
 pub(crate) struct Options<'a> {
     pub(crate) rules: &'a Rules,
     pub(crate) world: &'a World,
@@ -43,7 +47,7 @@ impl Options<'_> {
         self.add(is_possible && left(self.world, fault) > 0, Action::Fault(fault));
     }
 
-    /// Fires at its time, or costs.
+    /// Adds a timer's action if it is due, or otherwise a fault if it can fire early.
     fn timer(&mut self, is_due: bool, is_early: bool, on_time: Action, timer: Timer) {
         self.add(is_due, on_time);
         self.fault(is_early && !is_due, Fault::Early(timer));
@@ -55,7 +59,8 @@ impl Options<'_> {
         let is_linked = at_worker.clone().next().is_some();
         let is_orphan = world.worker.arbiter.present().is_none();
         let is_wanted = is_orphan || world.worker.redirected == Some(node);
-        // A control node that has lost its worker dials it where it was, perhaps before the worker knows of the loss.
+        // A control node that has lost its worker dials the worker's last address, possibly before the worker
+        // has detected the loss.
         let is_dialled = control.link.is_none() && at_worker.all(|link| !link.is_alive);
         self.add(control.up && !is_linked && is_wanted, Action::Dial(node));
         self.add(control.up && is_linked && is_dialled, Action::Dial(node));
@@ -117,7 +122,8 @@ impl Options<'_> {
         let is_left = is_at_rest && (!is_refused || self.offer_is_in_vain(node));
         self.timer(offered && is_left, offered, Action::OfferEnds(node), Timer::OfferEnds(node));
 
-        // Whoever believes to hold a fence hears the worker's reports unless the worker knows better.
+        // A node that believes it holds a fence receives the worker's reports, unless the worker has retired
+        // that fence.
         let stage = link.and_then(|link| link.session).map(|session| session.stage);
         let hears = match control.claim {
             Claim::Attaching { refused } => refused,
@@ -127,7 +133,8 @@ impl Options<'_> {
         self.add(link.is_some() && is_answered && !hears, Action::ControlHearsNothing(node));
     }
 
-    /// Whether the worker would refuse the token of the offer that this node holds, now that nothing is under way.
+    /// Returns whether the worker would refuse the token of the offer that this node holds, assuming that
+    /// nothing is in flight.
     fn offer_is_in_vain(&self, node: Node) -> bool {
         let present = self.world.worker.present().map(|(_, _, _, fence)| fence);
         let is_stale = |offer: Offer| {
@@ -136,8 +143,8 @@ impl Options<'_> {
         self.world.control(node).offer.is_some_and(is_stale)
     }
 
-    /// The margin: not while the offer may be used, something that bears its token is under way, or the word that it
-    /// was used; and silence is noticed before.
+    /// Returns whether a handover may time out, given the offer margin. It may not while the offer is usable
+    /// or while its token or the resulting stand-down is in flight. A dead link is always detected first.
     fn may_give_up(&self, node: Node) -> bool {
         let control = self.world.control(node);
         let Claim::Giving(fence, giving) = &control.claim else { return false };
@@ -198,7 +205,7 @@ impl Options<'_> {
     }
 }
 
-/// How much of its budget a fault has left.
+/// Returns how many more faults of this kind the budget allows.
 fn left(world: &World, fault: Fault) -> u8 {
     let budget = &world.budget;
     match fault {

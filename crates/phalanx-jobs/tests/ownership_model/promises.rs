@@ -1,4 +1,4 @@
-//! What must always hold, and what of the past is kept to judge it.
+//! The safety properties of the protocol, and the history needed to check them.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +8,7 @@ use crate::model::Ownership;
 use crate::turn::Turn;
 use crate::world::{Claim, ClaimOf, Node, World};
 
-/// A promise that a single step has broken.
+/// A property violation caused by a single step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum Breach {
     FenceIssuedTwice,
@@ -24,19 +24,19 @@ pub(crate) enum Breach {
     HonestPeerRefused,
 }
 
-/// The past of the present boot of the worker.
+/// The history of the worker's current boot.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
 pub(crate) struct History {
     pub(crate) breaches: BTreeSet<Breach>,
-    /// The greatest fence that was granted.
+    /// The highest fence that was granted.
     granted: u8,
-    /// The fence that was given away by the last token.
+    /// The fence that was handed over with the last token.
     given: u8,
-    /// Through which number events were given to a handler anywhere.
+    /// The highest sequence number passed to an event handler on any node.
     dispatched: u8,
-    /// Through which number a handler has returned.
+    /// The highest sequence number for which an event handler has returned.
     pub(crate) handled: u8,
-    /// Whether every owner so far has let go by a token: nothing crashed, and no link of an owner was lost.
+    /// Whether every owner change so far was a handover: no node crashed and no owner lost its link.
     pub(crate) is_graceful: bool,
 }
 
@@ -45,19 +45,20 @@ impl History {
         Self { is_graceful: true, ..Self::default() }
     }
 
-    /// The worker has started anew. What was broken stays broken.
+    /// Resets the history for a new boot of the worker. Violations are kept.
     pub(crate) fn start_anew(&mut self) {
         *self = Self { breaches: std::mem::take(&mut self.breaches), ..Self::new() };
     }
 
-    /// A control node has lost what it knew: what it has handled may be handled again, by whoever owned the worker before.
+    /// Records a control node's crash. The events that it handled may be handled again, even by an earlier
+    /// owner.
     pub(crate) fn note_crash(&mut self) {
         (self.is_graceful, self.given) = (false, 0);
     }
 }
 
 impl Turn<'_> {
-    /// The worker has granted a fence.
+    /// Records and checks a fence that the worker granted.
     pub(crate) fn note_grant(
         &mut self,
         to: Node,
@@ -99,14 +100,15 @@ impl Turn<'_> {
         }
     }
 
-    /// A frame does not fit the session. A stream that keeps its order never brings such a one.
+    /// Records that a frame was rejected as a protocol violation. This must not happen unless frames were
+    /// reordered or duplicated.
     pub(crate) fn note_break_off(&mut self) {
         if self.world.budget.disorders == self.rules.budget.disorders {
             self.breach(Breach::HonestPeerRefused);
         }
     }
 
-    /// A handler is given events, under the fence that its node believes to hold.
+    /// Records and checks the events passed to a handler, under the fence that its node believes it holds.
     pub(crate) fn note_dispatch(&mut self, generation: u8, fence: Option<u8>, first: u8, last: u8) {
         if generation != self.world.worker.generation {
             return;
@@ -128,19 +130,20 @@ impl Turn<'_> {
     }
 }
 
-/// Whether the step that led here, or one before it, has broken this promise.
+/// Returns whether no step so far has caused this violation.
 fn is_kept(world: &World, breach: Breach) -> bool {
     !world.history.breaches.contains(&breach)
 }
 
-/// The control nodes that believe to hold a fence of the worker's present boot, and the fence.
+/// Returns each control node that believes it holds a fence of the worker's current boot, with that fence.
 fn holders(world: &World) -> impl Iterator<Item = (Node, u8)> + '_ {
     let generation = world.worker.generation;
     let present = move |node: &Node| world.control(*node).generation == generation;
     Node::ALL.into_iter().filter(present).filter_map(|node| Some((node, world.control(node).fence()?)))
 }
 
-/// No two control nodes believe to hold the same fence, and whoever believes to hold the present one does.
+/// Returns whether no two control nodes claim the same fence, and only the actual owner claims the current
+/// one.
 fn has_one_holder(world: &World) -> bool {
     let fences: Vec<u8> = holders(world).map(|(_, fence)| fence).collect();
     let is_double = fences.len() == 2 && fences[0] == fences[1];
@@ -153,7 +156,7 @@ fn has_one_holder(world: &World) -> bool {
     !is_double && holders(world).all(is_right)
 }
 
-/// No control node knows of a fence that was not issued.
+/// Returns whether control nodes know only fences that the worker has issued.
 fn fences_are_known_after_they_are_issued(world: &World) -> bool {
     let known = world.controls.iter().filter(|control| control.generation == world.worker.generation);
     known.map(|control| control.last_fence).all(|fence| fence <= world.history.granted)
@@ -162,32 +165,32 @@ fn fences_are_known_after_they_are_issued(world: &World) -> bool {
 pub(crate) fn properties() -> Vec<Property<Ownership>> {
     vec![
         Property::always("no fence is issued twice", |_, w| is_kept(w, Breach::FenceIssuedTwice)),
-        Property::always("fences grow at each control node", |_, w| is_kept(w, Breach::FenceNotAbove)),
-        Property::always("one control node holds the present fence", |_, w| has_one_holder(w)),
+        Property::always("fences increase at each control node", |_, w| is_kept(w, Breach::FenceNotAbove)),
+        Property::always("only the owner holds the current fence", |_, w| has_one_holder(w)),
         Property::always("no fence is known before it is issued", |_, w| {
             fences_are_known_after_they_are_issued(w)
         }),
-        Property::always("commands run under the present fence only", |_, w| {
+        Property::always("commands run only under the current fence", |_, w| {
             is_kept(w, Breach::FormerOwnerObeyed)
         }),
-        Property::always("nothing of a former owner takes effect", |_, w| {
+        Property::always("messages of a former owner have no effect", |_, w| {
             is_kept(w, Breach::FormerOwnerHeard)
         }),
-        Property::always("a token is honoured after its giver has let go", |_, w| {
+        Property::always("a token is accepted only after its issuer's handlers have returned", |_, w| {
             is_kept(w, Breach::TokenTooEarly)
         }),
-        Property::always("a token is honoured before its giver goes on", |_, w| {
+        Property::always("a token is accepted only before its issuer resumes", |_, w| {
             is_kept(w, Breach::TokenTooLate)
         }),
-        Property::always("a giver handles nothing after the handover", |_, w| {
+        Property::always("a former owner handles no events after a handover", |_, w| {
             is_kept(w, Breach::GiverGoesOn)
         }),
         Property::always("graceful moves repeat no event", |_, w| is_kept(w, Breach::EventHandledTwice)),
-        Property::always("no event is left out", |_, w| is_kept(w, Breach::EventLeftOut)),
-        Property::always("what is acknowledged was handled", |_, w| {
+        Property::always("no event is skipped", |_, w| is_kept(w, Breach::EventLeftOut)),
+        Property::always("only handled events are acknowledged", |_, w| {
             is_kept(w, Breach::UnhandledAcknowledged)
         }),
-        Property::always("nobody honest is taken for dishonest", |_, w| {
+        Property::always("a correct peer is never rejected for a protocol violation", |_, w| {
             is_kept(w, Breach::HonestPeerRefused)
         }),
     ]

@@ -1,54 +1,55 @@
-//! What one run of the checker may do: how many of each fault, and which mistake is planted.
+//! The configuration of one checker run: the fault budget and the mutant, if any.
 
 use crate::world::Node;
 
-/// How many of each fault may still happen. Everything else that the model does is what a healthy cluster does.
+/// The number of faults of each kind that may still occur. All other actions are those of a healthy cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub(crate) struct Budget {
-    /// A link is cut with all that is under way; each end learns of it when it does.
+    /// Link cuts, which drop all frames in flight. Each end detects the cut independently.
     pub(crate) cuts: u8,
-    /// A word between control nodes is lost.
+    /// Lost messages between control nodes.
     pub(crate) losses: u8,
-    /// A word between control nodes arrives, and arrives again later.
+    /// Duplicated messages between control nodes.
     pub(crate) duplicates: u8,
-    /// A frame of a session arrives twice, or before the one that was sent before it: no stream does that.
+    /// Duplicated or reordered frames of a session. A real stream never does this.
     pub(crate) disorders: u8,
-    /// A control node loses everything, and starts again or does not.
+    /// Control node crashes. The node loses all state and may or may not restart.
     pub(crate) crashes: u8,
-    /// The worker loses everything and starts again.
+    /// Worker restarts, in which the worker loses all state.
     pub(crate) restarts: u8,
-    /// A control node sees the other one down while it lives.
+    /// False suspicions, in which a control node considers the other one down although it is alive.
     pub(crate) suspicions: u8,
-    /// The partition gets another owner.
+    /// Ring changes that assign the worker's partition to the other control node.
     pub(crate) ring_changes: u8,
-    /// A timer fires while that for which it waits is still under way.
+    /// Timers that fire while the message that they wait for is still in flight.
     pub(crate) early_timers: u8,
-    /// Commands that a control node gives the worker. No fault, but bounded like one.
+    /// Commands from a control node to the worker. Not faults, but bounded in the same way.
     pub(crate) commands: u8,
 }
 
-/// A mistake in the wiring of the cores, planted to prove that the checker would find it.
+/// A bug injected into the code around the cores, to prove that the checker would find it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Mistake {
-    /// The worker looks at the token's fence and receiver, and not at its cursors.
+    /// The worker checks the token's fence and receiver, but not its cursors.
     CursorsIgnored,
-    /// The owner offers while a handler still has events in hand.
+    /// The owner makes an offer while a handler is still processing events.
     QuietNotAwaited,
-    /// A copy of an offer that was taken is declined, so that the giver goes on before it hears that it is not the owner.
+    /// The receiver declines a duplicate of an offer that it accepted, so the old owner resumes before it
+    /// learns that it was replaced.
     TakenOfferDeclined,
-    /// The owner goes on by itself while its offer may still be used.
+    /// The owner resumes while its offer is still valid.
     MarginIgnored,
-    /// The former owner is not told to stand down, and so goes on once its offer has had its time.
+    /// The worker sends no stand-down to the former owner, which therefore resumes when its offer times out.
     StandDownNotSent,
-    /// The worker runs what a former owner asks for.
+    /// The worker runs commands from a former owner.
     FormerOwnerObeyed,
     /// The worker forgets which fences it has issued when it loses its owner.
     FencesForgotten,
-    /// A control node believes an owner's word that is not above the fence that it knows.
+    /// A control node accepts a grant whose fence equals the last fence that it knows.
     EqualFenceBelieved,
-    /// The worker accepts acknowledgements under a fence that is not the present one.
+    /// The worker accepts acknowledgements under an outdated fence.
     LateAcknowledgementsTaken,
-    /// A refused claim is not made again.
+    /// A control node does not retry a refused claim.
     ClaimNotRepeated,
 }
 
@@ -56,9 +57,9 @@ pub(crate) enum Mistake {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Rules {
     pub(crate) budget: Budget,
-    /// Who owns the worker's partition at first.
+    /// The initial owner of the worker's partition.
     pub(crate) owner: Node,
-    /// How many events each boot of the worker has to tell.
+    /// The number of events that each boot of the worker emits.
     pub(crate) events: u8,
     pub(crate) mistake: Option<Mistake>,
 }

@@ -1,4 +1,4 @@
-//! One step from a state to the next: what the worker and the control nodes need of the world while they take it.
+//! A transition from one state to the next, with the helpers that the worker and the control nodes share.
 
 use std::sync::LazyLock;
 use std::time::Instant;
@@ -10,20 +10,22 @@ use crate::promises::Breach;
 use crate::rules::Rules;
 use crate::world::{Control, Node, World};
 
-/// Where the clock of every run starts. Nothing reads it: instants are this one and a number of steps.
+/// The origin of the model's clock. Every instant is this one plus a number of steps, so real time never
+/// matters.
 static START: LazyLock<Instant> = LazyLock::new(Instant::now);
 
-/// The instant at which the arbiter judges after so many times of safety.
+/// Returns the arbiter's time after `hold_periods` periods of owner protection have passed.
 pub(crate) fn after_safe_times(safe_times: u8) -> Instant {
     *START + OWNER_HELD_MIN * u32::from(safe_times)
 }
 
-/// The instant at which every handover begins: what passes until its next step is decided by the model's timers.
+/// Returns the instant at which every handover starts. The model's timers, not the clock, decide when its
+/// steps time out.
 pub(crate) fn start() -> Instant {
     *START
 }
 
-/// A step that is being taken.
+/// A transition in progress: the rules and the state being modified.
 pub(crate) struct Turn<'a> {
     pub(crate) rules: &'a Rules,
     pub(crate) world: World,
@@ -54,11 +56,12 @@ impl Turn<'_> {
         }
     }
 
-    /// The worker links to a control node.
+    /// Connects the worker to a control node.
     pub(crate) fn connect(&mut self, node: Node) {
         let opened = &mut self.world.links_opened[node as usize];
         *opened += 1;
-        // The arbiter compares links of one control node only, so the order among the others need not be told apart.
+        // The arbiter only compares links of the same control node, so the order between different nodes'
+        // links need not be tracked.
         let number = *opened * 2 + node as u8;
         let boot = self.world.control(node).boot;
         self.world.links.push(Link::new(number, node, boot));
@@ -68,7 +71,7 @@ impl Turn<'_> {
         self.forget_links();
     }
 
-    /// An end closes a link; the other one learns of it later.
+    /// Breaks a link. An end that has not closed it detects the loss later.
     pub(crate) fn cut(&mut self, number: u8) {
         if let Some(link) = self.link(number) {
             link.cut();
@@ -76,7 +79,7 @@ impl Turn<'_> {
         self.forget_links();
     }
 
-    /// Links in which no end believes any more.
+    /// Removes the links that both ends have abandoned, and breaks those that the worker has.
     pub(crate) fn forget_links(&mut self) {
         let World { links, controls, .. } = &mut self.world;
         links.retain(|link| {

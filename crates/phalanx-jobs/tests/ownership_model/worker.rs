@@ -1,4 +1,5 @@
-//! The worker in the model: its arbiter judges, and the rest does what the worker's core does with the verdict.
+//! The model of the worker. The `Arbiter` decides each claim, and this module acts on the verdict as the
+//! worker's core does.
 
 use phalanx_base::{Fence, RosterVersion};
 use phalanx_jobs::wire::Attach;
@@ -11,7 +12,7 @@ use crate::turn::{Turn, after_safe_times};
 use crate::world::{ClaimOf, Node, Token, Worker, number};
 
 impl Turn<'_> {
-    /// A frame has come on the control lane of a link.
+    /// Handles a frame that the worker received on the control lane of a link.
     pub(crate) fn handle_at_worker(&mut self, link: u8, frame: ToWorker) {
         match frame {
             ToWorker::Attach(claim) => self.handle_attach(link, claim),
@@ -61,7 +62,7 @@ impl Turn<'_> {
         self.close_at_worker(link);
     }
 
-    /// Something of a control node takes effect: it must be what the present owner said under the present fence.
+    /// Checks that a frame that takes effect came from the current owner under the current fence.
     fn note_effect(&mut self, link: u8, fence: u8) {
         let node = self.world.link(link).map(|link| link.control);
         let is_present = self
@@ -131,7 +132,8 @@ impl Turn<'_> {
         self.send_to_control(link, ToControl::Attached { fence, acked });
     }
 
-    /// Whether the present owner has given the worker to this claimant, and all that it has acknowledged has come.
+    /// Returns whether the claim has a valid handover token: the current owner issued it to this receiver,
+    /// and all the owner's acknowledgements have arrived.
     fn is_given_to(&self, receiver: Node, claim: &ClaimOf) -> bool {
         let (Some(token), Some((_, _, _, fence))) = (claim.token, self.world.worker.present()) else {
             return false;
@@ -141,7 +143,7 @@ impl Turn<'_> {
         token == Token { generation, fence, receiver, cursor }
     }
 
-    /// A command has come.
+    /// Handles a command that the worker received.
     pub(crate) fn handle_command(&mut self, link: u8, command: Command) {
         let worker = &self.world.worker;
         let holds = worker.arbiter.holds(LinkNumber(link.into()), Fence(command.fence.into()));
@@ -166,13 +168,13 @@ impl Turn<'_> {
         }
     }
 
-    /// The worker closes a link.
+    /// Closes a link from the worker's end.
     pub(crate) fn close_at_worker(&mut self, link: u8) {
         self.lose_at_worker(link);
         self.cut(link);
     }
 
-    /// The worker learns that a link is lost.
+    /// Handles the loss of a link at the worker.
     pub(crate) fn lose_at_worker(&mut self, link: u8) {
         if let Some(link) = self.link(link) {
             link.session = None;
@@ -182,7 +184,8 @@ impl Turn<'_> {
         self.forget_links();
     }
 
-    /// The present owner is gone, if it was on this link. Whoever was refused because of it need not ask again.
+    /// Drops the current owner if it was on this link, and grants the best refused claim without waiting for
+    /// a retry.
     fn orphan(&mut self, link: u8) {
         let worker = &mut self.world.worker;
         if !worker.arbiter.handle_lost(LinkNumber(link.into())) {
@@ -201,7 +204,7 @@ impl Turn<'_> {
         }
     }
 
-    /// The worker starts anew.
+    /// Restarts the worker with a new generation.
     pub(crate) fn restart_worker(&mut self) {
         let generation = self.world.worker.generation + 1;
         self.world.worker = Worker::started(generation);
@@ -219,7 +222,7 @@ impl ClaimOf {
             roster: RosterVersion(self.roster.into()),
             last_fence: Fence(self.last_fence.into()),
             sees_down: self.sees_down.map(|node| node.id().clone()),
-            // The worker has judged it already: the arbiter is told the result.
+            // The token has already been checked, and the arbiter only gets the result.
             handover_token: None,
             standbys: Vec::new(),
         }

@@ -1,7 +1,7 @@
-//! One state of the model: two control nodes, a worker, what is under way between them, and what has happened.
+//! One state of the model: two control nodes, a worker, the messages in flight, and the history.
 //!
-//! A state must be equal to another one exactly when the same can follow. So numbers start at one with each boot, what
-//! is known of the past is kept only where a promise speaks of it, and the cores are given instants that are steps of
+//! Two states must be equal exactly if they have the same possible futures. Therefore numbers restart at one
+//! with each boot, the history keeps only what a property needs, and the cores get instants that are steps of
 //! one clock (see `worker` and `control`).
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,7 +15,7 @@ use crate::network::{Link, Session, Word};
 use crate::promises::History;
 use crate::rules::{Budget, Rules};
 
-/// The control nodes. The order of their names is theirs in the cores, too.
+/// The two control nodes. They sort in the same order as their node IDs in the cores.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum Node {
     A,
@@ -33,8 +33,9 @@ impl Node {
     }
 
     pub(crate) fn id(self) -> &'static NodeId {
-        static IDS: LazyLock<[NodeId; 2]> =
-            LazyLock::new(|| ["a", "b"].map(|name| NodeId::new(name).expect("a letter is a name")));
+        static IDS: LazyLock<[NodeId; 2]> = LazyLock::new(|| {
+            ["a", "b"].map(|name| NodeId::new(name).expect("a letter should be a valid node ID"))
+        });
         &IDS[self as usize]
     }
 
@@ -47,24 +48,25 @@ impl Node {
     }
 }
 
-/// What a claim bears as the proof that the owner gave the worker away.
+/// A handover token, which proves to the worker that its owner offered it to the claimant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Token {
     pub(crate) generation: u8,
     pub(crate) fence: u8,
     pub(crate) receiver: Node,
-    /// How far the worker's log is acknowledged. One log stands for all: the digest of many is equal where each is.
+    /// The highest acknowledged sequence number. One log represents all logs, because the digest of several
+    /// cursors matches exactly if each cursor does.
     pub(crate) cursor: u8,
 }
 
-/// An offer, without what the protocol itself does not look at.
+/// A handover offer, reduced to the fields that the protocol reads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Offer {
     pub(crate) number: u8,
     pub(crate) token: Token,
 }
 
-/// A claim, as it waits at the worker after it was refused.
+/// The contents of an attach request, which the worker keeps after refusing it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct ClaimOf {
     pub(crate) roster: u8,
@@ -73,7 +75,7 @@ pub(crate) struct ClaimOf {
     pub(crate) token: Option<Token>,
 }
 
-/// How far a control node's claim is: the proxy's own states.
+/// The state of a control node's claim on the worker. Mirrors the proxy's states.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) enum Claim {
     None,
@@ -83,11 +85,12 @@ pub(crate) enum Claim {
     Giving(u8, Handover),
 }
 
-/// What a control node has of the worker's log. The real cursor, which only lacks a hash.
+/// A control node's progress in the worker's event log. Wraps the production `Cursor`, which does not
+/// implement `Hash`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Followed {
     pub(crate) cursor: Cursor,
-    /// Through which number the handler has events in hand.
+    /// The last sequence number of the batch that the handler is processing, if it is busy.
     pub(crate) in_hand: Option<u8>,
 }
 
@@ -97,23 +100,24 @@ impl Hash for Followed {
     }
 }
 
-/// A control node.
+/// The state of a control node.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct Control {
     pub(crate) up: bool,
     pub(crate) boot: u8,
-    /// Whether it knows that the ring has changed: with that it knows more of the roster.
+    /// Whether the node has learned of the ring change, which also increases its roster version.
     pub(crate) knows_change: bool,
     pub(crate) sees_other_down: bool,
     pub(crate) link: Option<u8>,
     pub(crate) session: Session,
     pub(crate) claim: Claim,
-    /// The boot of the worker whose log is followed; 0 before the first.
+    /// The generation of the worker whose events this node tracks, or 0 before the first link.
     pub(crate) generation: u8,
     pub(crate) last_fence: u8,
     pub(crate) refused_for: Option<Node>,
     pub(crate) offer: Option<Offer>,
-    /// The last offer that was declined, and the last that was taken, by boot of the worker, fence and number.
+    /// The last declined offer and, in `taken`, the last accepted one, as (worker generation, fence, offer
+    /// number).
     pub(crate) declined: Option<(u8, u8, u8)>,
     pub(crate) taken: Option<(u8, u8, u8)>,
     pub(crate) is_wanted: bool,
@@ -145,7 +149,7 @@ impl Control {
         }
     }
 
-    /// The fence that it believes to hold.
+    /// Returns the fence that this node believes it holds.
     pub(crate) fn fence(&self) -> Option<u8> {
         match self.claim {
             Claim::Active(fence) | Claim::Giving(fence, _) => Some(fence),
@@ -158,17 +162,18 @@ impl Control {
     }
 }
 
-/// The worker.
+/// The state of the worker.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct Worker {
     pub(crate) generation: u8,
     pub(crate) arbiter: Arbiter,
-    /// How often an owner's time of safety has passed since the start: the arbiter's clock.
+    /// The number of owner protection periods that have passed since the start. Serves as the arbiter's
+    /// clock.
     pub(crate) safe_times: u8,
-    /// Whether the present owner's time of safety has passed.
+    /// Whether the current owner's protection period has passed.
     pub(crate) is_settled: bool,
     pub(crate) refused: BTreeMap<u8, ClaimOf>,
-    /// Whom to link to beside the present owner.
+    /// The control node that the worker was redirected to and has not connected to yet.
     pub(crate) redirected: Option<Node>,
     pub(crate) is_flowing: bool,
     pub(crate) acked: u8,
@@ -190,7 +195,7 @@ impl Worker {
         }
     }
 
-    /// The present owner, its boot, link and fence.
+    /// Returns the current owner with its boot, link and fence.
     pub(crate) fn present(&self) -> Option<(Node, u8, u8, u8)> {
         self.arbiter.present().map(|present| {
             let boot = small(present.control.generation.as_u64());
@@ -199,22 +204,22 @@ impl Worker {
     }
 }
 
-/// A state.
+/// One state of the model.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct World {
     pub(crate) controls: [Control; 2],
     pub(crate) worker: Worker,
     pub(crate) links: Vec<Link>,
-    /// How many links there were to each control node.
+    /// The number of links opened to each control node so far.
     pub(crate) links_opened: [u8; 2],
-    /// What control nodes say to each other. Any may arrive next: they keep no order.
+    /// The messages in flight between the control nodes. They may be delivered in any order.
     pub(crate) words: BTreeSet<Word>,
     pub(crate) budget: Budget,
     pub(crate) history: History,
 }
 
 impl World {
-    /// Nobody has a link to the worker.
+    /// Returns the initial state, in which the worker has no link.
     pub(crate) fn new(rules: &Rules) -> Self {
         Self {
             controls: Node::ALL.map(|_| Control::started(1, false)),
@@ -235,14 +240,14 @@ impl World {
         self.links.iter().find(|link| link.number == number)
     }
 
-    /// Who should act, as a control node sees it.
+    /// Returns the acting owner in the view of one control node.
     pub(crate) fn acting(&self, rules: &Rules, node: Node) -> Node {
         let control = self.control(node);
         let owner = if control.knows_change { rules.owner.other() } else { rules.owner };
         if owner != node && control.sees_other_down { node } else { owner }
     }
 
-    /// Who should act, as somebody sees it who knows everything; `None` while no control node is up.
+    /// Returns the actual acting owner given complete knowledge, or `None` if both control nodes are down.
     pub(crate) fn acting_in_truth(&self, rules: &Rules) -> Option<Node> {
         let has_changed = self.controls.iter().any(|control| control.knows_change);
         let owner = if has_changed { rules.owner.other() } else { rules.owner };
@@ -250,9 +255,9 @@ impl World {
     }
 }
 
-/// A number of the cores as the model keeps it: budgets keep all of them small.
+/// Narrows a number from the cores to the model's `u8`. The fault budgets keep all numbers small.
 pub(crate) fn small(number: u64) -> u8 {
-    u8::try_from(number).expect("the budgets allow for few boots, links and fences")
+    u8::try_from(number).expect("the budgets should keep boots, links and fences below 256")
 }
 
 pub(crate) fn number(fence: Fence) -> u8 {

@@ -1,4 +1,5 @@
-//! Calls from a control node's door to the worker's handler and back: once, or with an honest word.
+//! Tests calls from a control node to the worker's handler and back. A call runs at most once, and its
+//! outcome is accurate.
 
 use std::time::Duration;
 
@@ -14,7 +15,7 @@ fn refused(reason: Reason) -> Outcome {
     Outcome::NotExecuted(reason)
 }
 
-/// Attached to a, with a task that runs.
+/// Returns a world in which `a` hosts the worker and one task is running.
 fn with_task() -> (World, TaskId) {
     let mut world = World::attached();
     let task = TaskId(world.call("a", start()));
@@ -23,7 +24,7 @@ fn with_task() -> (World, TaskId) {
     (world, task)
 }
 
-/// The one outcome of a call.
+/// Returns the outcome of a call, and asserts that there is exactly one.
 fn outcome(world: &mut World, id: &CallId) -> Outcome {
     let outcomes = world.control("a").outcomes(id);
     assert_eq!(outcomes.len(), 1, "{outcomes:?}");
@@ -64,7 +65,7 @@ fn a_lost_link_answers_each_call_once_and_a_repeat_does_not_run_again() {
     assert_eq!(
         world.worker.requests.iter().collect::<Vec<_>>(),
         [&lost],
-        "the lost one has never run before"
+        "only the call that never arrived should run"
     );
     world.answer(&lost);
     world.settle();
@@ -100,7 +101,7 @@ fn another_boot_is_refused_at_both_doors() {
     call.generation = Generation::from_u64(1);
     world.enter("a", call);
     assert_eq!(outcome(&mut world, &id), refused(Reason::OtherGeneration));
-    // The worker looks too: a frame with the wrong stamp under the right fence.
+    // The worker checks too: send it a frame with the right fence but the wrong generation.
     let late = world.call("a", request());
     let link = world.links_of("a")[0];
     let lanes = &mut world.wires.get_mut(&link).unwrap().lanes;
@@ -157,7 +158,11 @@ fn the_owner_gives_a_call_up_when_the_worker_says_nothing() {
     let mut world = World::attached();
     let id = world.call_within("a", request(), SECOND);
     world.jump(SECOND);
-    assert_eq!(world.control("a").outcomes(&id).len(), 0, "the worker's own word is waited for");
+    assert_eq!(
+        world.control("a").outcomes(&id).len(),
+        0,
+        "the owner should wait for the worker's outcome first"
+    );
     world.jump(SECOND / 2);
     assert_eq!(outcome(&mut world, &id), Outcome::Unknown(Reason::DeadlineExceeded));
 }
@@ -207,7 +212,7 @@ fn more_requests_than_may_run_are_refused() {
     world.settle();
     assert!(
         world.worker.requests.contains(&next),
-        "one that waits for a task's end takes no request's place"
+        "waiting for a task's output should not use a request slot"
     );
     assert_eq!(world.control("a").outcomes(&waits).len(), 0);
 }
@@ -275,7 +280,11 @@ fn a_task_is_told_to_stop_and_ended_when_it_does_not() {
     world.pass(3 * SECOND);
     assert_eq!(world.worker.aborted, std::slice::from_ref(&task));
     assert_eq!(world.worker.core.running_tasks(), 0);
-    assert_eq!(world.history.handled(world.worker.boot.generation, &task), [1], "its end is an event");
+    assert_eq!(
+        world.history.handled(world.worker.boot.generation, &task),
+        [1],
+        "the task's end should be handled as an event"
+    );
     let again = world.call("a", Verb::Stop { task, grace_ms: 0 });
     world.settle();
     assert_eq!(outcome(&mut world, &again), Outcome::Done(bytes("")));
@@ -301,7 +310,7 @@ fn a_task_outlives_its_owner_only_as_long_as_it_was_told() {
     let endless = start_with(OnDisconnect::StopAfter { milliseconds: u64::MAX });
     world.call("a", endless);
     world.settle();
-    // A graceful move and a short loss are no reason to stop.
+    // Neither a handover nor a brief disconnection stops the task.
     world.set_acting("b");
     world.pass(60 * SECOND);
     assert!(world.hosts("b"));
@@ -313,7 +322,11 @@ fn a_task_outlives_its_owner_only_as_long_as_it_was_told() {
     world.cut_all();
     world.pass(20 * SECOND);
     let at = world.now + DISCONNECT_GRACE;
-    assert_eq!(world.worker.stopping, [(bound.clone(), at)], "it is told, and gets time to end");
+    assert_eq!(
+        world.worker.stopping,
+        [(bound.clone(), at)],
+        "the task should be asked to stop, with a grace period"
+    );
     assert_eq!(world.worker.aborted, []);
     world.pass(DISCONNECT_GRACE);
     assert_eq!(world.worker.aborted, [bound]);
@@ -327,5 +340,5 @@ fn who_knows_no_such_worker_says_so() {
     assert_eq!(outcome(&mut world, &id), refused(Reason::NotHosted));
     world.connect("a");
     let early = world.call("a", request());
-    assert_eq!(outcome(&mut world, &early), refused(Reason::NotHosted), "it is not attached yet");
+    assert_eq!(outcome(&mut world, &early), refused(Reason::NotHosted), "the worker is not attached yet");
 }

@@ -1,4 +1,4 @@
-//! Which claims a worker accepts, and what the fence that it issues is good for.
+//! Tests which claims a worker accepts, and what the fence that it issues permits.
 
 use std::time::Duration;
 
@@ -10,19 +10,20 @@ use crate::common::{To, World, node, request};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// Everything that is on its way over one link arrives; nothing else happens.
+/// Delivers all frames on the control lane of one link, and nothing else.
 fn carry(world: &mut World, link: LinkNumber) {
     while world.deliver(link, To::Worker, Lane::Control) || world.deliver(link, To::Control, Lane::Control) {}
 }
 
-/// B sees a down, with so much knowledge of the roster, and asks for the worker that a has hosted for long enough.
+/// Returns a world in which `b`, at this roster version, considers `a` down and claims the worker after `a`'s
+/// protection period.
 fn rival(roster: u64) -> World {
     let mut world = World::attached();
     world.pass(OWNER_HELD_MIN);
     world.set_view("b", |view| {
         view.acting = Some("b");
         view.down.insert("a");
-        // The view itself adds one.
+        // `set_view` increments the roster version.
         view.roster = roster - 1;
     });
     world.connect("b");
@@ -32,8 +33,8 @@ fn rival(roster: u64) -> World {
 
 #[test]
 fn of_two_that_know_the_same_the_greater_name_wins_and_who_knows_less_loses() {
-    assert_eq!(rival(2).fence("b"), Some(2), "it knows more");
-    assert_eq!(rival(1).fence("b"), Some(2), "it knows the same, and b is above a");
+    assert_eq!(rival(2).fence("b"), Some(2), "b has the newer roster");
+    assert_eq!(rival(1).fence("b"), Some(2), "the rosters are equal, and b has the greater name");
     let mut world = World::attached();
     world.set_acting("b");
     world.pass(10 * SECOND);
@@ -45,40 +46,45 @@ fn of_two_that_know_the_same_the_greater_name_wins_and_who_knows_less_loses() {
         view.roster -= 1;
     });
     world.pass(30 * SECOND);
-    assert_eq!((world.fence("a"), world.fence("b")), (None, Some(2)), "it knows the same, and a is below b");
+    assert_eq!(
+        (world.fence("a"), world.fence("b")),
+        (None, Some(2)),
+        "the rosters are equal, and a has the lesser name"
+    );
     world.set_view("a", |_| {});
     world.connect("a");
     world.pass(3 * SECOND);
-    assert_eq!(world.fence("a"), Some(3), "it knows more now");
+    assert_eq!(world.fence("a"), Some(3), "a has the newer roster now");
 }
 
 #[test]
 fn another_one_stands_in_for_an_owner_that_the_worker_cannot_reach_and_gives_it_back() {
     let mut world = World::attached();
-    // It does not come to "a", where it is sent.
+    // The worker does not connect to `a` when it is redirected there.
     world.automatic = false;
     let link = world.links_of("a")[0];
     world.cut(link, true, true);
     world.connect("b");
     world.pass(SECOND);
-    assert_eq!(world.worker.redirected, Some(node("a")), "a is alive, and should have it");
+    assert_eq!(world.worker.redirected, Some(node("a")), "a is alive and is the acting owner");
     assert_eq!((world.fence("a"), world.fence("b")), (None, None));
     world.strand("b");
     world.pass(SECOND);
-    assert_eq!(world.fence("b"), None, "b is not who should have it");
+    assert_eq!(world.fence("b"), None, "b is not the owner that the worker must reach");
     world.strand("a");
     world.pass(20 * SECOND);
     assert_eq!((world.fence("a"), world.fence("b")), (None, Some(2)));
-    assert_eq!(world.worker.redirected, Some(node("a")), "b sends it there again and again");
+    assert_eq!(world.worker.redirected, Some(node("a")), "b should keep redirecting the worker to a");
     world.strand("a");
     world.pass(SECOND);
-    assert_eq!(world.fence("b"), Some(2), "whoever has an owner is not stranded");
+    assert_eq!(world.fence("b"), Some(2), "a worker that has an owner is not stranded");
     world.connect("a");
     world.pass(60 * SECOND);
     assert_eq!((world.fence("a"), world.fence("b")), (Some(3), None));
 }
 
-/// Both know that c should have the worker, which has links to both of them, and says that it cannot reach c.
+/// Returns a world in which the acting owner is `c`, and the worker has links to `a` and `b` and reports that
+/// it cannot reach `c`.
 fn stranded_from_c() -> World {
     let mut world = World::attached();
     let link = world.links_of("a")[0];
@@ -92,7 +98,7 @@ fn stranded_from_c() -> World {
     world
 }
 
-/// Both stand in for c; a was faster, and b has not heard that yet when it becomes the owner.
+/// Both nodes claim the stranded worker. `a` wins, and `b` becomes the acting owner before it learns of that.
 #[test]
 fn whoever_becomes_the_owner_while_it_stands_in_asks_for_the_worker() {
     let mut world = stranded_from_c();
@@ -117,7 +123,7 @@ fn of_two_that_stand_in_one_is_enough() {
 fn what_the_owner_has_learnt_since_counts_against_a_claim() {
     let mut world = World::attached();
     world.set_view("a", |view| view.roster = 8);
-    // The next beat tells the worker.
+    // The next heartbeat carries the new roster version to the worker.
     world.pass(OWNER_HELD_MIN);
     world.set_view("b", |view| {
         view.acting = Some("b");
@@ -126,7 +132,7 @@ fn what_the_owner_has_learnt_since_counts_against_a_claim() {
     });
     world.connect("b");
     world.pass(30 * SECOND);
-    assert_eq!(world.fence("a"), Some(1), "a knows 9, and b only 8");
+    assert_eq!(world.fence("a"), Some(1), "a has roster version 9, and b only 8");
     world.set_view("b", |view| view.roster = 9);
     world.pass(3 * SECOND);
     assert_eq!(world.fence("b"), Some(2));
@@ -137,7 +143,7 @@ fn a_newer_boot_of_the_owner_wins_although_the_worker_has_not_noticed_that_the_o
     let mut world = World::attached();
     let old = world.links_of("a")[0];
     world.cut(old, false, true);
-    assert_eq!(world.worker.core.owner(), Some(&node("a")), "nobody has told the worker");
+    assert_eq!(world.worker.core.owner(), Some(&node("a")), "the worker has not detected the loss");
     world.crash("a");
     world.connect("a");
     world.settle();
@@ -178,7 +184,7 @@ fn the_worker_says_who_has_it_and_the_claimant_asks_that_one() {
     carry(&mut world, link);
     let Some(Message::Wanted(wanted)) = world.words[&("a", "b")].front() else { panic!("{:?}", world.words) };
     assert_eq!((&wanted.worker, wanted.generation), (&node("w"), world.worker.boot.generation));
-    // One that is down cannot answer, and is not asked.
+    // The claimant sends no request to an owner that it considers down.
     world.words.clear();
     world.set_view("b", |view| view.down.extend(["a"]));
     world.jump(2 * SECOND);
@@ -191,7 +197,7 @@ fn a_worker_without_an_owner_runs_nothing_until_the_next_grant() {
     let mut world = World::attached();
     let link = world.links_of("a")[0];
     let id = world.call("a", request());
-    // A gives the worker up, and the word of that overtakes the call; nobody else claims the worker.
+    // `a` releases the worker, and the release overtakes the call. No other node claims the worker.
     world.set_view("a", |view| (view.acting, view.may_give) = (Some("b"), false));
     let now = world.now;
     world.control("a").core.release_all(now);
@@ -203,7 +209,7 @@ fn a_worker_without_an_owner_runs_nothing_until_the_next_grant() {
     assert_eq!(world.worker.requests.len(), 0);
     world.settle();
     assert_eq!(world.control("a").outcomes(&id), [&Outcome::NotExecuted(Reason::Fenced)]);
-    // The next grant is under another fence, and a release under the former one means nothing.
+    // The next grant has a new fence, so a release under the old fence is ignored.
     world.set_acting("b");
     let next = world.connect("b");
     world.settle();
@@ -222,7 +228,7 @@ fn a_call_that_overtakes_the_word_of_the_next_owner_is_fenced_and_runs_nowhere()
     let mut world = World::attached();
     let link = world.links_of("a")[0];
     world.connect("b");
-    // The word to stand down is on its way to a, which still gives work to the worker.
+    // `a` sends a call to the worker as if the stand-down had not reached it yet.
     world.automatic = false;
     world.set_acting("b");
     world.pass(10 * SECOND);
@@ -267,10 +273,14 @@ fn a_lost_worker_is_not_connected_for_two_minutes_and_forgotten_then() {
     world.pass(Duration::from_millis(1));
     assert_eq!((world.hosting("a"), world.control("a").forgotten), (Hosting::Unknown, 1));
     world.pass(600 * SECOND);
-    assert_eq!((world.control("a").statuses.len(), world.control("a").forgotten), (said, 1), "nothing more");
+    assert_eq!(
+        (world.control("a").statuses.len(), world.control("a").forgotten),
+        (said, 1),
+        "no further status changes should be reported"
+    );
     world.connect("a");
     world.settle();
-    assert_eq!(world.fence("a"), Some(2), "a new link begins anew");
+    assert_eq!(world.fence("a"), Some(2), "a new link should attach the worker again");
 }
 
 #[test]
@@ -282,7 +292,7 @@ fn a_worker_that_is_to_make_its_link_anew_is_waited_for_but_not_for_ever() {
         world.cut(link, true, false);
         let early = world.call("a", request());
         assert_eq!(world.control("a").outcomes(&early), [&Outcome::NotExecuted(Reason::NotHosted)]);
-        assert_eq!(world.hosting("a"), Hosting::Between, "as while it moves");
+        assert_eq!(world.hosting("a"), Hosting::Between, "the same state as during a handover");
         if comes_back {
             world.connect("a");
             world.settle();
@@ -305,7 +315,8 @@ fn the_smaller_side_takes_in_who_has_no_owner() {
     world.connect("b");
     world.settle();
     assert_eq!(world.fence("b"), Some(2));
-    // The sides meet again: the ring's owner is a, and b gives nothing away before it sees most of the others.
+    // The partition heals. The ring assigns the worker to `a`, but `b` hands nothing over until it sees a
+    // majority of the control nodes.
     world.set_view("b", |view| {
         view.acting = Some("a");
         view.down.clear();

@@ -1,4 +1,4 @@
-//! A control node that leaves says of each worker that is still there what holds it up.
+//! Tests that a draining control node reports what blocks each remaining worker.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use crate::common::{Crowd, To, World, bytes, class, node, request, start};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// A is told to leave, and that b acts; b is told too.
+/// Makes `a` drain, and makes both nodes consider `b` the acting owner.
 fn leave(world: &mut World) {
     world.set_view("a", |view| (view.acting, view.leaving) = (Some("b"), true));
     world.set_view("b", |view| view.acting = Some("b"));
@@ -23,7 +23,7 @@ fn progress(world: &World) -> DrainProgress {
     world.controls["a"].core.drain_progress(world.now)
 }
 
-/// What holds up the one worker, and for how many seconds it has.
+/// Returns what blocks the only worker, and for how many seconds it has been blocked.
 fn blocked(world: &World) -> (BlockReason, u64) {
     let progress = progress(world);
     let [Blocked { reason, waited, .. }] = &progress.blocked[..] else { panic!("{progress:?}") };
@@ -38,7 +38,7 @@ fn counts(progress: &DrainProgress) -> [usize; 5] {
 #[test]
 fn a_worker_that_goes_is_counted_and_one_that_cannot_link_is_said_to_be_so() {
     let mut world = World::attached();
-    assert_eq!(progress(&world), DrainProgress::default(), "a does not leave");
+    assert_eq!(progress(&world), DrainProgress::default(), "a is not draining");
     world.automatic = false;
     leave(&mut world);
     world.settle();
@@ -49,7 +49,7 @@ fn a_worker_that_goes_is_counted_and_one_that_cannot_link_is_said_to_be_so() {
     world.pass(2 * SECOND);
     assert_eq!(blocked(&world), (BlockReason::NotLinked { receiver: receiver() }, 6));
     assert!(blocked(&world).0.to_string().contains("reach an address that b advertises"));
-    // Also while nothing is tried, and while it is tried again.
+    // The reason stays the same during the backoff and during the retry.
     world.pass(GIVING_STEP_MAX);
     assert_eq!(blocked(&world), (BlockReason::NotLinked { receiver: receiver() }, 36));
     world.pass(GIVING_PAUSE);
@@ -75,15 +75,15 @@ fn a_handler_that_never_returns_is_named_with_its_task() {
     world.connect("b");
     world.settle();
     let handler = |task: &TaskId| BlockReason::Handler { task: task.clone(), class: class() };
-    assert_eq!(blocked(&world), (handler(&task), 7), "the one that has had it for the longest time");
-    // The handover is given up after thirty seconds, and begun anew ten seconds later: the reason stays.
+    assert_eq!(blocked(&world), (handler(&task), 7), "the longest-running handler should be reported");
+    // The handover times out after 30 seconds and is retried 10 seconds later. The reason stays the same.
     for passed in 1..=9 {
         world.pass(10 * SECOND);
         assert_eq!(blocked(&world), (handler(&task), 7 + 10 * passed));
     }
     assert!(blocked(&world).0.to_string().contains("work's events has not returned for task a@"));
     assert!(world.handle_one("a"));
-    assert_eq!(blocked(&world), (handler(&other), 90), "then the other one");
+    assert_eq!(blocked(&world), (handler(&other), 90), "the other handler should be reported next");
     assert!(world.handle_one("a"));
     world.pass(GIVING_STEP_MAX + GIVING_PAUSE);
     assert_eq!(counts(&progress(&world)), [1, 1, 0, 0, 0]);
@@ -101,14 +101,14 @@ fn what_is_left_when_the_time_is_up_is_released_and_the_reason_is_kept() {
     world.connect("b");
     world.pass(3 * SECOND);
     let now = world.now;
-    // As after a crash, the next owner is told again what a handler had in hand.
+    // As after a crash, the events that a handler was processing are redelivered to the next owner.
     world.history.faulty = true;
     world.control("a").core.release_all(now);
     world.settle();
     assert_eq!(counts(&progress(&world)), [1, 0, 0, 1, 0]);
     world.pass(3 * SECOND);
     let why = BlockReason::Handler { task: task.clone(), class: class() };
-    assert_eq!(blocked(&world), (why, 3), "as it was when the time was up");
+    assert_eq!(blocked(&world), (why, 3), "the reason should stay as it was at the deadline");
     assert_eq!(world.fence("b"), Some(2));
     world.control("a").hand.clear();
     world.automatic = true;
@@ -130,7 +130,7 @@ fn an_offer_that_is_not_answered_and_one_that_is_declined_are_told_apart() {
         {}
     };
     carry(&mut world);
-    assert!(world.deliver_word("a", "b"), "b asks");
+    assert!(world.deliver_word("a", "b"), "b requests the worker");
     assert_eq!(blocked(&world), (BlockReason::OfferUnanswered { receiver: node("b") }, 0));
     world.jump(8 * SECOND);
     assert_eq!(blocked(&world), (BlockReason::OfferUnanswered { receiver: node("b") }, 8));
@@ -159,7 +159,10 @@ fn calls_that_are_under_way_are_waited_for_when_the_worker_has_moved() {
     world.settle();
     assert_eq!(blocked(&world).0, BlockReason::CallsUnderWay { calls: 1 });
     world.pass(LINGER);
-    assert!(world.controls["a"].core.is_empty_handed(), "who waits longer asks the next owner");
+    assert!(
+        world.controls["a"].core.is_empty_handed(),
+        "calls that take longer are retried at the next owner"
+    );
     assert_eq!(progress(&world).blocked, []);
 }
 
@@ -173,7 +176,7 @@ fn what_nobody_is_there_to_take_stays_and_is_not_waited_for() {
     assert!(world.controls["a"].core.is_empty_handed());
     let now = world.now;
     world.control("a").core.release_all(now);
-    assert_eq!(counts(&progress(&world)), [1, 0, 0, 0, 1], "it has no owner to look for");
+    assert_eq!(counts(&progress(&world)), [1, 0, 0, 0, 1], "the worker has no other owner to be released to");
     assert_eq!(blocked(&world).0, BlockReason::NoReceiver);
     assert!(world.hosts("a"));
 }
@@ -188,7 +191,7 @@ fn who_waits_for_its_turn_comes_after_those_about_whom_something_can_be_done() {
     assert_eq!(progress.blocked.len(), BLOCKED_NAMED_MAX);
     let not_linked = BlockReason::NotLinked { receiver: node("b") };
     assert!(progress.blocked.iter().all(|blocked| blocked.reason == not_linked), "{progress:?}");
-    // The first sixteen are late, so that as many more are on their way.
+    // The first 16 handovers are overdue, so 16 more have started.
     for number in 0..28 {
         crowd.stand_down(number);
     }
@@ -198,7 +201,11 @@ fn who_waits_for_its_turn_comes_after_those_about_whom_something_can_be_done() {
     let progress = crowd.core.drain_progress(crowd.now);
     assert_eq!(counts(&progress), [100, 28, 2, 0, 70]);
     let waiting = progress.blocked.iter().filter(|blocked| blocked.reason == BlockReason::Pace).count();
-    assert_eq!((progress.blocked.len(), waiting), (BLOCKED_NAMED_MAX, 14), "two of the first 32 are left");
+    assert_eq!(
+        (progress.blocked.len(), waiting),
+        (BLOCKED_NAMED_MAX, 14),
+        "two of the first 32 workers should remain"
+    );
 }
 
 #[test]
@@ -250,8 +257,8 @@ fn turn() -> impl Strategy<Value = Turn> {
 }
 
 proptest! {
-    /// Whatever happens while a node leaves: each worker is counted once, what is left is what is hosted, each of them has a
-    /// reason, and no more are named than may be.
+    /// In any sequence of events during a drain, each worker is counted once, the remaining workers are
+    /// exactly the hosted ones, and each has a reason, up to the limit of the list.
     #[test]
     fn the_counts_of_a_drain_add_up(turns in prop::collection::vec(turn(), 1..120)) {
         let mut crowd = Crowd::new(30);
@@ -271,13 +278,14 @@ proptest! {
             let progress = crowd.core.drain_progress(crowd.now);
             let [all, moved, lost, released, left] = counts(&progress);
             prop_assert_eq!(all, moved + lost + released + left);
-            prop_assert!(all >= total, "none is forgotten: {:?}", progress);
+            prop_assert!(all >= total, "the total should never decrease: {:?}", progress);
             total = all;
             let hosted = crowd.core.workers().filter(|(_, _, hosted)| hosted.is_some()).count();
             prop_assert_eq!(left, hosted);
             prop_assert!(progress.blocked.len() <= BLOCKED_NAMED_MAX);
             prop_assert!(progress.blocked.len() >= left.min(BLOCKED_NAMED_MAX));
-            // Only what nobody is there to take may stay when the node says that it may go.
+            // When the node reports that it can stop, workers may remain only if there is no receiver for
+            // them.
             if crowd.core.is_empty_handed() && crowd.view.acting.is_some() {
                 prop_assert_eq!(left, 0);
             }

@@ -1,4 +1,5 @@
-//! Events from a task to its handler: in order, none lost in silence, none twice without a fault.
+//! Tests the delivery of task events to their handler: in order, with a gap for each loss, and without
+//! repeats unless there is a fault.
 
 use std::time::Duration;
 
@@ -30,7 +31,7 @@ fn all_handled(world: &World) {
     assert_eq!(world.history.missing(world.worker.boot.generation), []);
 }
 
-/// How many logs the worker keeps, as it tells its next owner.
+/// Reconnects the worker and returns the number of event logs that it reports to its new owner.
 fn logs_of(world: &mut World) -> u32 {
     world.cut_all();
     world.automatic = false;
@@ -64,13 +65,13 @@ fn a_graceful_move_loses_and_repeats_nothing() {
         world.set_acting(owner);
         emit(&mut world, &task, 50);
         world.automatic = true;
-        // The roster settles, and whoever is linked still asks again after a while.
+        // Wait for the roster to settle, and for a node that is still connected to retry its claim.
         world.pass(13 * SECOND);
         assert!(world.hosts(owner), "move {at}");
         all_handled(&world);
         assert_eq!(world.control(owner).redelivered, 0);
     }
-    assert!(!world.history.faulty, "so the history has let no number pass twice");
+    assert!(!world.history.faulty, "without a fault, the history rejects repeated events");
     assert_eq!(world.history.handled(world.worker.boot.generation, &task).len(), 450);
 }
 
@@ -88,8 +89,12 @@ fn after_a_crash_the_standby_goes_on_from_the_checkpoint() {
     world.automatic = true;
     world.settle();
     let batch = world.control("b").handed[0].clone();
-    assert_eq!(batch.restore, Some(Some(bytes("3"))), "the state after three events");
-    assert_eq!(batch.entries[0].0, 4, "and the events after it");
+    assert_eq!(
+        batch.restore,
+        Some(Some(bytes("3"))),
+        "the checkpoint should be the state after three events"
+    );
+    assert_eq!(batch.entries[0].0, 4, "delivery should resume after the checkpoint");
     all_handled(&world);
 }
 
@@ -101,7 +106,7 @@ fn a_lost_link_repeats_what_was_not_handled_and_nothing_else() {
     world.settle();
     let link = world.links_of("a")[0];
     world.cut(link, true, true);
-    // What is in hand comes back while there is no link.
+    // The handler finishes its batch while there is no link.
     assert!(world.handle_one("a"));
     world.connect("a");
     world.automatic = true;
@@ -109,7 +114,11 @@ fn a_lost_link_repeats_what_was_not_handled_and_nothing_else() {
     all_handled(&world);
     let entries: usize = world.control("a").handed.iter().map(|batch| batch.entries.len()).sum();
     assert_eq!(entries, 100);
-    assert_eq!(world.control("a").redelivered, 0, "the worker is told before it repeats");
+    assert_eq!(
+        world.control("a").redelivered,
+        0,
+        "the worker should get the acknowledgement before it resends"
+    );
 }
 
 #[test]
@@ -126,8 +135,8 @@ fn an_end_whose_acknowledgement_is_lost_is_not_handled_again() {
     world.automatic = true;
     world.settle();
     let entries: usize = world.control("a").handed.iter().map(|batch| batch.entries.len()).sum();
-    assert_eq!(entries, 3, "handled once by one control node that never crashed");
-    assert_eq!(logs_of(&mut world), 0, "and the worker has learnt it");
+    assert_eq!(entries, 3, "a control node that did not crash should handle each entry once");
+    assert_eq!(logs_of(&mut world), 0, "the worker should have received the acknowledgement");
 }
 
 #[test]
@@ -141,13 +150,13 @@ fn a_backlog_does_not_hide_what_was_handled_before_it() {
     world.settle();
     while world.handle_one("a") {}
     world.cut_all();
-    // The second one's backlog is longer than the window, and shares it.
+    // The second task's backlog exceeds the window, which both tasks share.
     emit(&mut world, &second, 2 * EVENTS_IN_FLIGHT_MAX);
     world.connect("a");
     world.automatic = true;
     world.settle();
     all_handled(&world);
-    // A window that leaks would be closed now.
+    // If the window leaked slots, it would be exhausted now.
     emit(&mut world, &first, 2 * EVENTS_IN_FLIGHT_MAX);
     world.settle();
     all_handled(&world);
@@ -167,7 +176,8 @@ fn a_lost_acknowledgement_does_not_part_the_state_from_its_number() {
     world.cut_all();
     world.connect("a");
     world.settle();
-    // a says again what it has handled, then dies: the next owner must get the state that goes with that number.
+    // `a` has repeated its acknowledgement and now crashes. The next owner must get the checkpoint for that
+    // sequence number.
     world.crash("a");
     world.set_acting("b");
     world.connect("b");
@@ -198,7 +208,7 @@ fn a_state_that_has_outgrown_its_cap_is_no_state_rather_than_an_old_one() {
 #[test]
 fn no_beat_calls_for_events_before_every_log_is_known() {
     let (mut world, task) = with_task(Config::default());
-    // The claim of b is refused for so long that a beat is due at once when it is granted.
+    // `b`'s claim is refused for so long that a heartbeat is due as soon as it is granted.
     world.set_view("b", |view| view.acting = Some("b"));
     let link = world.connect("b");
     world.pass(6 * SECOND);
@@ -209,7 +219,7 @@ fn no_beat_calls_for_events_before_every_log_is_known() {
         world.jump(SECOND);
         while world.deliver(link, To::Worker, Lane::Control) {}
     }
-    // Of what the worker says only that it has accepted arrives; then time passes.
+    // Deliver only the worker's acceptance, not its snapshots, and then advance the clock.
     while !world.hosts("b") {
         assert!(world.deliver(link, To::Control, Lane::Control));
     }
@@ -250,7 +260,7 @@ fn a_slow_handler_costs_a_gap_and_not_the_link() {
         emit(&mut world, &task, 1);
         world.settle();
     }
-    assert_eq!(world.links_of("a"), [link], "an honest worker with a slow handler is no flood");
+    assert_eq!(world.links_of("a"), [link], "a slow handler should not make the worker look like a flood");
     world.automatic = true;
     world.settle();
     all_handled(&world);
@@ -270,7 +280,7 @@ fn an_end_with_a_large_output_does_not_lift_the_cap_of_the_others() {
     world.settle();
     all_handled(&world);
     let gap = world.history.gaps[&(world.worker.boot.generation, talker)][0];
-    assert!(gap.1 > 970, "the talker has lost its own words, and nothing was kept beyond the cap: {gap:?}");
+    assert!(gap.1 > 970, "the emitting task should lose every event beyond the limit: {gap:?}");
 }
 
 #[test]
@@ -285,15 +295,19 @@ fn a_new_boot_of_the_worker_ends_what_was_followed() {
     world.restart_worker();
     world.connect("a");
     world.settle();
-    assert_eq!(world.control("a").forgotten, forgotten, "its handlers are told the end first");
-    assert!(world.control("a").core.follows(&node("w"), generation, &task), "its state is kept for that");
-    // The handler of the old boot returns into the new one: nothing is acknowledged, and it is told the rest.
+    assert_eq!(world.control("a").forgotten, forgotten, "the handlers should get the task's end first");
+    assert!(
+        world.control("a").core.follows(&node("w"), generation, &task),
+        "the task's state should be kept until then"
+    );
+    // The handler returns after the restart. Nothing is acknowledged, and the handler then gets the gap and
+    // the end.
     world.handle_one("a");
     world.automatic = true;
     world.settle();
     assert!(!world.control("a").core.follows(&node("w"), generation, &task));
-    assert_eq!(world.control("a").told_end, [(task, 2)], "what waited is lost with the link");
-    assert_eq!(world.fence("a"), Some(1), "a new boot counts its fences anew");
+    assert_eq!(world.control("a").told_end, [(task, 2)], "the queued events should be lost with the link");
+    assert_eq!(world.fence("a"), Some(1), "a new boot should restart its fences at 1");
     assert_eq!(world.worker.core.running_tasks(), 0);
 }
 
@@ -303,8 +317,8 @@ fn events_that_overtake_everything_wait_until_their_owner_knows_their_log() {
     world.cut_all();
     emit(&mut world, &task, 10);
     let link = world.connect("a");
-    // The worker has accepted, and nothing of it has arrived when the task speaks; the world delivers the lane of events
-    // before all others.
+    // The task emits after the worker has accepted the claim but before the acceptance arrives. The world
+    // delivers the event lane first.
     world.deliver(link, To::Worker, Lane::Control);
     emit(&mut world, &task, 10);
     world.settle();
@@ -329,7 +343,7 @@ fn a_start_that_never_arrived_leaves_nothing_to_follow() {
     world.pass(SECOND);
 }
 
-/// The first one was lost with its link, and the worker has not yet said all that it runs.
+/// The first start was lost with its link, and the retry comes before the worker has sent all its snapshots.
 #[test]
 fn a_start_that_is_repeated_while_a_session_opens_is_followed() {
     let (mut world, _) = with_task(Config::default());
@@ -337,8 +351,11 @@ fn a_start_that_is_repeated_while_a_session_opens_is_followed() {
     world.cut_all();
     world.automatic = false;
     let link = world.connect("a");
-    assert!(world.deliver(link, To::Worker, Lane::Control), "the claim");
-    assert!(world.deliver(link, To::Control, Lane::Control), "its answer; a snapshot is still to come");
+    assert!(world.deliver(link, To::Worker, Lane::Control), "the claim arrives");
+    assert!(
+        world.deliver(link, To::Control, Lane::Control),
+        "the acceptance arrives, but a snapshot is still in flight"
+    );
     let again = world.proxy_call(lost.0.clone(), start(), Duration::from_secs(30));
     world.enter("a", again);
     world.automatic = true;

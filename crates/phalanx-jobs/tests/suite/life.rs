@@ -1,5 +1,5 @@
-//! The life of a task: attempts of an instance fence each other, ends are kept with their last words, and each owner tells
-//! of each start and end once.
+//! Tests the lifecycle of a task: a later attempt of an instance supersedes earlier ones, an ended task keeps
+//! its last output lines, and each owner reports each start and end once.
 
 use std::time::Duration;
 
@@ -15,7 +15,9 @@ use crate::common::{World, bytes, class, command, output, start, start_attempt};
 const SECOND: Duration = Duration::from_secs(1);
 
 fn outcome(world: &mut World, id: &CallId) -> Outcome {
-    let [outcome] = world.control("a").outcomes(id)[..] else { panic!("{id} has not one outcome") };
+    let [outcome] = world.control("a").outcomes(id)[..] else {
+        panic!("{id} should have exactly one outcome")
+    };
     outcome.clone()
 }
 
@@ -31,7 +33,7 @@ fn refused(reason: Reason) -> Outcome {
 }
 
 fn details(world: &World, task: &TaskId) -> TaskDetails {
-    world.worker.core.task_details(world.now, task).expect("it is known")
+    world.worker.core.task_details(world.now, task).expect("the worker should know the task")
 }
 
 fn state(world: &World, task: &TaskId) -> TaskState {
@@ -51,7 +53,7 @@ fn an_attempt_that_is_not_later_is_refused_before_anything_runs() {
     let instance = Instance::new("job", "0", 5).unwrap();
     assert_eq!(details(&world, &first).instance, Some(instance.clone()));
     assert_eq!(world.worker.core.tasks().next().unwrap().instance, Some(instance));
-    // Its end does not allow it again.
+    // The attempt is still refused after its task has ended.
     world.end(&first, TaskEnd::Done(bytes("")));
     let again = world.call("a", start_attempt(5));
     world.settle();
@@ -78,7 +80,7 @@ fn a_later_attempt_begins_when_the_earlier_one_has_ended() {
     assert_eq!((state(&world, &first), state(&world, &second)), (TaskState::Stopping, TaskState::Starting));
     assert_eq!(world.worker.stopping, [(first.clone(), world.now + SUPERSEDED_GRACE)]);
     assert!(!world.worker.tasks.contains(&second));
-    // It cannot be told anything yet, but its end can be waited for.
+    // A waiting task accepts no commands yet, but a caller can wait for its output.
     let hasty = world.call("a", command(&second, &CommandStream(second.0.clone()), 0));
     let waiting = world.call("a", output(&second));
     world.settle();
@@ -102,7 +104,7 @@ fn an_earlier_attempt_that_does_not_stop_is_ended_after_its_grace() {
     assert_eq!(world.worker.aborted, std::slice::from_ref(&first));
     assert_eq!(details(&world, &first).end, Some(EndSummary::Stopped));
     assert_eq!((state(&world, &first), state(&world, &second)), (TaskState::Killed, TaskState::Running));
-    assert_eq!(details(&world, &second).running_ms, 0, "it has just begun");
+    assert_eq!(details(&world, &second).running_ms, 0, "the second attempt should have just started");
 }
 
 #[test]
@@ -112,7 +114,7 @@ fn an_attempt_between_never_begins() {
     assert_eq!(details(&world, &between).end, Some(EndSummary::Aborted(Reason::Superseded)));
     assert_eq!(state(&world, &between), TaskState::Killed);
     assert_eq!(state(&world, &last), TaskState::Starting);
-    // Who waits can be told to stop, or killed, without having begun.
+    // A waiting task can be stopped or killed before it has started.
     world.call("a", Verb::Stop { task: last.clone(), grace_ms: 60_000 });
     world.settle();
     assert_eq!(state(&world, &last), TaskState::Killed);
@@ -125,7 +127,11 @@ fn an_attempt_between_never_begins() {
     assert_eq!(world.worker.tasks.len(), 0);
     assert_eq!(world.worker.core.running_tasks(), 0);
     world.pass(60 * SECOND);
-    assert_eq!(world.history.missing(world.worker.boot.generation), [], "each end was an event");
+    assert_eq!(
+        world.history.missing(world.worker.boot.generation),
+        [],
+        "each task's end should be handled as an event"
+    );
 }
 
 #[test]
@@ -137,7 +143,11 @@ fn whoever_waits_begins_under_another_owner_too() {
     world.pass(SECOND);
     world.cut_all();
     world.end(&first, TaskEnd::Stopped);
-    assert_eq!(state(&world, &second), TaskState::Running, "it was accepted under a fence that was right");
+    assert_eq!(
+        state(&world, &second),
+        TaskState::Running,
+        "the task was accepted under a fence that was valid then"
+    );
 }
 
 #[test]
@@ -193,9 +203,17 @@ fn the_end_of_a_task_is_kept_with_its_last_words() {
     assert_eq!((log.len(), log[0].as_str()), (LOG_LINES_MAX, "line 5"));
     assert_eq!(world.worker.core.ended_tasks(world.now).count(), 1);
     world.worker.core.handle_program_end(&task, ProgramExit::Code(0));
-    assert_eq!(world.worker.core.task_exit(&task), Some(ProgramExit::Signal(9)), "an end never changes");
+    assert_eq!(
+        world.worker.core.task_exit(&task),
+        Some(ProgramExit::Signal(9)),
+        "an exit status should never change"
+    );
     world.restart_worker();
-    assert_eq!(world.worker.core.task_details(world.now, &task), None, "it was of another boot");
+    assert_eq!(
+        world.worker.core.task_details(world.now, &task),
+        None,
+        "the task belonged to the previous boot"
+    );
 }
 
 #[test]
@@ -224,7 +242,7 @@ fn an_owner_hears_how_a_task_has_ended_from_a_worker_that_can_say_it() {
         let told = [&failed, &stopped].map(|task| lives.endings.get(task).map(|ending| ending.words.clone()));
         let words = ["killed by SIGKILL (out of memory)", "it was told to stop"].map(str::to_owned);
         assert_eq!(told, if is_told { words.map(Some) } else { [None, None] });
-        // Its callers get the output all the same.
+        // Callers still get the tasks' output.
         assert_eq!(
             [&failed, &stopped].map(|task| &lives.ended[task]),
             [&EndSummary::Done, &EndSummary::Done]
@@ -239,7 +257,7 @@ fn an_owner_tells_each_start_and_each_end_once() {
     let [kept, ended] = [(); 2].map(|()| TaskId(world.call("a", start())));
     world.settle();
     world.end(&ended, TaskEnd::Done(bytes("")));
-    // Its end is on its way when the link is lost, and comes again.
+    // The task's end is in flight when the link is lost, so it is sent again.
     world.cut_all();
     world.connect("a");
     world.pass(SECOND);
@@ -247,23 +265,23 @@ fn an_owner_tells_each_start_and_each_end_once() {
     assert_eq!(lives.started.values().copied().collect::<Vec<_>>(), [1, 1]);
     assert_eq!(lives.ended.get(&ended), Some(&EndSummary::Done));
     assert_eq!(lives.ended.len(), 1);
-    // A repeat of a start whose task has come and gone is no other start.
+    // Retrying the start of a task that has already ended does not start it again.
     let repeat = world.proxy_call(ended.0.clone(), start(), 30 * SECOND);
     world.enter("a", repeat);
     world.settle();
     assert_eq!(world.control("a").lives.started[&ended], 1);
-    // The next owner learns of what runs, and tells it for itself.
+    // The next owner learns of the running task and reports its start too.
     world.set_acting("b");
     world.pass(60 * SECOND);
     assert!(world.hosts("b"));
     assert_eq!(world.control("b").lives.started.keys().collect::<Vec<_>>(), [&kept]);
-    // A new boot of the worker has none of them.
+    // A new boot of the worker has none of the tasks.
     world.restart_worker();
     world.connect("b");
     world.pass(SECOND);
     assert_eq!(world.control("b").lives.ended.get(&kept), Some(&EndSummary::Lost));
     assert_eq!(world.control("b").lives.started[&kept], 1);
-    assert_eq!(world.control("a").lives.ended.len(), 1, "it is not the owner");
+    assert_eq!(world.control("a").lives.ended.len(), 1, "a is no longer the owner");
 }
 
 #[test]
@@ -282,7 +300,7 @@ fn a_start_whose_answer_was_lost_is_told_by_the_snapshot() {
     world.connect("a");
     world.pass(SECOND);
     assert_eq!(world.control("a").lives.started.get(&task), Some(&1));
-    // Repeated, the start is answered, and told no second time.
+    // The retried start gets a reply but is not reported again.
     let repeat = world.proxy_call(task.0.clone(), start_attempt(3), 30 * SECOND);
     world.enter("a", repeat);
     world.settle();

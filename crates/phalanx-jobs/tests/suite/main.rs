@@ -1,4 +1,4 @@
-//! The cores of the job layer, in virtual time, over wires that lose and reorder.
+//! Tests the cores of the job layer in virtual time, over links that lose and reorder frames.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
 

@@ -1,4 +1,5 @@
-//! When most workers are lost at one time, the node says so; when they stop as they said, or move, it does not.
+//! Tests that a node reports a mass failure when most workers are lost at once, but not when they shut down
+//! gracefully or move.
 
 use std::time::Duration;
 
@@ -7,7 +8,7 @@ use phalanx_jobs::{LOST_PROXY_KEPT, LossCounts, MASS_WINDOW, MassChange, MassFai
 
 use crate::common::Crowd;
 
-/// A crowd, and what its losses are taken for.
+/// A fleet of workers with a mass-failure detector that watches its losses.
 struct Watched {
     crowd: Crowd,
     mass: MassFailure,
@@ -41,9 +42,13 @@ fn most_of_four_are_a_mass_failure_until_most_are_back() {
     watched.crowd.lose(2, false);
     assert_eq!(watched.look(), Some(MassChange::Began { lost: 3, known: 4 }));
     watched.crowd.lose(3, false);
-    assert_eq!(watched.look(), None, "it is said once");
+    assert_eq!(watched.look(), None, "the mass failure should be reported once");
     watched.crowd.pass(MASS_WINDOW);
-    assert_eq!((watched.counts(), watched.look()), ([0, 0, 4], None), "time does not bring them back");
+    assert_eq!(
+        (watched.counts(), watched.look()),
+        ([0, 0, 4], None),
+        "the mass failure should outlast the window"
+    );
     for worker in 0..2 {
         watched.crowd.attach(worker);
         assert_eq!(watched.look(), None);
@@ -94,14 +99,18 @@ fn who_stops_or_moves_is_not_lost() {
 fn silence_is_a_loss_too_and_a_new_link_is_none() {
     let mut watched = Watched::new(8);
     (0..8).for_each(|worker| watched.crowd.attach(worker));
-    assert_eq!((watched.counts(), watched.look()), ([8, 0, 0], None), "each came on a newer link");
-    // Nobody says anything any more, which is noticed at the next look at all of them.
+    assert_eq!(
+        (watched.counts(), watched.look()),
+        ([8, 0, 0], None),
+        "each worker only switched to a newer link"
+    );
+    // All heartbeats stop, which the next periodic check detects.
     watched.crowd.pass(Duration::from_millis(15_250));
     assert_eq!(
         (watched.counts(), watched.look()),
         ([0, 8, 8], Some(MassChange::Began { lost: 8, known: 8 }))
     );
-    // They come back and are sent to their owner: they live, wherever.
+    // Workers that reconnect count as alive, even though they are redirected to another owner.
     watched.crowd.set_view(|view| view.acting = Some("b"));
     (0..5).for_each(|worker| watched.crowd.attach(worker));
     assert_eq!((watched.counts(), watched.look()), ([0, 3, 3], Some(MassChange::Ended)));

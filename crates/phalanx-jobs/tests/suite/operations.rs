@@ -1,5 +1,5 @@
-//! The built-in operations: no byte of them ever changes, the greatest answer fits a frame, and a worker that stops says
-//! what still runs.
+//! Tests the built-in operations: their encoding never changes, the largest reply fits a frame, and a
+//! stopping worker reports its running tasks.
 
 use std::fmt::Write as _;
 use std::time::Duration;
@@ -18,7 +18,7 @@ use crate::common::{World, class, node, start};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// What was recorded when the operations were frozen: a line each, operations first, in hexadecimal.
+/// The frozen encodings in hexadecimal, one per line: first the operations, then the replies.
 const RECORDED: &str = include_str!("../vectors/operations-1.txt");
 
 fn task(node_name: &str, sequence: u64) -> TaskId {
@@ -115,12 +115,12 @@ fn ended() -> Vec<EndedTask> {
 
 fn hex(bytes: &[u8]) -> String {
     bytes.iter().fold(String::new(), |mut text, byte| {
-        write!(text, "{byte:02x}").expect("a string takes everything");
+        write!(text, "{byte:02x}").expect("writing to a String cannot fail");
         text
     })
 }
 
-/// A change of a byte here is a new version of the class.
+/// Changing any byte requires a new version of the job class.
 #[test]
 fn the_operations_are_what_they_were() {
     let operations = operations().into_iter().map(|operation| postcard::to_stdvec(&operation));
@@ -128,7 +128,7 @@ fn the_operations_are_what_they_were() {
     let text: String = operations.chain(replies).map(|bytes| hex(&bytes.unwrap()) + "\n").collect();
     let recorded: String =
         RECORDED.lines().filter(|line| !line.starts_with('#')).map(|line| line.to_owned() + "\n").collect();
-    assert_eq!(recorded, text, "the operations have changed");
+    assert_eq!(recorded, text, "the encoding of the operations has changed");
 }
 
 #[test]
@@ -137,7 +137,9 @@ fn what_was_recorded_decodes_and_there_is_no_other() {
         .lines()
         .filter(|line| !line.starts_with('#'))
         .map(|line| {
-            let byte = |at: usize| u8::from_str_radix(&line[at..at + 2], 16).expect("it is well-formed");
+            let byte = |at: usize| {
+                u8::from_str_radix(&line[at..at + 2], 16).expect("the vectors should be valid hexadecimal")
+            };
             (0..line.len()).step_by(2).map(byte).collect()
         })
         .collect();
@@ -168,7 +170,7 @@ fn the_greatest_pages_of_tasks_and_the_greatest_details_fit_an_answer() {
     let id = task(&"n".repeat(64), u64::MAX);
     let class = ClassId { name: "c".repeat(CLASS_NAME_BYTES_MAX).into(), version: u32::MAX };
     let (job, name) = ("j".repeat(JOB_NAME_BYTES_MAX), "i".repeat(INSTANCE_NAME_BYTES_MAX));
-    let instance = Some(Instance::new(job, name, u64::MAX).expect("they are within their limits"));
+    let instance = Some(Instance::new(job, name, u64::MAX).expect("the names should be within their limits"));
     let end = EndSummary::Aborted(Reason::Panicked("p".repeat(REASON_TEXT_BYTES_MAX)));
     let info = TaskInfo {
         task: id.clone(),
@@ -218,7 +220,7 @@ fn a_worker_that_stops_says_what_still_runs_and_when_it_is_ended() {
     world.settle();
     world.call("a", Verb::Stop { task: tasks[1].clone(), grace_ms: 4_000 });
     world.settle();
-    // Those first that may run for the longest time.
+    // The tasks that may run longest are listed first.
     let [first, second, third] = &tasks;
     let all = |ends: [(&TaskId, Option<u64>); 3]| ends.map(|(task, at)| (task.clone(), at)).to_vec();
     let expected = all([(first, None), (third, None), (second, Some(4_000))]);

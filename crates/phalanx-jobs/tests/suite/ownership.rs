@@ -1,58 +1,59 @@
-//! Who hosts a worker's proxy: claims, refusals, releases, losses.
+//! Tests which control node hosts a worker's proxy: claims, refusals, releases and lost links.
 //!
-//! Each line of the ownership protocol, and the scenario that walks it. Where no file is named it is in this one; `claims`,
-//! `tokens`, `handover`, `drain`, `calls`, `events` are the files beside it; `finder`, `pacer`, `session`, `arbiter` are unit
-//! tests of the core of that name; `scenarios` are whole clusters on real sockets.
+//! The tables map each rule of the ownership protocol to the tests that cover it. Tests without a module are
+//! in this file. `claims`, `tokens`, `handover`, `drain`, `calls` and `events` are sibling modules. `finder`,
+//! `pacer`, `session` and `arbiter` are the unit tests of those cores. `scenarios` runs whole clusters on
+//! real sockets.
 //!
-//! | worker | scenario |
+//! | worker rule | tests |
 //! |---|---|
-//! | orphan: dials last owner, standbys, what discovery found | `finder::an_orphan_dials_its_last_owner_and_the_standbys_first`, `finder::whoever_is_found_late_is_dialled_at_once` |
-//! | full jitter: ten seconds at most in the first minute, then thirty | `finder::rounds_wait_no_longer_than_their_window` |
-//! | owned: new work only under the present generation | `calls::another_boot_is_refused_at_both_doors` |
-//! | … and fence, else *fenced* | `calls::a_call_under_an_old_fence_does_not_run_and_one_accepted_before_is_answered`, `claims::a_call_that_overtakes_the_word_of_the_next_owner_is_fenced_and_runs_nowhere` |
-//! | refreshes what its owner knows of the roster from the beats | `claims::what_the_owner_has_learnt_since_counts_against_a_claim` |
-//! | 15 s without a frame under the present fence: closes the link, orphan | [`silence_ends_the_session_at_both_ends`], `session::only_the_present_fence_is_a_sign_of_life` |
-//! | … and runs nothing until the next grant | `claims::a_worker_without_an_owner_runs_nothing_until_the_next_grant` |
-//! | redirect: links to the owner beside the present one | [`who_does_not_act_sends_the_worker_on`], `finder::the_next_owner_is_dialled_beside_the_present_one` |
-//! | redirect to an owner that is out of reach: by relay, reported after two failures | absent as yet; the owner names it: `drain::a_worker_that_goes_is_counted_and_one_that_cannot_link_is_said_to_be_so` |
-//! | accepts: no live owner | [`the_first_claim_gives_fence_one_and_a_worker_that_is_ready`], [`a_standby_takes_over_from_a_crashed_owner`] |
-//! | accepts: a valid handover token | [`a_worker_is_given_to_its_acting_owner_once_the_roster_has_settled`] |
-//! | accepts: the same control node in a newer boot | `claims::a_newer_boot_of_the_owner_wins_although_the_worker_has_not_noticed_that_the_older_one_is_gone` |
-//! | accepts: … or on a newer link, and not on an older one | [`an_owner_that_has_lost_its_memory_gets_a_greater_fence_on_a_newer_link`], `claims::an_older_link_of_the_same_boot_does_not_win` |
-//! | accepts: greater (roster, name), the present one held for ten seconds and seen down | [`a_claim_against_one_that_is_seen_down_wins_after_it_was_held_for_a_while`], `claims::of_two_that_know_the_same_the_greater_name_wins_and_who_knows_less_loses` |
-//! | fence: above the issued one and the claimant's last one | `arbiter::an_orphan_takes_the_first_and_a_live_owner_stays`, `arbiter::fences_grow` |
-//! | to the new owner: snapshot and last checkpoint | `events::after_a_crash_the_standby_goes_on_from_the_checkpoint` |
-//! | to the former one: stand down; replies pass for ten seconds more | [`a_worker_is_given_to_its_acting_owner_once_the_roster_has_settled`], [`on_a_shared_link_too_a_call_of_the_former_owner_waits_no_longer_than_the_linger`] |
-//! | else refuses, and names owner and fence | `claims::the_worker_says_who_has_it_and_the_claimant_asks_that_one` |
-//! | token refused: other worker, boot, fence, receiver, cursors | `tokens::a_token_is_refused_unless_all_of_it_is_so`, `tokens::a_token_that_somebody_else_brings_is_refused`, `tokens::a_token_of_a_boot_that_is_over_opens_nothing` |
-//! | … the last acknowledgement is still on its way | [`a_token_opens_nothing_once_something_else_was_acknowledged`] |
+//! | without an owner, dials its last owner, the standbys and discovered addresses | `finder::unowned_worker_dials_last_owner_and_standbys_first`, `finder::late_discovered_address_is_dialled_immediately` |
+//! | backs off with full jitter: at most 10 s in the first minute, then 30 s | `finder::backoff_stays_within_its_window` |
+//! | runs new calls only for its current generation | `calls::call_for_another_boot_is_refused_at_both_ends` |
+//! | refuses calls under any but the current fence as *fenced* | `calls::old_fence_refuses_new_calls_but_accepted_calls_get_their_reply`, `claims::call_from_a_former_owner_is_fenced_and_does_not_run` |
+//! | learns its owner's roster version from heartbeats | `claims::claim_is_compared_with_the_latest_roster_of_the_owner` |
+//! | closes the link and drops its owner after 15 s without a frame under the current fence | [`heartbeat_timeout_ends_the_session_at_both_ends`], `session::only_messages_with_current_fence_show_liveness` |
+//! | runs nothing without an owner | `claims::unowned_worker_runs_nothing_until_the_next_grant` |
+//! | on a redirect, connects to the new owner while keeping the current one | [`non_owner_redirects_the_worker`], `finder::next_owner_is_dialled_while_still_owned` |
+//! | reaches an unreachable owner through a relay, and reports it after two failures | none yet; for the owner's report, `drain::moved_worker_is_counted_and_unconnected_worker_is_reported` |
+//! | accepts a claim if it has no live owner | [`first_claim_gets_fence_one_and_makes_the_worker_ready`], [`standby_takes_over_from_a_crashed_owner`] |
+//! | accepts a claim with a valid handover token | [`worker_moves_to_its_acting_owner_after_the_settle_time`] |
+//! | accepts a claim from a newer boot of its owner | `claims::newer_boot_of_the_owner_wins_before_the_old_link_times_out` |
+//! | accepts a claim from its owner on a newer link, but not on an older one | [`owner_gets_a_higher_fence_on_a_newer_link`], `claims::older_link_of_the_same_boot_does_not_win` |
+//! | accepts a claim with a greater (roster, name) if the claimant sees the owner down and the owner has held it for 10 s | [`claim_against_a_down_owner_wins_after_the_protection_period`], `claims::newer_roster_wins_and_the_greater_name_breaks_ties` |
+//! | issues a fence above its own last fence and the claimant's | `arbiter::unowned_worker_accepts_first_claim_and_keeps_live_owner`, `arbiter::fences_strictly_increase` |
+//! | sends the new owner a snapshot and the last checkpoint | `events::standby_resumes_from_the_checkpoint_after_a_crash` |
+//! | sends the former owner a stand-down, and replies for 10 s more | [`worker_moves_to_its_acting_owner_after_the_settle_time`], [`former_owners_call_ends_after_the_linger_on_a_shared_link`] |
+//! | refuses any other claim, naming its owner and fence | `claims::refusal_names_the_owner_and_the_claimant_requests_a_handover` |
+//! | refuses a token with the wrong worker, boot, fence, receiver or cursors | `tokens::token_is_refused_unless_every_field_matches`, `tokens::token_from_another_claimant_is_refused`, `tokens::token_of_an_earlier_boot_is_refused` |
+//! | refuses a token while the last acknowledgement is in flight | [`token_is_refused_until_the_last_acknowledgement_arrives`] |
 //!
-//! | control node | scenario |
+//! | control node rule | tests |
 //! |---|---|
-//! | claims as acting owner: an orphan | [`the_first_claim_gives_fence_one_and_a_worker_that_is_ready`] |
-//! | … one whose present owner it is itself | [`an_owner_that_has_lost_its_memory_gets_a_greater_fence_on_a_newer_link`] |
-//! | … one whose present owner it sees down | [`a_claim_against_one_that_is_seen_down_wins_after_it_was_held_for_a_while`] |
-//! | … one that it was offered | [`who_asks_before_the_owner_knows_the_plan_gets_its_answer_when_it_does`] |
-//! | does not claim what is another one's | [`who_does_not_act_sends_the_worker_on`] |
-//! | refused: stands by, asks the present owner, claims again | [`a_claim_is_refused_while_the_owner_lives_and_repeated`], [`a_refused_claim_of_one_that_acts_no_more_ends_in_a_redirect`] |
-//! | active on a fence above the known one; lower ones count nowhere | [`a_lower_fence_than_the_known_one_is_not_believed`], [`what_was_under_way_when_a_worker_is_taken_back_at_once_is_no_violation`] |
-//! | gives away: another one acts, the roster has settled | [`a_worker_is_given_to_its_acting_owner_once_the_roster_has_settled`] |
-//! | … and the pace allows | `handover::so_many_workers_move_in_a_second_and_so_many_at_one_time`, `pacer` |
-//! | … and it sees more than half of the roster; else it gives nothing and takes in orphans | [`who_leaves_does_not_wait_and_who_sees_too_few_gives_nothing`], `claims::the_smaller_side_takes_in_who_has_no_owner` |
-//! | the receiver takes it if it computes itself acting owner | [`a_receiver_that_is_not_the_owner_any_more_declines_and_one_that_never_asks_is_given_up`] |
-//! | from its offer on the giver neither handles nor acknowledges | `handover::from_its_offer_on_the_owner_handles_and_acknowledges_nothing`, [`an_owner_waits_for_its_handlers_before_it_offers`] |
-//! | declined: owner as before, tried again after ten seconds | [`a_receiver_that_is_not_the_owner_any_more_declines_and_one_that_never_asks_is_given_up`], `handover::a_word_of_a_handover_that_is_over_means_nothing` |
-//! | refused by the worker: the claim is repeated, the offer grows old | `tokens::an_offer_that_is_too_old_is_not_used_and_made_anew` |
-//! | thirty seconds: owner as before, tried again after ten | `handover::an_offer_that_is_not_answered_ends_and_the_events_that_waited_are_handled` |
-//! | an offer cannot be taken back | `handover::an_offer_cannot_be_taken_back_and_the_receiver_gives_the_worker_back_itself` |
-//! | states for another boot are dropped | `tokens::an_offer_of_a_boot_that_is_over_is_declined_with_its_states` |
-//! | told to stand down: it stands by. (*Fenced* needs no step of its own: whoever fences a call has said so on the control lane) | [`a_worker_is_given_to_its_acting_owner_once_the_roster_has_settled`], `claims::a_call_that_overtakes_the_word_of_the_next_owner_is_fenced_and_runs_nowhere` |
-//! | link lost: not connected at once | [`a_lost_link_is_said_at_once`] |
-//! | … unless this node has closed it so that the worker makes it anew: then callers wait | `claims::a_worker_that_is_to_make_its_link_anew_is_waited_for_but_not_for_ever` |
-//! | … forgotten after 120 s, and nothing more is said; a new link begins anew | `claims::a_lost_worker_is_not_connected_for_two_minutes_and_forgotten_then` |
-//! | asked for a worker that has moved: says so, and the caller asks again | `claims::whoever_is_asked_for_a_worker_that_has_moved_says_so`, `scenarios::joins` |
-//! | an owner that lives and cannot reach its worker, not even by relay: a standby claims | absent as yet |
-//! | who leaves gives everything away, then goes | `drain`, `scenarios::drain`, `scenarios::joins` |
+//! | as acting owner, claims a worker without an owner | [`first_claim_gets_fence_one_and_makes_the_worker_ready`] |
+//! | claims a worker that it already owns on a new link | [`owner_gets_a_higher_fence_on_a_newer_link`] |
+//! | claims a worker whose owner it sees down | [`claim_against_a_down_owner_wins_after_the_protection_period`] |
+//! | claims a worker that it was offered | [`early_handover_request_is_served_once_the_owner_learns_the_plan`] |
+//! | does not claim another node's worker | [`non_owner_redirects_the_worker`] |
+//! | after a refusal, requests a handover from the owner and claims again | [`claim_is_refused_and_retried_while_the_owner_is_alive`], [`refused_claimant_redirects_once_it_is_no_longer_acting_owner`] |
+//! | becomes active only on a fence above the last known one, and ignores lower ones | [`fence_not_above_the_known_one_is_rejected`], [`frames_in_flight_during_a_move_and_back_are_not_violations`] |
+//! | hands a worker over when another node is the acting owner and the roster has settled | [`worker_moves_to_its_acting_owner_after_the_settle_time`] |
+//! | limits the rate of handovers | `handover::handovers_are_limited_per_second_and_in_flight`, `pacer` |
+//! | hands nothing over unless it sees a majority of the roster, but still hosts workers without an owner | [`handover_needs_a_majority_and_a_drain_skips_the_settle_time`], `claims::minority_side_hosts_unowned_workers` |
+//! | accepts an offer only if it considers itself the acting owner | [`owner_keeps_the_worker_if_the_receiver_declines_or_never_asks`] |
+//! | neither handles nor acknowledges events after its offer | `handover::owner_handles_and_acknowledges_nothing_after_its_offer`, [`owner_waits_for_its_handlers_before_it_offers`] |
+//! | stays the owner if its offer is declined, and retries after 10 s | [`owner_keeps_the_worker_if_the_receiver_declines_or_never_asks`], `handover::messages_of_an_earlier_handover_are_ignored` |
+//! | retries a claim whose token the worker refuses, until the offer expires | `tokens::expired_offer_is_not_used_and_is_made_again` |
+//! | stays the owner if a handover takes 30 s, and retries after 10 s | `handover::unanswered_offer_expires_and_queued_events_are_handled` |
+//! | cannot revoke an offer | `handover::offer_cannot_be_revoked_and_the_receiver_hands_the_worker_back` |
+//! | drops handler states that belong to another boot | `tokens::offer_for_an_earlier_boot_is_declined_with_its_states` |
+//! | becomes a standby on a stand-down (a *fenced* call needs no rule, because the worker has sent a stand-down on the control lane) | [`worker_moves_to_its_acting_owner_after_the_settle_time`], `claims::call_from_a_former_owner_is_fenced_and_does_not_run` |
+//! | reports a worker as not connected as soon as its link is lost | [`lost_link_is_reported_immediately`] |
+//! | lets callers wait if it closed the link so that the worker reconnects | `claims::worker_that_renews_its_link_is_awaited_for_a_limited_time` |
+//! | forgets a lost worker after 120 s without a further status report, and attaches it again on a new link | `claims::lost_worker_is_disconnected_for_two_minutes_then_forgotten` |
+//! | refuses a call for a worker that has moved, so that the caller retries | `claims::call_for_a_moved_worker_is_refused_as_not_hosted`, `scenarios::joins` |
+//! | as a standby, claims a worker whose live owner cannot reach it, even through a relay | none yet |
+//! | hands all workers over before it leaves | `drain`, `scenarios::drain`, `scenarios::joins` |
 
 use std::time::Duration;
 
@@ -64,7 +65,7 @@ use crate::common::{To, World, bytes, node, request, start};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// How long the default configuration lets the roster settle.
+/// The settle time in the default configuration.
 const SETTLE: Duration = Duration::from_secs(10);
 
 #[test]
@@ -81,7 +82,7 @@ fn the_first_claim_gives_fence_one_and_a_worker_that_is_ready() {
     let known: Vec<&str> = world.worker.known.iter().map(|standby| standby.node.as_str()).collect();
     assert_eq!(known, ["a", "b"], "the owner comes first");
     world.pass(60 * SECOND);
-    assert_eq!(world.control("a").statuses.len(), 1, "a report that says nothing new is no change");
+    assert_eq!(world.control("a").statuses.len(), 1, "an unchanged report should not cause a status event");
 }
 
 #[test]
@@ -89,8 +90,8 @@ fn who_does_not_act_sends_the_worker_on() {
     let mut world = World::new(Role::Worker, Config::default());
     world.connect("b");
     world.settle();
-    assert_eq!(world.fence("a"), Some(1), "the worker has dialled the one it was sent to");
-    assert_eq!(world.links_of("b").len(), 0, "and has left the one that sent it");
+    assert_eq!(world.fence("a"), Some(1), "the worker should follow the redirect");
+    assert_eq!(world.links_of("b").len(), 0, "the worker should close its link to b");
     assert!(world.hosts("a"));
 }
 
@@ -102,7 +103,7 @@ fn a_claim_is_refused_while_the_owner_lives_and_repeated() {
     world.settle();
     assert!(world.hosts("a") && !world.hosts("b"));
     world.pass(30 * SECOND);
-    assert!(world.hosts("a") && !world.hosts("b"), "b does not see a down, however long it asks");
+    assert!(world.hosts("a") && !world.hosts("b"), "b should not win while it sees a alive");
     let link = world.links_of("a")[0];
     world.cut(link, true, true);
     world.pass(3 * SECOND);
@@ -119,10 +120,14 @@ fn a_claim_against_one_that_is_seen_down_wins_after_it_was_held_for_a_while() {
     });
     world.connect("b");
     world.pass(9 * SECOND);
-    assert!(world.hosts("a"), "a was granted less than ten seconds ago");
+    assert!(world.hosts("a"), "a has owned the worker for less than ten seconds");
     world.pass(4 * SECOND);
     assert_eq!((world.fence("a"), world.fence("b")), (None, Some(2)));
-    assert_eq!(world.control("a").status(), Some(NodeStatus::Connecting), "a was told to stand down");
+    assert_eq!(
+        world.control("a").status(),
+        Some(NodeStatus::Connecting),
+        "a should have received a stand-down"
+    );
     assert_eq!(world.control("b").status(), Some(NodeStatus::Ready));
 }
 
@@ -145,14 +150,15 @@ fn a_claim_that_is_granted_after_it_was_given_up_is_given_back() {
     world.set_view("b", |view| view.acting = Some("b"));
     world.connect("b");
     world.settle();
-    // b asks no more, and says so while the worker loses a and remembers that b has asked.
+    // `b` abandons its claim. Before its redirect arrives, the worker loses `a` and grants the claim that it
+    // remembers.
     world.set_view("b", |view| view.acting = Some("a"));
     world.jump(2 * SECOND);
     world.cut(world.links_of("a")[0], true, true);
     world.settle();
     assert!(world.hosts("b"));
     world.pass(SETTLE);
-    assert!(world.hosts("a") && !world.hosts("b"), "b has given it to a");
+    assert!(world.hosts("a") && !world.hosts("b"), "b should hand the worker back to a");
 }
 
 #[test]
@@ -205,7 +211,8 @@ fn what_was_under_way_when_a_worker_is_taken_back_at_once_is_no_violation() {
     let task = world.call("a", start());
     world.settle();
     let task = phalanx_jobs::wire::TaskId(task);
-    // Events and reports under the first fence are on their way while a gives the worker up and claims it again.
+    // Events and reports under the first fence are in flight while `a` hands the worker over and claims it
+    // again.
     world.emit(&task, bytes("1"));
     world.jump(5 * SECOND);
     world.set_acting("b");
@@ -236,7 +243,7 @@ fn an_owner_waits_for_its_handlers_before_it_offers() {
     world.emit(&task, bytes("2"));
     world.settle();
     assert!(world.handle_one("a"));
-    assert_eq!(world.control("a").hand.len(), 0, "no further batch is started on the way out");
+    assert_eq!(world.control("a").hand.len(), 0, "no new batch should start during a handover");
     world.automatic = true;
     world.settle();
     assert!(world.hosts("b"));
@@ -264,8 +271,12 @@ fn an_owner_that_keeps_its_worker_after_all_goes_on_where_it_was() {
     world.set_acting("a");
     world.automatic = true;
     world.settle();
-    assert_eq!(world.fence("a"), Some(1), "it was never given up");
-    assert_eq!(world.history.missing(world.worker.boot.generation), [], "nothing waits for the next event");
+    assert_eq!(world.fence("a"), Some(1), "a should have kept the worker throughout");
+    assert_eq!(
+        world.history.missing(world.worker.boot.generation),
+        [],
+        "queued events should be handled without waiting for a new one"
+    );
     world.emit(&tasks[0], bytes("4"));
     world.settle();
     assert_eq!(world.fence("a"), Some(1));
@@ -277,7 +288,7 @@ fn who_leaves_does_not_wait_and_who_sees_too_few_gives_nothing() {
     world.set_view("a", |view| (view.acting, view.may_give) = (Some("b"), false));
     world.set_view("b", |view| view.acting = Some("b"));
     world.pass(60 * SECOND);
-    assert_eq!(world.fence("a"), Some(1), "the other half may see it otherwise");
+    assert_eq!(world.fence("a"), Some(1), "a node without a majority should hand nothing over");
     world.set_view("a", |view| (view.may_give, view.leaving) = (true, true));
     world.settle();
     assert_eq!(world.fence("b"), Some(2));
@@ -287,7 +298,7 @@ fn who_leaves_does_not_wait_and_who_sees_too_few_gives_nothing() {
 fn a_receiver_that_is_not_the_owner_any_more_declines_and_one_that_never_asks_is_given_up() {
     let mut world = World::attached();
     world.set_view("a", |view| (view.acting, view.leaving) = (Some("b"), true));
-    // b has not heard of it: it sends the worker back, and asks for nothing.
+    // `b` does not know of the change, so it redirects the worker back and requests no handover.
     world.pass(GIVING_STEP_MAX + GIVING_PAUSE);
     assert_eq!(world.fence("a"), Some(1));
     let link = world.connect("b");
@@ -295,7 +306,7 @@ fn a_receiver_that_is_not_the_owner_any_more_declines_and_one_that_never_asks_is
     world.settle();
     world.set_view("b", |view| view.acting = Some("b"));
     while world.deliver(link, To::Worker, Lane::Control) || world.deliver(link, To::Control, Lane::Control) {}
-    assert!(world.deliver_word("a", "b"), "b asks");
+    assert!(world.deliver_word("a", "b"), "b requests the worker");
     world.set_view("b", |view| view.acting = Some("a"));
     assert!(world.deliver_word("b", "a"), "a offers");
     world.settle();
@@ -314,7 +325,7 @@ fn who_asks_before_the_owner_knows_the_plan_gets_its_answer_when_it_does() {
     world.connect("b");
     world.set_view("b", |view| view.acting = Some("b"));
     world.settle();
-    assert_eq!(world.fence("b"), None, "a is not told yet");
+    assert_eq!(world.fence("b"), None, "a does not know of the change yet");
     world.set_view("a", |view| (view.acting, view.leaving) = (Some("b"), true));
     world.settle();
     assert_eq!(world.fence("b"), Some(2));
@@ -332,7 +343,7 @@ fn a_token_opens_nothing_once_something_else_was_acknowledged() {
     world.set_acting("b");
     world.pass(SETTLE + 3 * SECOND);
     world.handle_one("a");
-    // The acknowledgement is held back: b has the offer before the worker knows how far a has come.
+    // Delay the acknowledgement, so that `b` has the offer before the worker knows `a`'s cursor.
     let link = world.links_of("a")[0];
     let held = world.wires.get_mut(&link).unwrap().lanes.remove(&(To::Worker, Lane::Control)).unwrap();
     world.settle();
@@ -375,7 +386,7 @@ fn on_a_shared_link_too_a_call_of_the_former_owner_waits_no_longer_than_the_ling
     world.settle();
     assert!(
         matches!(world.control("a").outcomes(&quick)[..], [Outcome::Done(_)]),
-        "it comes over the former link"
+        "the reply should arrive over the former owner's link"
     );
     world.pass(LINGER);
     let lost = Outcome::Unknown(Reason::LinkLost);
@@ -391,7 +402,8 @@ fn a_state_that_is_too_large_for_a_checkpoint_travels_with_the_offer() {
     world.emit(&task, bytes("1"));
     world.settle();
     for acting in ["b", "a"] {
-        // Once with what a handler holds, once with what no handler has had yet.
+        // The first move carries the state that a handler holds. The second carries a state that no handler
+        // has loaded yet.
         world.set_acting(acting);
         world.pass(SETTLE);
         assert!(world.hosts(acting));
@@ -422,7 +434,7 @@ fn the_handlers_of_an_earlier_boot_are_told_that_it_is_lost() {
     assert_eq!(
         told,
         [(tasks[0].clone(), 2), (tasks[1].clone(), 2)],
-        "what is missing begins after what was handled"
+        "each gap should start after the last handled event"
     );
 }
 
@@ -459,10 +471,10 @@ fn silence_ends_the_session_at_both_ends() {
     for (worker_sees, control_sees) in [(false, false), (true, false), (false, true)] {
         let mut world = World::attached();
         world.pass(60 * SECOND);
-        assert!(world.hosts("a"), "beats keep it up");
+        assert!(world.hosts("a"), "heartbeats should keep the session alive");
         let link = world.links_of("a")[0];
         world.cut(link, worker_sees, control_sees);
-        // The last sign of life may be as old as one beat.
+        // The last heartbeat may already be one interval old.
         world.pass(9 * SECOND);
         assert_eq!(world.hosts("a"), !control_sees);
         assert_eq!(world.worker.core.owner().is_some(), !worker_sees);
@@ -528,8 +540,8 @@ fn a_copy_of_an_offer_that_was_taken_is_not_declined() {
     };
     world.set_view("b", |view| view.acting = Some("b"));
     exchange(&mut world);
-    assert!(world.deliver_word("a", "b"), "b asks");
-    // b asks again while the offer is under way, so that a copy of it follows.
+    assert!(world.deliver_word("a", "b"), "b requests the worker");
+    // `b` repeats its request while the offer is in flight, so a duplicate offer follows.
     world.jump(phalanx_jobs::CLAIM_RETRY);
     exchange(&mut world);
     world.set_view("a", |view| (view.acting, view.leaving) = (Some("b"), true));
@@ -537,11 +549,11 @@ fn a_copy_of_an_offer_that_was_taken_is_not_declined() {
     while world.deliver(link_of_a, To::Control, Lane::Event) {}
     assert!(world.deliver_word("b", "a"), "a offers");
     exchange(&mut world);
-    assert!(world.hosts("b"), "b has taken it, and a does not know");
-    assert!(world.deliver_word("a", "b"), "b asks again");
+    assert!(world.hosts("b"), "b should host the worker before a learns of it");
+    assert!(world.deliver_word("a", "b"), "b requests the worker again");
     assert!(world.deliver_word("b", "a"), "a offers again");
     world.deliver_word("a", "b");
-    assert_eq!(world.control("a").hand.len(), 0, "a handles nothing of what b will handle");
+    assert_eq!(world.control("a").hand.len(), 0, "a should not handle events that b will handle");
     world.automatic = true;
     world.settle();
     assert_eq!(world.history.missing(world.worker.boot.generation), []);

@@ -1,5 +1,5 @@
-//! Random lives of one worker and two control nodes: after each step the promises hold, and once faults stop, the worker
-//! has one owner and every event has been handled.
+//! Property tests with random actions on one worker and two control nodes. The safety properties hold after
+//! each step. Once the faults stop, the worker has one owner and every event has been handled.
 
 use std::time::Duration;
 
@@ -17,20 +17,21 @@ const NAMES: [&str; 2] = ["a", "b"];
 
 #[derive(Debug, Clone, Copy)]
 enum Action {
-    /// Delivers so many frames, each from a lane of its own choice.
+    /// Delivers this many frames, each from a randomly chosen lane.
     Deliver(Index, usize),
-    /// Delivers what one control node said to the other.
+    /// Delivers one handover message to this control node.
     Word(usize),
     LoseWords,
     Connect(usize),
     Cut(Index, bool, bool),
     Crash(usize),
     RestartWorker,
-    /// The worker says that it cannot reach one of them.
+    /// The worker reports that it cannot reach this control node.
     OutOfReach(usize),
-    /// What one control node, or both, believe of who acts and who is down.
+    /// Sets the acting owner in the view of one control node, or of both if `None`. The flag marks the other
+    /// node as down.
     View(Option<usize>, usize, bool),
-    /// So many events of so many bytes.
+    /// A task emits events of the given length and count.
     Emit(Index, usize, usize),
     End(Index),
     Handle(usize),
@@ -66,7 +67,7 @@ fn call_kind() -> impl Strategy<Value = CallKind> {
     ]
 }
 
-/// Steps without a fault: whatever happens, no event may be handled twice.
+/// Generates actions that are not faults, under which no event may be handled twice.
 fn calm() -> impl Strategy<Value = Action> {
     prop_oneof![
         16 => (any::<Index>(), 1usize..4).prop_map(|(at, count)| Action::Deliver(at, count)),
@@ -101,13 +102,13 @@ fn action() -> impl Strategy<Value = Action> {
     ]
 }
 
-/// Every call that was made, and every task it started.
+/// Every call made so far.
 #[derive(Default)]
 struct Made {
     calls: Vec<Called>,
 }
 
-/// A call as it was stamped where it entered: a repeat is never stamped anew.
+/// A call with the generation that it was first addressed to. A retry keeps that generation.
 #[derive(Clone)]
 struct Called {
     id: CallId,
@@ -125,7 +126,7 @@ fn step(world: &mut World, made: &mut Made, action: Action) {
             for turn in 0..count {
                 let waiting = world.waiting();
                 let Some((link, to, lane)) = pick(&waiting, at) else { break };
-                // Another lane each time, and the same ones again on a replay.
+                // Vary the lane in each round, deterministically for replays.
                 let (link, to, lane) = waiting
                     .get((at.index(usize::MAX) / (turn + 1)) % waiting.len())
                     .copied()
@@ -136,7 +137,7 @@ fn step(world: &mut World, made: &mut Made, action: Action) {
         Action::Word(to) => drop(world.deliver_word(NAMES[to], NAMES[1 - to])),
         Action::LoseWords => world.words.clear(),
         Action::Connect(control) => {
-            // A worker dials nobody whom it is linked to.
+            // A worker does not dial a node that it is already connected to.
             if world.links_of(NAMES[control]).is_empty() {
                 world.connect(NAMES[control]);
             }
@@ -152,7 +153,8 @@ fn step(world: &mut World, made: &mut Made, action: Action) {
         Action::OutOfReach(control) => world.strand(NAMES[control]),
         Action::View(None, acting, _) => world.set_acting(NAMES[acting]),
         Action::View(Some(who), acting, down) => {
-            // To take a live node for dead is a fault: what it has in hand is handled elsewhere too.
+            // A false suspicion is a fault: the events that the suspected node is handling are also handled
+            // elsewhere.
             world.history.faulty |= down;
             world.set_view(NAMES[who], |view| {
                 view.acting = Some(NAMES[acting]);
@@ -165,7 +167,7 @@ fn step(world: &mut World, made: &mut Made, action: Action) {
     assert!(!world.worker.core.status().runs_requests() || world.worker.core.owner().is_some());
 }
 
-/// What handlers and callers do.
+/// Applies an action of a handler or a caller.
 fn work(world: &mut World, made: &mut Made, action: Action) {
     match action {
         Action::Emit(at, length, count) => {
@@ -210,7 +212,7 @@ fn work(world: &mut World, made: &mut Made, action: Action) {
                 world.cancel(NAMES[control], &called.id);
             }
         }
-        by_the_network => panic!("{by_the_network:?} is no work"),
+        by_the_network => panic!("{by_the_network:?} is not an action of a handler or caller"),
     }
 }
 
@@ -234,7 +236,8 @@ fn verb(world: &World, made: &Made, kind: CallKind, at: Index) -> Verb {
     }
 }
 
-/// Faults stop and time passes: one owner, everything handled, every call answered.
+/// Ends the faults and advances the clock. Then asserts that the worker has one owner, every event is handled
+/// and every call has an outcome.
 fn calm_down(world: &mut World, acting: usize) {
     let (acting, other) = (NAMES[acting], NAMES[1 - acting]);
     world.set_acting(acting);
@@ -243,7 +246,7 @@ fn calm_down(world: &mut World, acting: usize) {
     for _ in 0..120 {
         world.pass(Duration::from_secs(1));
         world.bury_dead_links();
-        // What the worker's search does, in short: everybody it is not linked to.
+        // Approximate the worker's search for an owner: dial every node that it is not connected to.
         let shared = world.role == Role::Control;
         if world.worker.core.owner().is_none() || shared {
             for name in NAMES {
@@ -257,7 +260,7 @@ fn calm_down(world: &mut World, acting: usize) {
     assert_eq!(world.worker.core.owner().map(|owner| owner.as_str()), Some(acting));
     assert_eq!(world.history.missing(world.worker.boot.generation), []);
     for control in world.controls.values() {
-        assert!(control.open.is_empty(), "without a reply: {:?}", control.open);
+        assert!(control.open.is_empty(), "calls without an outcome: {:?}", control.open);
         assert!(control.hand.is_empty());
     }
     assert!(world.worker.requests.is_empty() || world.worker.core.poll_timeout().is_some());
@@ -273,7 +276,7 @@ fn live(role: Role, actions: Vec<Action>, acting: usize) -> World {
     };
     let mut world = World::new(role, config);
     world.automatic = false;
-    // Both the first version of the wire and the present one.
+    // Cover both wire version 1 and version 3.
     world.wire = if actions.len().is_multiple_of(2) { 3 } else { 1 };
     let mut made = Made::default();
     for name in NAMES {

@@ -1,4 +1,5 @@
-//! By what a worker knows that its owner has let go: the handover token, and everything that makes it worthless.
+//! Tests the handover token, which proves to a worker that its owner has released it, and every condition
+//! that invalidates one.
 
 use bytes::Bytes;
 use phalanx_base::{Fence, Generation, Lane, RosterVersion};
@@ -7,7 +8,8 @@ use phalanx_jobs::{CLAIM_RETRY, GIVING_PAUSE, GIVING_STEP_MAX, LinkNumber, OFFER
 
 use crate::common::{To, World, bytes, node, start};
 
-/// A worker that a has just offered to b, after one event of a task was handled; b has not heard of the offer.
+/// Returns a world in which one event has been handled and `a`'s offer of the worker to `b` is still in
+/// flight.
 fn offered() -> (World, LinkNumber, HandoverToken) {
     let mut world = World::attached();
     let task = TaskId(world.call("a", start()));
@@ -20,13 +22,14 @@ fn offered() -> (World, LinkNumber, HandoverToken) {
     world.set_view("a", |view| (view.acting, view.leaving) = (Some("b"), true));
     world.set_view("b", |view| view.acting = Some("b"));
     while world.deliver(link, To::Worker, Lane::Control) || world.deliver(link, To::Control, Lane::Control) {}
-    assert!(world.deliver_word("a", "b"), "b asks");
+    assert!(world.deliver_word("a", "b"), "b requests the worker");
     let Some(Message::Offer(offer)) = world.words[&("b", "a")].front() else { panic!("{:?}", world.words) };
-    let token = HandoverToken::decode(&offer.token).expect("a token is in an offer");
+    let token = HandoverToken::decode(&offer.token).expect("the offer should contain a valid token");
     (world, link, token)
 }
 
-/// What the worker says to a claim over this link that bears these bytes: `None` when it is granted.
+/// Sends the worker a claim with this token on this link. Returns the refusal, or `None` if the claim is
+/// granted.
 fn refusal(world: &mut World, link: LinkNumber, token: Bytes) -> Option<Nack> {
     let attach = Attach {
         roster: RosterVersion(1),
@@ -38,14 +41,14 @@ fn refusal(world: &mut World, link: LinkNumber, token: Bytes) -> Option<Nack> {
     let frame = Message::from(attach).to_frame();
     let now = world.now;
     let core = &mut world.worker.core;
-    core.handle_frame(now, link, Lane::Control, &frame).expect("a claim may come at any time");
+    core.handle_frame(now, link, Lane::Control, &frame).expect("a claim should be admitted at any time");
     let said = std::iter::from_fn(|| core.poll_transmit())
         .filter(|transmit| transmit.link == link)
-        .map(|transmit| Message::from_frame(&transmit.frame).expect("cores send messages"));
+        .map(|transmit| Message::from_frame(&transmit.frame).expect("a core should send valid messages"));
     match said.collect::<Vec<_>>().swap_remove(0) {
         Message::Nack(nack) => Some(nack),
         Message::Attached(_) => None,
-        other => panic!("{other:?} is no answer to a claim"),
+        other => panic!("{other:?} is not a response to a claim"),
     }
 }
 
@@ -57,33 +60,37 @@ fn a_token_is_refused_unless_all_of_it_is_so() {
     assert_eq!(valid.receiver, node("b"));
     type Change = fn(&mut HandoverToken);
     let changes: [(&str, Change); 7] = [
-        ("of another worker", |token| token.worker = node("v")),
-        ("of another boot", |token| token.generation = Generation::from_u64(2)),
-        ("of a fence before", |token| token.fence = Fence(0)),
-        ("of a fence that was never issued", |token| token.fence = Fence(2)),
+        ("for another worker", |token| token.worker = node("v")),
+        ("for another boot", |token| token.generation = Generation::from_u64(2)),
+        ("with an earlier fence", |token| token.fence = Fence(0)),
+        ("with a fence that was never issued", |token| token.fence = Fence(2)),
         ("for another receiver", |token| token.receiver = node("c")),
-        ("for the giver itself", |token| token.receiver = node("a")),
+        ("for the owner itself", |token| token.receiver = node("a")),
         ("with other cursors", |token| token.cursors = CursorsDigest::of(0, [])),
     ];
     for (what, change) in changes {
         let mut token = valid.clone();
         change(&mut token);
         let refused = refusal(&mut world, link, token.encode());
-        assert_eq!(refused, Some(Nack { present: node("a"), fence: Fence(1) }), "a token {what}");
+        assert_eq!(
+            refused,
+            Some(Nack { present: node("a"), fence: Fence(1) }),
+            "a token {what} should be refused"
+        );
     }
     for nonsense in [Bytes::new(), valid.encode().slice(1..), bytes("a token")] {
         assert!(refusal(&mut world, link, nonsense).is_some());
     }
-    // None of them has done any harm.
+    // The refused tokens have not invalidated the real one.
     assert_eq!(refusal(&mut world, link, valid.encode()), None);
     assert_eq!(world.worker.core.owner(), Some(&node("b")));
-    assert!(refusal(&mut world, link, valid.encode()).is_some(), "it is good for one time");
+    assert!(refusal(&mut world, link, valid.encode()).is_some(), "a token should be usable only once");
 }
 
 #[test]
 fn a_token_that_somebody_else_brings_is_refused() {
     let (mut world, _, token) = offered();
-    // A itself, on its own link: the same node may not take its worker with a token that names b.
+    // Even the owner `a`, on its own link, cannot use a token that names `b`.
     let own = world.links_of("a")[0];
     assert!(refusal(&mut world, own, token.encode()).is_some());
 }
@@ -92,7 +99,7 @@ fn a_token_that_somebody_else_brings_is_refused() {
 fn a_token_of_a_boot_that_is_over_opens_nothing() {
     let (mut world, _, token) = offered();
     world.restart_worker();
-    // The new boot has an owner under the very same fence.
+    // Give the new boot an owner under the same fence as in the token.
     world.set_view("b", |view| view.acting = Some("a"));
     world.set_view("a", |view| (view.acting, view.leaving) = (Some("a"), false));
     world.words.clear();
@@ -108,18 +115,18 @@ fn an_offer_of_a_boot_that_is_over_is_declined_with_its_states() {
     let (mut world, ..) = offered();
     world.restart_worker();
     world.connect("b");
-    assert!(world.deliver_word("b", "a"), "the offer of the boot before arrives");
+    assert!(world.deliver_word("b", "a"), "the offer for the previous boot arrives");
     assert!(matches!(world.words[&("a", "b")].back(), Some(Message::Declined(_))), "{:?}", world.words);
     world.automatic = true;
     world.settle();
-    // It becomes b's as an orphan, and the handlers there begin anew.
+    // `b` claims the unowned worker, and its handlers start without a state.
     assert_eq!(world.fence("b"), Some(1));
     let task = TaskId(world.call("b", start()));
     world.settle();
     world.emit(&task, bytes("1"));
     world.settle();
     let restored = world.control("b").handed.last().and_then(|batch| batch.restore.clone());
-    assert_eq!(restored, None, "no state comes from another boot");
+    assert_eq!(restored, None, "no state should be restored from another boot");
 }
 
 #[test]
@@ -134,7 +141,7 @@ fn an_offer_that_is_too_old_is_not_used_and_made_anew() {
     world.set_view("b", |view| view.acting = Some("b"));
     let link = world.connect("b");
     world.settle();
-    // The acknowledgement of what the handler had is held back, so that the worker refuses the token.
+    // Delay the acknowledgement of the handled event, so that the worker refuses the token.
     let held = world.links_of("a")[0];
     world.handle_one("a");
     let ack = world.wires.get_mut(&held).unwrap().lanes.remove(&(To::Worker, Lane::Control)).unwrap();
@@ -150,9 +157,12 @@ fn an_offer_that_is_too_old_is_not_used_and_made_anew() {
         world.settle();
     }
     let valid = GIVING_STEP_MAX - OFFER_MARGIN;
-    assert_eq!(claims[0], (OFFER_RETRY, true), "it is tried again soon");
+    assert_eq!(claims[0], (OFFER_RETRY, true), "the claim should be retried soon");
     assert!(claims.iter().all(|(after, bears_token)| *bears_token == (*after < valid)), "{claims:?}");
-    assert!(claims.last().is_some_and(|(after, _)| *after > valid + CLAIM_RETRY), "it goes on without");
+    assert!(
+        claims.last().is_some_and(|(after, _)| *after > valid + CLAIM_RETRY),
+        "claims should continue without the token"
+    );
     world.wires.get_mut(&held).unwrap().lanes.insert((To::Worker, Lane::Control), ack);
     world.automatic = true;
     world.settle();

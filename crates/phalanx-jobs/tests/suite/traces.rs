@@ -1,4 +1,5 @@
-//! Calls and events within a trace, from core to core: both ends say which one, and where an end knows no traces everything else works.
+//! Tests trace propagation between the cores: calls and events carry their trace, and still work with a peer
+//! that does not support traces.
 
 #![allow(clippy::disallowed_methods, reason = "a manual clock has to begin somewhere")]
 
@@ -17,7 +18,7 @@ use super::common::{View, class, node};
 
 const LINK: LinkNumber = LinkNumber(1);
 
-/// Control node a, and the worker that it hosts.
+/// Control node `a` and the worker that it hosts.
 struct Pair {
     now: Instant,
     control: ShardCore,
@@ -66,7 +67,7 @@ impl Pair {
         pair
     }
 
-    /// Everything that is said arrives.
+    /// Delivers frames in both directions until neither core has any to send.
     fn carry(&mut self) {
         loop {
             if let Some(sent) = self.control.poll_transmit() {
@@ -101,7 +102,7 @@ impl Pair {
         TaskId(self.call(Verb::Start { class: class(), body: Bytes::new(), on_disconnect, instance }, trace))
     }
 
-    /// The traces of the events that handlers are given next, by their numbers.
+    /// Handles the pending batches, and returns the sequence number and trace of each traced event.
     fn handed(&mut self) -> Vec<(u64, TraceParent)> {
         self.carry();
         let mut traces = Vec::new();
@@ -133,7 +134,7 @@ fn a_request_belongs_to_its_trace_until_it_is_answered() {
 fn events_carry_the_trace_of_their_task_or_the_one_that_they_are_given() {
     let mut pair = Pair::speaking(5);
     let (traced, plain) = (pair.start(Some(trace(1))), pair.start(None));
-    // The start has a span of its own.
+    // The task's start has its own span.
     pair.worker.set_trace(&traced.0, trace(2));
     pair.worker.handle_emit(&traced, Bytes::new());
     pair.worker.handle_traced_emit(&traced, Bytes::new(), trace(3));

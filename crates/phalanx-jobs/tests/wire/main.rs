@@ -1,4 +1,4 @@
-//! The codec: what is encoded decodes to the same, what is not is refused, and no byte of the wire ever changes.
+//! Tests the codec: messages round-trip, malformed frames are rejected, and the wire format never changes.
 
 mod samples;
 mod strategies;
@@ -12,27 +12,29 @@ use phalanx_jobs::wire::*;
 use phalanx_jobs::{Admitted, CLASS_NAME_BYTES_MAX, Config, LinkNumber, Session, Side, Violation};
 use proptest::prelude::*;
 
-/// What was recorded when the wire was frozen: a line a frame, the kind's byte and the body, in hexadecimal.
+/// The frozen frames of wire version 1, one per line: the kind byte and the body, in hexadecimal.
 const RECORDED: &str = include_str!("../vectors/wire-1.txt");
 
-/// The same of what has come since.
+/// The frozen frames added up to wire version 3, in the same format.
 const RECORDED_LATER: &str = include_str!("../vectors/wire-3.txt");
 
-/// What a worker and its control node say about topics.
+/// The frozen frames for topics between a worker and its control node.
 const RECORDED_TOPICS: &str = include_str!("../vectors/wire-4.txt");
 
-/// What stands within a trace.
+/// The frozen frames that carry a trace.
 const RECORDED_TRACED: &str = include_str!("../vectors/wire-5.txt");
 
 fn hex(bytes: &[u8]) -> String {
     bytes.iter().fold(String::new(), |mut text, byte| {
-        write!(text, "{byte:02x}").expect("a string takes everything");
+        write!(text, "{byte:02x}").expect("writing to a String cannot fail");
         text
     })
 }
 
 fn unhex(text: &str) -> Bytes {
-    let byte = |at: usize| u8::from_str_radix(&text[at..at + 2], 16).expect("the record is well-formed");
+    let byte = |at: usize| {
+        u8::from_str_radix(&text[at..at + 2], 16).expect("the vectors should be valid hexadecimal")
+    };
     (0..text.len()).step_by(2).map(byte).collect()
 }
 
@@ -45,13 +47,13 @@ fn recorded() -> Vec<Frame> {
         .filter(|line| !line.starts_with('#'))
         .map(|line| {
             let mut words = line.split(' ');
-            let kind = unhex(words.next().expect("the record is well-formed"))[0];
-            Frame { kind, body: unhex(words.next().expect("the record is well-formed")) }
+            let kind = unhex(words.next().expect("each line of the vectors should have a kind"))[0];
+            Frame { kind, body: unhex(words.next().expect("each line of the vectors should have a body")) }
         })
         .collect()
 }
 
-/// A change of a byte here is a new version of the wire, and a new file beside the old one.
+/// Changing any byte requires a new wire version, with a new vector file next to the old ones.
 #[test]
 fn the_wire_is_what_it_was() {
     let mut frames = samples::frames();
@@ -64,7 +66,7 @@ fn the_wire_is_what_it_was() {
         writeln!(text, "{:02x} {}", frame.kind, hex(&frame.body)).unwrap();
     }
     let same = recorded() == frames;
-    assert!(same, "the wire has changed; this is what it would be now:\n{text}");
+    assert!(same, "the wire format has changed; the frames now encode as:\n{text}");
 }
 
 #[test]
@@ -104,7 +106,7 @@ fn a_frame_within_a_trace_is_the_plain_one_behind_its_name() {
         assert_eq!(frame.body, [&samples::trace().to_bytes()[..], &opened.frame.body].concat());
         let is_gateway_call = GatewayCall::from_frame(&opened.frame).is_ok();
         assert!(is_gateway_call || plain.contains(&Message::from_frame(&opened.frame).unwrap()));
-        // A node of an earlier version knows no such kind.
+        // A node of an earlier version does not know the traced frame kinds.
         assert_eq!(Message::from_frame(&frame), Err(DecodeError::UnknownKind(frame.kind)));
         let unnamed = Frame { body: vec![0; frame.body.len()].into(), ..frame.clone() };
         for wrong in [unnamed, Frame { body: frame.body.slice(..24), ..frame }] {
@@ -116,7 +118,9 @@ fn a_frame_within_a_trace_is_the_plain_one_behind_its_name() {
 
 #[test]
 fn news_beyond_their_bounds_are_known_as_such() {
-    let [Published { origin, .. }, ..] = &samples::published()[..] else { panic!("there are samples") };
+    let [Published { origin, .. }, ..] = &samples::published()[..] else {
+        panic!("the samples should not be empty")
+    };
     let news = |name: usize, payload: usize| Published {
         origin: origin.clone(),
         number: 1,
@@ -138,8 +142,11 @@ fn each_kind_and_each_reason_is_recorded() {
     let mut tags: Vec<String> =
         samples::reasons().iter().map(|reason| hex(&postcard::to_stdvec(reason).unwrap()[..1])).collect();
     tags.dedup();
-    assert_eq!(tags.len(), 25, "each variant of a reason is among them, in the order of the wire");
-    assert!(postcard::from_bytes::<phalanx_jobs::Reason>(&[25, 0, 0, 0]).is_err(), "there is no other");
+    assert_eq!(tags.len(), 25, "the samples should contain every reason, in wire order");
+    assert!(
+        postcard::from_bytes::<phalanx_jobs::Reason>(&[25, 0, 0, 0]).is_err(),
+        "there should be no further reason"
+    );
 }
 
 #[test]
@@ -231,23 +238,26 @@ fn a_length_that_lies_allocates_nothing() {
     }
 }
 
-/// The greatest address list that a node can have, under the longest name.
+/// Returns a standby with the longest valid name and the largest valid address list.
 fn greatest_standby() -> Standby {
     let host = format!("{}.{}.{}.{}", "a".repeat(63), "b".repeat(63), "c".repeat(63), "d".repeat(61));
-    let address: phalanx_base::Address =
-        format!("phalanx://{host}:65535;transport=quic").parse().expect("it is within its limits");
-    let addresses = phalanx_base::AddressList::new(std::iter::repeat_n(address, 16)).expect("16 are allowed");
+    let address: phalanx_base::Address = format!("phalanx://{host}:65535;transport=quic")
+        .parse()
+        .expect("the address should be within its limits");
+    let addresses = phalanx_base::AddressList::new(std::iter::repeat_n(address, 16))
+        .expect("a list of 16 addresses should be valid");
     Standby { node: samples::node(&"n".repeat(64)), addresses }
 }
 
 fn greatest_labels() -> phalanx_base::Labels {
     let items: Vec<String> = (10..73).map(|number| format!("i{number};{}", "k".repeat(60))).collect();
-    let labels: phalanx_base::Labels = items.join(",").parse().expect("they are within their limits");
+    let labels: phalanx_base::Labels =
+        items.join(",").parse().expect("the labels should be within their limits");
     assert!(labels.to_string().len() > phalanx_base::Labels::LENGTH_MAX - 60);
     labels
 }
 
-/// The greatest that a correct node can have to say.
+/// Builds the largest message of each kind that a correct node can send.
 #[test]
 fn the_greatest_messages_are_within_their_caps() {
     let id = |sequence| CallId {
@@ -259,7 +269,7 @@ fn the_greatest_messages_are_within_their_caps() {
     let standbys = vec![owner.clone(); 3];
     let class = ClassId { name: "c".repeat(CLASS_NAME_BYTES_MAX).into(), version: u32::MAX };
     let (job, name) = ("j".repeat(JOB_NAME_BYTES_MAX), "i".repeat(INSTANCE_NAME_BYTES_MAX));
-    let instance = Instance::new(job, name, u64::MAX).expect("they are within their limits");
+    let instance = Instance::new(job, name, u64::MAX).expect("the names should be within their limits");
     let payload = Bytes::from(vec![0; PAYLOAD_BYTES_MAX]);
     let checkpoint = Some(Bytes::from(vec![0; CHECKPOINT_BYTES_MAX]));
     let labels = greatest_labels();
@@ -291,7 +301,7 @@ fn the_greatest_messages_are_within_their_caps() {
             fence,
             status: phalanx_base::NodeStatus::NotConnected,
             labels: labels.clone(),
-            // The built-in ones beside them.
+            // Add two for the built-in job classes.
             classes: vec![class.clone(); phalanx_jobs::JOB_CLASSES_MAX + 2],
             tasks: u32::MAX,
         }
@@ -371,7 +381,7 @@ proptest! {
         prop_assert!(opening.to_frame().body.len() <= rule(Kind::Opening as u8).unwrap().bytes_max);
     }
 
-    /// Nonsense, and messages with a few bytes changed: refused, or a message that encodes to itself.
+    /// Random bytes and corrupted messages are either refused or decode to a message that round-trips.
     #[test]
     fn any_bytes_are_a_message_or_refused(
         kind in prop_oneof![any::<u8>(), prop::sample::select(FRAME_RULES.to_vec()).prop_map(|rule| rule.kind as u8)],

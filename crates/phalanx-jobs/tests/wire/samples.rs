@@ -1,4 +1,4 @@
-//! One of everything that travels: each kind of frame, and each variant of each enum in one.
+//! Sample values for the wire tests: every frame kind, and every variant of every enum within a frame.
 
 use bytes::Bytes;
 use phalanx_base::{Boot, Fence, Generation, NodeId, NodeStatus, RosterVersion, TraceParent, Usage};
@@ -40,7 +40,7 @@ fn standby(name: &str) -> Standby {
     Standby { node: node(name), addresses: "10.0.0.5:7000".parse().expect("samples are well-formed") }
 }
 
-/// Each reason.
+/// Returns every variant of [`Reason`].
 pub(crate) fn reasons() -> Vec<Reason> {
     let mut reasons = vec![
         Reason::NotFound,
@@ -254,32 +254,32 @@ fn between_controls() -> Vec<Message> {
     ]
 }
 
-/// Every message.
+/// Returns every message of wire version 1.
 pub(crate) fn messages() -> Vec<Message> {
     let mut messages = of_ownership();
     messages.extend(of_work());
     messages
 }
 
-/// The messages that have come since version 1.
+/// Returns the messages added after wire version 1.
 pub(crate) fn later() -> Vec<Message> {
     let ending = TaskEnding::new(&EndSummary::Done, Some(ProgramExit::Signal(9)), None);
     vec![Ending { fence: Fence(5), task: TaskId(id()), ending }.into()]
 }
 
-/// What a worker and its control node say about topics.
+/// Returns the topic frames exchanged between a worker and its control node.
 pub(crate) fn topics() -> Vec<TopicsPiece> {
     let ping = TopicsSays::Bytes(Bytes::from_static(&[0xC0, 0]));
     let says = [(7, ping), (300, TopicsSays::End), (7, TopicsSays::Room(1 << 20))];
     says.into_iter().map(|(client, says)| TopicsPiece { client, says }).collect()
 }
 
-/// A place in a trace.
+/// Returns a sample trace parent.
 pub(crate) fn trace() -> TraceParent {
     TraceParent::new([0x4b; 16], [0xf0; 8], true).expect("samples are well-formed")
 }
 
-/// Each kind of frame that stands within one.
+/// Returns one frame of each kind that carries a trace.
 pub(crate) fn traced() -> Vec<Frame> {
     let of = |message: &Message| match message {
         Message::Call(call) => Some(call.to_traced_frame(&trace())),
@@ -296,7 +296,7 @@ pub(crate) fn traced() -> Vec<Frame> {
     frames
 }
 
-/// Every opening.
+/// Returns the stream openings for sessions, peers, gossip and transfers to a task.
 pub(crate) fn openings() -> Vec<Opening> {
     let generation = Generation::from_u64(0x0190_ffff_0000_1111);
     let (task, transfer) = (TaskId(id()), TransferId(9));
@@ -309,7 +309,7 @@ pub(crate) fn openings() -> Vec<Opening> {
     ]
 }
 
-/// Every reply to a transfer.
+/// Returns every reply to a transfer.
 pub(crate) fn transfer_replies() -> Vec<TransferReply> {
     vec![
         TransferReply::Received(Receipt { bytes: 70_000, blake3: [0xab; 32] }),
@@ -321,7 +321,7 @@ pub(crate) fn transfer_replies() -> Vec<TransferReply> {
     ]
 }
 
-/// Every opening of a transfer from a task.
+/// Returns the stream openings for transfers from a task.
 pub(crate) fn fetches() -> Vec<Opening> {
     let generation = Generation::from_u64(0x0190_ffff_0000_1111);
     let (task, transfer, note) = (TaskId(id()), TransferId(10), bytes("all of it"));
@@ -331,7 +331,7 @@ pub(crate) fn fetches() -> Vec<Opening> {
     ]
 }
 
-/// News of each kind.
+/// Returns one broadcast message of each kind.
 pub(crate) fn published() -> Vec<Published> {
     let origin = Boot { node: node("a"), generation: Generation::from_u64(9) };
     let user = News::User { name: "weather".to_owned(), payload: bytes("rain") };
@@ -342,7 +342,7 @@ pub(crate) fn published() -> Vec<Published> {
         .collect()
 }
 
-/// A call through a gateway, and its end.
+/// Returns a call through a gateway, a cancellation and an outcome.
 pub(crate) fn gateway() -> ((GatewayCall, GatewayCancel), GatewayOutcome) {
     let verb = Verb::Stop { task: TaskId(id()), grace_ms: 300 };
     let generation = Some(Generation::from_u64(9));
@@ -359,7 +359,7 @@ pub(crate) fn gateway() -> ((GatewayCall, GatewayCancel), GatewayOutcome) {
     ((call, GatewayCancel { number: 300 }), GatewayOutcome { number: 7, id: id(), generation, outcome })
 }
 
-/// Every frame, in the order of the recorded ones.
+/// Returns every frame of wire version 1, in the order of the recorded vectors.
 pub(crate) fn frames() -> Vec<Frame> {
     let mut frames: Vec<Frame> = openings().iter().map(Opening::to_frame).collect();
     frames.extend(messages().iter().map(Message::to_frame));

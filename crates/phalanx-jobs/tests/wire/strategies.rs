@@ -1,4 +1,4 @@
-//! Any message that the types allow.
+//! Proptest strategies that generate arbitrary messages.
 
 use bytes::Bytes;
 use phalanx_base::{AddressList, Boot, Fence, Generation, Labels, NodeId, NodeStatus, RosterVersion, Usage};

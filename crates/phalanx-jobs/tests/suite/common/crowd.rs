@@ -1,4 +1,5 @@
-//! One control node and many workers: a real `ShardCore`, and what the workers would say, written by hand.
+//! A test harness of one control node and many workers: a real `ShardCore`, with the workers' messages
+//! scripted.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,12 +11,12 @@ use phalanx_jobs::{Config, ControlEvent, LinkNumber, ShardCore, Transmit, Worker
 
 use super::{View, node};
 
-/// The crowd. Control node a hosts it, until its view says something else.
+/// The workers and control node `a`, which hosts them until its view changes.
 pub(crate) struct Crowd {
     pub(crate) now: Instant,
     pub(crate) core: ShardCore,
     pub(crate) view: View,
-    /// The link of each worker that is linked, and the fence that it has issued last.
+    /// The link of each connected worker, and the last fence that the worker issued.
     pub(crate) links: BTreeMap<u64, (LinkNumber, Fence)>,
     fences: u64,
 }
@@ -25,7 +26,7 @@ pub(crate) fn worker(number: u64) -> NodeId {
 }
 
 impl Crowd {
-    /// So many workers, all of them hosted.
+    /// Creates this many workers, all hosted by `a`.
     pub(crate) fn new(workers: u64) -> Self {
         let view = View {
             me: "a",
@@ -37,7 +38,7 @@ impl Crowd {
             leaving: false,
         };
         let core = ShardCore::new(Config::default(), Arc::new(view.clone()), 1);
-        // Far from the beginning of the clock, so that every time before it can be told.
+        // Start an hour ahead, so that the core can subtract durations from the current time.
         let now = Instant::now() + Duration::from_secs(3_600);
         let mut crowd = Self { now, core, view, links: BTreeMap::new(), fences: 0 };
         for number in 0..workers {
@@ -46,7 +47,7 @@ impl Crowd {
         crowd
     }
 
-    /// A worker links anew, and accepts the claim if one is made.
+    /// Connects a worker on a new link, and accepts the control node's claim if it makes one.
     pub(crate) fn attach(&mut self, number: u64) {
         self.fences += 1;
         let (link, fence) = (LinkNumber(self.fences), Fence(self.fences));
@@ -62,21 +63,21 @@ impl Crowd {
         }
     }
 
-    /// A worker says that another control node has it.
+    /// Sends a worker's stand-down, which means that it has another owner.
     pub(crate) fn stand_down(&mut self, number: u64) {
         if let Some((_, fence)) = self.links.get(&number).copied() {
             self.say(number, StandDown { fence });
         }
     }
 
-    /// A worker says how it is.
+    /// Sends a worker's status report.
     pub(crate) fn report(&mut self, number: u64, status: NodeStatus) {
         if let Some((_, fence)) = self.links.get(&number).copied() {
             self.say(number, Report { fence, status, tasks: 0, labels: None });
         }
     }
 
-    /// The link of a worker ends. `left`: the worker has closed it because it stops.
+    /// Ends a worker's link. `left` means that the worker closed the link because it is shutting down.
     pub(crate) fn lose(&mut self, number: u64, left: bool) {
         if let Some((link, _)) = self.links.remove(&number) {
             self.core.handle_link_lost(self.now, link, left);
@@ -89,14 +90,14 @@ impl Crowd {
         }
     }
 
-    /// What this node believes, from now on.
+    /// Changes the control node's view and increments its roster version.
     pub(crate) fn set_view(&mut self, change: impl FnOnce(&mut View)) {
         change(&mut self.view);
         self.view.roster += 1;
         self.core.handle_owners(self.now, Arc::new(self.view.clone()));
     }
 
-    /// Time passes, and the core does what it asks for.
+    /// Advances the clock and fires the core's timers.
     pub(crate) fn pass(&mut self, time: Duration) {
         let end = self.now + time;
         while let Some(at) = self.core.poll_timeout().filter(|at| *at <= end) {
@@ -107,7 +108,7 @@ impl Crowd {
         self.now = end;
     }
 
-    /// Time passes, and every worker that has a link gives its signs of life.
+    /// Advances the clock while every connected worker sends heartbeats.
     pub(crate) fn pass_alive(&mut self, time: Duration) {
         let end = self.now + time;
         while self.now < end {
@@ -118,12 +119,12 @@ impl Crowd {
         }
     }
 
-    /// What was sent since somebody asked last.
+    /// Takes the frames that the core has sent since the last call.
     pub(crate) fn sent(&mut self) -> Vec<Transmit> {
         std::iter::from_fn(|| self.core.poll_transmit()).collect()
     }
 
-    /// What was decided since somebody asked last. A link that is closed is gone.
+    /// Takes the events that the core has emitted since the last call, and removes the links that it closed.
     pub(crate) fn events(&mut self) -> Vec<ControlEvent> {
         let events: Vec<_> = std::iter::from_fn(|| self.core.poll_event()).collect();
         for event in &events {

@@ -1,4 +1,4 @@
-//! The two ends and what lies between them.
+//! The worker's and the control node's end of a test link, and the link itself.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -13,21 +13,21 @@ use phalanx_jobs::{
 
 use super::{class, node};
 
-/// Which end a frame is on its way to.
+/// The end of a link that a frame is sent to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum To {
     Worker,
     Control,
 }
 
-/// One link: ordered lanes each way. An end that has not noticed the loss goes on sending into the void.
+/// A link with ordered lanes in each direction. Frames sent after the link is lost are dropped.
 #[derive(Debug)]
 pub(crate) struct Wire {
     pub(crate) control: &'static str,
     pub(crate) lanes: BTreeMap<(To, Lane), VecDeque<Frame>>,
     pub(crate) worker_up: bool,
     pub(crate) control_up: bool,
-    /// Nothing passes any more.
+    /// Whether the link has stopped delivering frames.
     pub(crate) dead: bool,
 }
 
@@ -37,7 +37,7 @@ impl Wire {
     }
 }
 
-/// What one control node believes of the cluster.
+/// One control node's view of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct View {
     pub(crate) me: &'static str,
@@ -83,23 +83,24 @@ impl Owners for View {
     }
 }
 
-/// A control node: its core, its view, and what its driver would hold.
+/// A control node: its core, its view, and the state that its I/O driver would keep.
 pub(crate) struct ControlEnd {
     pub(crate) boot: Boot,
     pub(crate) core: ShardCore,
     pub(crate) view: View,
-    /// What handlers have in hand.
+    /// The batches of events that handlers are processing.
     pub(crate) hand: VecDeque<Handle>,
-    /// Calls that have entered and have no reply.
+    /// The calls that were submitted and have no outcome yet.
     pub(crate) open: BTreeSet<CallId>,
     pub(crate) replies: Vec<(CallId, Outcome)>,
     pub(crate) statuses: Vec<(NodeStatus, Option<Fence>)>,
     pub(crate) redelivered: u64,
     pub(crate) forgotten: usize,
     pub(crate) handed: Vec<Handle>,
-    /// What it has told of the lives of tasks.
+    /// The task starts and ends that this node has reported.
     pub(crate) lives: Lives,
-    /// Which tasks of earlier boots have been told that they are lost, and from which number on something may be missing.
+    /// The tasks of earlier worker boots that were reported as lost, each with the first sequence number that
+    /// may be missing.
     pub(crate) told_end: Vec<(TaskId, u64)>,
 }
 
@@ -130,10 +131,11 @@ impl ControlEnd {
     }
 }
 
-/// What a control node has told of the lives of tasks: each begins before it ends, and its end does not change.
+/// The task starts and ends that a control node has reported. Asserts that each task starts before it ends,
+/// and that its outcome does not change.
 #[derive(Default)]
 pub(crate) struct Lives {
-    /// How often each task was told to have started.
+    /// The number of times that each task was reported as started.
     pub(crate) started: BTreeMap<TaskId, usize>,
     pub(crate) ended: BTreeMap<TaskId, EndSummary>,
     pub(crate) endings: BTreeMap<TaskId, TaskEnding>,
@@ -147,23 +149,27 @@ impl Lives {
     }
 
     pub(crate) fn ends(&mut self, task: &TaskId, end: &EndSummary) {
-        assert!(self.running.remove(task), "{task} was not told to run");
+        assert!(self.running.remove(task), "{task} ended without being reported as started");
         if let Some(before) = self.ended.insert(task.clone(), end.clone()) {
-            // Where it comes again after a move, the worker may start anew before it has said so.
-            assert!(before == *end || *end == EndSummary::Lost, "the end of {task} was {before}: {end}");
+            // An end can be reported again after a move. If the worker restarts first, the task is reported
+            // as lost instead.
+            assert!(
+                before == *end || *end == EndSummary::Lost,
+                "the outcome of {task} changed from {before} to {end}"
+            );
         }
     }
 }
 
-/// The worker: its core, and what its driver would hold.
+/// The worker: its core, and the state that its I/O driver would keep.
 pub(crate) struct WorkerEnd {
     pub(crate) boot: Boot,
     pub(crate) core: WorkerCore,
     pub(crate) requests: BTreeSet<CallId>,
     pub(crate) tasks: BTreeSet<TaskId>,
-    /// The tasks that are accepted, and have not begun.
+    /// The tasks that were accepted but have not started.
     pub(crate) held: BTreeSet<TaskId>,
-    /// What each attempt that has begun belongs to.
+    /// The instance and attempt of each started task of a job.
     begun: BTreeMap<TaskId, Instance>,
     pub(crate) commands: Vec<(TaskId, CallId, Bytes)>,
     pub(crate) cancelled: Vec<CallId>,
@@ -194,13 +200,14 @@ impl WorkerEnd {
         }
     }
 
-    /// A task begins: if it is an attempt of an instance, no other one of that runs, and none after it has begun.
+    /// Records a task's start. For a job's task, asserts that no other attempt of the instance is running and
+    /// that no later attempt has started.
     pub(crate) fn begins(&mut self, task: &TaskId, instance: Option<Instance>) {
         let Some(new) = instance else { return };
         for (other, before) in &self.begun {
             if (before.job(), before.name()) == (new.job(), new.name()) {
-                assert!(!self.tasks.contains(other), "{new} begins while {before} runs");
-                assert!(before.attempt() < new.attempt(), "{new} begins after {before}");
+                assert!(!self.tasks.contains(other), "{new} started while {before} was running");
+                assert!(before.attempt() < new.attempt(), "{new} started after {before}");
             }
         }
         self.begun.insert(task.clone(), new);

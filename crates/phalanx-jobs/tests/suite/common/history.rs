@@ -1,4 +1,4 @@
-//! What has happened, and the promises it is held against.
+//! The history of a test, and the properties that it is checked against.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +9,7 @@ use phalanx_jobs::{Handle, LinkNumber, Outcome};
 
 type Log = (Generation, TaskId);
 
-/// The observer. Every method panics when a promise is broken.
+/// Records what the cores do. The recording methods panic if a property is violated.
 #[derive(Debug, Default)]
 pub(crate) struct History {
     granted: BTreeSet<(Generation, Fence)>,
@@ -18,13 +18,13 @@ pub(crate) struct History {
     delivering: Option<(LinkNumber, Call)>,
     begun: BTreeSet<CallId>,
     outcomes: BTreeMap<CallId, Outcome>,
-    /// What each task has said: `None` is its end.
+    /// The events that each task has emitted. `None` is the task's end.
     said: BTreeMap<Log, Vec<Option<Bytes>>>,
     handled: BTreeMap<Log, BTreeSet<u64>>,
     handed: BTreeMap<Log, BTreeSet<u64>>,
     cursors: BTreeMap<(Boot, Log), u64>,
     pub(crate) gaps: BTreeMap<Log, Vec<(u64, u64)>>,
-    /// Whether anything was cut or crashed: only then may an event be handled twice.
+    /// Whether a link was cut or a node crashed. Only then may an event be handled twice.
     pub(crate) faulty: bool,
 }
 
@@ -35,15 +35,19 @@ fn through(first: u64, body: &EventBody) -> u64 {
     }
 }
 
-/// The last number of a batch.
+/// Returns the last sequence number of a batch.
 pub(crate) fn last(batch: &Handle) -> u64 {
     batch.entries.last().map_or(0, |(first, body)| through(*first, body))
 }
 
 impl History {
-    /// No (generation, fence) is granted twice.
+    /// Records a grant, and asserts that this generation has not granted the fence before.
     pub(crate) fn granted(&mut self, generation: Generation, link: LinkNumber, attached: &Attached) {
-        assert!(self.granted.insert((generation, attached.fence)), "fence {} twice", attached.fence);
+        assert!(
+            self.granted.insert((generation, attached.fence)),
+            "fence {} was granted twice",
+            attached.fence
+        );
         self.last_granted = Some((link, attached.fence));
     }
 
@@ -59,19 +63,26 @@ impl History {
         self.delivering = call;
     }
 
-    /// A call begins once, on the present link, under the present fence, in the boot it was stamped for.
+    /// Records the start of a call. Asserts that it starts once, on the current link, under the current
+    /// fence, and in the boot that it was addressed to.
     pub(crate) fn begun(&mut self, generation: Generation, id: &CallId) {
-        assert!(self.begun.insert(id.clone()), "{id} begins twice");
-        let (link, call) = self.delivering.as_ref().expect("a call begins when it arrives");
+        assert!(self.begun.insert(id.clone()), "{id} started twice");
+        let (link, call) =
+            self.delivering.as_ref().expect("a call should start only while it is being delivered");
         assert_eq!(call.id, *id);
         assert_eq!(call.generation, generation, "{id} runs in another boot");
         assert_eq!(self.present, Some((*link, call.fence)), "{id} runs under a stale fence");
     }
 
-    /// *Not executed* means never begun; an outcome never changes.
+    /// Records an outcome that the worker sent. Asserts that a call reported as not executed never started,
+    /// and that an outcome never changes.
     pub(crate) fn worker_said(&mut self, said: &OutcomeOf) {
         match &said.outcome {
-            Outcome::NotExecuted(_) => assert!(!self.begun.contains(&said.id), "{} has begun", said.id),
+            Outcome::NotExecuted(_) => assert!(
+                !self.begun.contains(&said.id),
+                "{} was reported as not executed after it started",
+                said.id
+            ),
             Outcome::Unknown(_) => {}
             outcome => {
                 let before = self.outcomes.entry(said.id.clone()).or_insert_with(|| outcome.clone());
@@ -84,66 +95,79 @@ impl History {
         self.said.entry((generation, task.clone())).or_default().push(body);
     }
 
-    /// A handler gets entries: in order, as they were said, no number skipped, and none twice without a fault.
+    /// Records a batch passed to an event handler. Asserts that the events are in order and unchanged, that
+    /// none is skipped, and that none is repeated without a fault.
     pub(crate) fn handed(&mut self, control: &Boot, batch: &Handle) {
         let log = (batch.generation, batch.task.clone());
         let said = self.said.get(&log).map_or(&[][..], Vec::as_slice);
         let cursor = self.cursors.entry((control.clone(), log.clone())).or_default();
         let handed = self.handed.entry(log.clone()).or_default();
         let handled = self.handled.entry(log.clone()).or_default();
-        let first = batch.entries.first().expect("no batch is empty").0;
-        assert!((1..first).all(|number| handled.contains(&number)), "skipped before {first}: {handled:?}");
+        let first = batch.entries.first().expect("a batch should not be empty").0;
+        assert!(
+            (1..first).all(|number| handled.contains(&number)),
+            "events before {first} were skipped: {handled:?}"
+        );
         assert!(first == *cursor + 1 || (batch.restore.is_some() && first > *cursor), "{cursor} {batch:?}");
         if let Some(Some(checkpoint)) = &batch.restore {
-            assert_eq!(checkpoint, &state_after(first - 1), "a state that is not the one before {first}");
+            assert_eq!(
+                checkpoint,
+                &state_after(first - 1),
+                "the restored checkpoint is not the state before event {first}"
+            );
         }
         *cursor = first - 1;
         for entry in &batch.entries {
             assert_eq!(entry.0, *cursor + 1, "out of order: {batch:?}");
             *cursor = through(entry.0, &entry.1);
             for number in entry.0..=*cursor {
-                assert!(handed.insert(number) || self.faulty, "{number} twice without a fault");
+                assert!(
+                    handed.insert(number) || self.faulty,
+                    "event {number} was dispatched twice without a fault"
+                );
             }
-            let index = |number: u64| usize::try_from(number - 1).expect("small numbers");
+            let index =
+                |number: u64| usize::try_from(number - 1).expect("the sequence number should fit a usize");
             match &entry.1 {
                 EventBody::Emitted(body) => assert_eq!(said[index(entry.0)].as_ref(), Some(body)),
                 EventBody::Ended(_) => assert_eq!(said[index(entry.0)..], [None]),
                 EventBody::Gap { through } => {
-                    assert!(said[index(*through)].is_some(), "a gap hides an end");
+                    assert!(said[index(*through)].is_some(), "a gap covers the task's end");
                     self.gaps.entry(log.clone()).or_default().push((entry.0, *through));
                 }
             }
         }
     }
 
-    /// A control node does not follow the worker any more.
+    /// Records that a control node has stopped tracking the worker's events.
     pub(crate) fn forgotten(&mut self, control: &Boot) {
         self.cursors.retain(|(of, _), _| of != control);
     }
 
-    /// A handler has returned.
+    /// Records that a handler has finished a batch.
     pub(crate) fn returned(&mut self, batch: &Handle) {
         let handled = self.handled.entry((batch.generation, batch.task.clone())).or_default();
         handled.extend(batch.entries.iter().flat_map(|(first, body)| *first..=through(*first, body)));
     }
 
-    /// Nothing is acknowledged before it is handled, nor without the state after it.
+    /// Asserts that an acknowledgement covers only handled events, and that its checkpoint is the state after
+    /// them.
     pub(crate) fn acknowledged(&self, generation: Generation, ack: &Ack) {
         let handled = self.handled.get(&(generation, ack.task.clone()));
         let all = (1..=ack.through).all(|number| handled.is_some_and(|handled| handled.contains(&number)));
-        assert!(all, "{ack:?} before {handled:?}");
+        assert!(all, "{ack:?} covers unhandled events; handled: {handled:?}");
         if let Some(checkpoint) = &ack.checkpoint {
             assert_eq!(checkpoint, &state_after(ack.through));
         }
     }
 
-    /// The state of a task after what its handler has returned for, as its control node holds it.
+    /// Returns a task's handler state after its last handled event, as its control node would hold it.
     pub(crate) fn state(&self, generation: Generation, task: TaskId) -> Option<TaskState> {
         let through = self.handled.get(&(generation, task.clone()))?.last()?;
         Some(TaskState { task, state: state_after(*through) })
     }
 
-    /// The numbers of a log that nobody has handled.
+    /// Returns the task and sequence number of each event of this boot that has not been handled.
     pub(crate) fn missing(&self, generation: Generation) -> Vec<(TaskId, u64)> {
         let of_boot = self.said.iter().filter(|((of, _), _)| *of == generation);
         of_boot
@@ -153,14 +177,14 @@ impl History {
             .collect()
     }
 
-    /// The numbers of a log that were handled, in order.
+    /// Returns the handled sequence numbers of a task, in order.
     pub(crate) fn handled(&self, generation: Generation, task: &TaskId) -> Vec<u64> {
         let handled = self.handled.get(&(generation, task.clone()));
         handled.into_iter().flatten().copied().collect()
     }
 }
 
-/// The state that a handler keeps here: the last number it has handled.
+/// Returns the handler state used in these tests: the last handled sequence number, as text.
 pub(crate) fn state_after(number: u64) -> Bytes {
     Bytes::from(number.to_string())
 }

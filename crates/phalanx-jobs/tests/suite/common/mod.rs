@@ -1,8 +1,8 @@
-//! One worker and its control nodes, joined by hand: scripted links, a manual clock, no runtime.
+//! A test harness of one worker and its control nodes, with scripted links, a manual clock and no runtime.
 //!
-//! [`World`] moves frames between a real `WorkerCore` and real `ShardCore`s, and does what their drivers would do; its
-//! [`History`] watches each frame and event, and panics when a promise is broken. An honest peer that is taken for a
-//! liar (a *violation*) is a failure too.
+//! [`World`] moves frames between a real `WorkerCore` and real `ShardCore`s, and acts as their I/O drivers.
+//! Its [`History`] checks each frame and event, and panics if a property is violated. The test also fails if
+//! a core rejects a correct peer for a protocol violation.
 #![allow(clippy::disallowed_methods, reason = "a manual clock has to begin somewhere")]
 
 mod crowd;
@@ -20,7 +20,7 @@ use phalanx_base::NodeId;
 use phalanx_jobs::wire::{ClassId, CommandStream, Instance, OnDisconnect, TaskId, Verb};
 
 pub(crate) fn node(name: &str) -> NodeId {
-    NodeId::new(name).expect("test names are names")
+    NodeId::new(name).expect("the node ID should be valid")
 }
 
 pub(crate) fn class() -> ClassId {
@@ -43,9 +43,9 @@ pub(crate) fn start_with(on_disconnect: OnDisconnect) -> Verb {
     Verb::Start { class: class(), body: bytes("task"), on_disconnect, instance: None }
 }
 
-/// The start of an attempt of the job's one instance.
+/// Returns a call that starts this attempt of the test job's only instance.
 pub(crate) fn start_attempt(attempt: u64) -> Verb {
-    let instance = Instance::new("job", "0", attempt).expect("test names are names");
+    let instance = Instance::new("job", "0", attempt).expect("the job and instance names should be valid");
     let on_disconnect = OnDisconnect::Keep;
     Verb::Start { class: class(), body: bytes("task"), on_disconnect, instance: Some(instance) }
 }

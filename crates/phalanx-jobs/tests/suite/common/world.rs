@@ -1,4 +1,4 @@
-//! The world: cores, links, clock.
+//! The test world: the cores, the links between them, and a manual clock.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -23,13 +23,13 @@ pub(crate) struct World {
     pub(crate) controls: BTreeMap<&'static str, ControlEnd>,
     pub(crate) wires: BTreeMap<LinkNumber, Wire>,
     pub(crate) history: History,
-    /// Handlers return at once, and redirects are dialled.
+    /// Whether event handlers return immediately and the worker follows redirects.
     pub(crate) automatic: bool,
-    /// The states of handlers fit a checkpoint.
+    /// Whether the handlers' state is small enough for a checkpoint.
     pub(crate) checkpoints: bool,
-    /// What control nodes say to each other about handovers: to whom, from whom, what; in order for each pair.
+    /// The handover messages in flight between control nodes, queued by (receiver, sender).
     pub(crate) words: BTreeMap<(&'static str, &'static str), VecDeque<Message>>,
-    /// The version of the wire that links speak from now on.
+    /// The wire version of new links.
     pub(crate) wire: u16,
     boots: u64,
     links: u64,
@@ -37,7 +37,7 @@ pub(crate) struct World {
 }
 
 impl World {
-    /// Control nodes a and b with a in charge, and a worker without a link.
+    /// Creates control nodes `a` and `b`, with `a` as the acting owner, and a worker without a link.
     pub(crate) fn new(role: Role, config: Config) -> Self {
         let all = vec!["a", "b"];
         let view = |me| View {
@@ -69,7 +69,7 @@ impl World {
         }
     }
 
-    /// A worker that a hosts.
+    /// Creates a world in which `a` hosts the worker.
     pub(crate) fn attached() -> Self {
         let mut world = Self::new(Role::Worker, Config::default());
         world.connect("a");
@@ -79,7 +79,7 @@ impl World {
     }
 
     pub(crate) fn control(&mut self, name: &str) -> &mut ControlEnd {
-        self.controls.get_mut(name).expect("a or b")
+        self.controls.get_mut(name).expect("the control node should be a or b")
     }
 
     pub(crate) fn hosting(&self, name: &str) -> Hosting {
@@ -99,7 +99,7 @@ impl World {
 
     // Links.
 
-    /// A link comes up, and both ends learn of it.
+    /// Opens a link between the worker and a control node, and notifies both ends.
     pub(crate) fn connect(&mut self, control: &'static str) -> LinkNumber {
         self.links += 1;
         let link = LinkNumber(self.links);
@@ -114,7 +114,7 @@ impl World {
         link
     }
 
-    /// A link is lost with all that is under way on it; each end may learn of it later.
+    /// Breaks a link and drops its frames in flight. The flags select which ends detect the loss now.
     pub(crate) fn cut(&mut self, link: LinkNumber, worker_sees: bool, control_sees: bool) {
         self.history.faulty = true;
         self.close(link, worker_sees, control_sees);
@@ -141,15 +141,16 @@ impl World {
         self.drain();
     }
 
-    /// One end closes a link; the other one learns of it if anything still passes.
+    /// Closes a link from one end. The other end is notified unless the link is already dead.
     fn close_by(&mut self, end: To, link: LinkNumber, why: &str) {
-        // Silence is a fault of the network, and a session that has moved on is none.
-        self.history.faulty |= why.contains("silent");
+        // A heartbeat timeout counts as a network fault. Closing the link of a finished session does not.
+        self.history.faulty |=
+            matches!(why, "the control node timed out" | "the worker stopped sending heartbeats");
         let dead = self.wires.get(&link).is_some_and(|wire| wire.dead);
         self.close(link, !dead || end == To::Worker, !dead || end == To::Control);
     }
 
-    /// What is dead is found dead: links have a keep-alive of their own.
+    /// Notifies both ends of every dead link, as the transport's keep-alive would.
     pub(crate) fn bury_dead_links(&mut self) {
         let dead: Vec<LinkNumber> =
             self.wires.iter().filter(|(_, wire)| wire.dead).map(|(link, _)| *link).collect();
@@ -158,7 +159,7 @@ impl World {
         }
     }
 
-    /// The worker says that it cannot reach a control node.
+    /// Makes the worker report that it cannot reach a control node.
     pub(crate) fn strand(&mut self, control: &'static str) {
         self.worker.core.handle_out_of_reach(&node(control));
         self.drain();
@@ -170,7 +171,7 @@ impl World {
         }
     }
 
-    /// The links that carry frames to and from a control node.
+    /// Returns the live links of a control node.
     pub(crate) fn links_of(&self, control: &str) -> Vec<LinkNumber> {
         let of = |(_, wire): &(&LinkNumber, &Wire)| wire.control == control && !wire.dead;
         self.wires.iter().filter(of).map(|(link, _)| *link).collect()
@@ -178,7 +179,7 @@ impl World {
 
     // Boots and views.
 
-    /// A control node loses everything and starts again, with the view it had.
+    /// Crashes and restarts a control node, which loses everything except its view.
     pub(crate) fn crash(&mut self, name: &'static str) {
         self.history.faulty = true;
         self.boots += 1;
@@ -195,7 +196,7 @@ impl World {
         }
     }
 
-    /// The worker loses everything and starts again.
+    /// Restarts the worker with a new generation and no state.
     pub(crate) fn restart_worker(&mut self) {
         self.history.faulty = true;
         self.boots += 1;
@@ -206,7 +207,7 @@ impl World {
         }
     }
 
-    /// What one control node believes, from now on.
+    /// Changes one control node's view and increments its roster version.
     pub(crate) fn set_view(&mut self, name: &'static str, change: impl FnOnce(&mut View)) {
         let now = self.now;
         let control = self.control(name);
@@ -217,7 +218,7 @@ impl World {
         self.drain();
     }
 
-    /// Everybody believes that this one acts.
+    /// Gives both control nodes the same view, with this acting owner.
     pub(crate) fn set_acting(&mut self, acting: &'static str) {
         let roster = self.controls.values().map(|control| control.view.roster).max().unwrap_or(0);
         for name in ["a", "b"] {
@@ -230,9 +231,9 @@ impl World {
         }
     }
 
-    // Users.
+    // Callers and handlers.
 
-    /// A call enters a control node, for the boot of the worker that is up now.
+    /// Submits a call to a control node, addressed to the worker's current boot.
     pub(crate) fn call(&mut self, control: &'static str, verb: Verb) -> CallId {
         self.call_within(control, verb, Duration::from_secs(30))
     }
@@ -251,7 +252,10 @@ impl World {
     pub(crate) fn enter(&mut self, control: &'static str, call: ProxyCall) {
         let now = self.now;
         let control = self.control(control);
-        assert!(control.open.insert(call.id.clone()), "whoever repeats a call has its first outcome");
+        assert!(
+            control.open.insert(call.id.clone()),
+            "a call should be retried only after its first outcome"
+        );
         control.core.handle_call(now, &node("w"), call);
         self.drain();
     }
@@ -261,7 +265,7 @@ impl World {
         self.drain();
     }
 
-    /// The handler of a request or a command answers with the name of the call.
+    /// Makes the handler of a request or command reply with the call's ID.
     pub(crate) fn answer(&mut self, id: &CallId) {
         self.worker.requests.remove(id);
         self.worker.core.handle_answer(id, Outcome::Done(bytes(&id.to_string())));
@@ -278,13 +282,13 @@ impl World {
     }
 
     pub(crate) fn end(&mut self, task: &TaskId, end: TaskEnd) {
-        assert!(self.worker.tasks.remove(task), "{task} runs");
+        assert!(self.worker.tasks.remove(task), "{task} should be running");
         self.history.said(self.worker.boot.generation, task, None);
         self.worker.core.handle_task_end(self.now, task, end);
         self.drain();
     }
 
-    /// The handler that was given something first returns.
+    /// Finishes a control node's oldest pending batch of events. Returns whether there was one.
     pub(crate) fn handle_one(&mut self, control: &'static str) -> bool {
         let now = self.now;
         let Some(batch) = self.control(control).hand.pop_front() else { return false };
@@ -299,7 +303,7 @@ impl World {
 
     // Frames.
 
-    /// Delivers the first frame of a lane. Says whether there was one.
+    /// Delivers the first frame of a lane. Returns whether there was one.
     pub(crate) fn deliver(&mut self, link: LinkNumber, to: To, lane: Lane) -> bool {
         let now = self.now;
         let Some(wire) = self.wires.get_mut(&link).filter(|wire| !wire.dead) else { return false };
@@ -313,7 +317,7 @@ impl World {
                     self.history.delivering(Some((link, call)));
                 }
                 let done = self.worker.core.handle_frame(now, link, lane, &frame);
-                assert_eq!(done, Ok(()), "the control node is honest: {frame:?}");
+                assert_eq!(done, Ok(()), "the worker rejected a frame of a correct control node: {frame:?}");
             }
             To::Control => self.control(control).core.handle_frame(now, link, lane, &frame),
         }
@@ -322,7 +326,7 @@ impl World {
         true
     }
 
-    /// Delivers the first word from one control node to another. Says whether there was one.
+    /// Delivers the first handover message from one control node to another. Returns whether there was one.
     pub(crate) fn deliver_word(&mut self, to: &'static str, from: &'static str) -> bool {
         let now = self.now;
         let Some(word) = self.words.get_mut(&(to, from)).and_then(VecDeque::pop_front) else { return false };
@@ -331,7 +335,7 @@ impl World {
             Message::Wanted(wanted) => core.handle_wanted(now, &node(from), &wanted),
             Message::Offer(offer) => core.handle_offer(now, node(from), offer),
             Message::Declined(declined) => core.handle_declined(now, &node(from), &declined),
-            other => panic!("{other:?} is no word about a handover"),
+            other => panic!("{other:?} is not a handover message"),
         }
         self.drain();
         true
@@ -339,11 +343,12 @@ impl World {
 
     fn say(&mut self, to: &phalanx_base::NodeId, from: &'static str, word: impl Into<Message>) {
         let to = if to.as_str() == "a" { "a" } else { "b" };
-        let word = Message::from_frame(&word.into().to_frame()).expect("it decodes as it was encoded");
+        let word = Message::from_frame(&word.into().to_frame()).expect("an encoded message should decode");
         self.words.entry((to, from)).or_default().push_back(word);
     }
 
-    /// The lanes on which something waits, events first: they overtake everything else.
+    /// Returns the lanes that have frames queued. Event lanes come first, so that events overtake all other
+    /// frames.
     pub(crate) fn waiting(&self) -> Vec<(LinkNumber, To, Lane)> {
         let lanes = self.wires.iter().filter(|(_, wire)| !wire.dead);
         let mut waiting: Vec<_> = lanes
@@ -355,7 +360,7 @@ impl World {
         waiting
     }
 
-    /// Until nothing is under way.
+    /// Delivers frames and messages until none is in flight.
     pub(crate) fn settle(&mut self) {
         for _ in 0..100_000 {
             let redirected = self.automatic.then(|| self.worker.redirected.take()).flatten();
@@ -371,17 +376,17 @@ impl World {
                 return;
             }
         }
-        panic!("it never settles");
+        panic!("the world did not settle within 100,000 steps");
     }
 
     // Time.
 
-    /// Time jumps, and each core does what it asks for; nothing is delivered meanwhile.
+    /// Advances the clock and fires the cores' timers, without delivering anything.
     pub(crate) fn jump(&mut self, time: Duration) {
         self.now += time;
         let now = self.now;
         let due = |at: Option<Instant>| at.is_some_and(|at| at <= now);
-        // What one timeout brings about may be due itself, but that comes to an end.
+        // A timeout may set another timer that is already due, but only a few times in a row.
         for _ in 0..8 {
             if due(self.worker.core.poll_timeout()) {
                 self.worker.core.handle_timeout(now);
@@ -396,7 +401,7 @@ impl World {
         self.drain();
     }
 
-    /// Time passes while everything is delivered.
+    /// Advances the clock, delivering all frames and messages along the way.
     pub(crate) fn pass(&mut self, time: Duration) {
         let end = self.now + time;
         self.settle();
@@ -409,7 +414,7 @@ impl World {
         }
     }
 
-    // What the drivers would do.
+    // The work of the I/O drivers.
 
     pub(crate) fn drain(&mut self) {
         loop {
@@ -424,7 +429,7 @@ impl World {
         }
     }
 
-    /// A task that ends before it has begun needs nobody to do anything.
+    /// Records the end of each accepted task that ended before it started. The core emits no event for those.
     fn note_held(&mut self) {
         let (core, now, generation) = (&self.worker.core, self.now, self.worker.boot.generation);
         let has_ended =
@@ -449,7 +454,7 @@ impl World {
                 let lives = &mut self.control(name).lives;
                 assert!(
                     !lives.ended.contains_key(&task) || lives.endings.contains_key(&task),
-                    "it comes first"
+                    "the exit status should be reported before the task's end"
                 );
                 lives.endings.insert(task, ending);
                 return true;
@@ -466,11 +471,14 @@ impl World {
         let Some(wire) = self.wires.get_mut(&link).filter(|wire| !wire.dead) else { return };
         let queue = wire.lanes.entry((to, lane)).or_default();
         queue.push_back(frame);
-        assert!(lane != Lane::Event || queue.len() <= EVENTS_IN_FLIGHT_MAX, "more events than the window");
+        assert!(
+            lane != Lane::Event || queue.len() <= EVENTS_IN_FLIGHT_MAX,
+            "more events are in flight than the window allows"
+        );
     }
 
     fn worker_sends(&mut self, Transmit { link, lane, frame }: Transmit) {
-        match Message::from_frame(&frame).expect("cores send messages") {
+        match Message::from_frame(&frame).expect("a core should send valid messages") {
             Message::Attached(attached) => {
                 self.history.granted(self.worker.boot.generation, link, &attached);
             }
@@ -495,7 +503,10 @@ impl World {
             WorkerEvent::RunTask { task, under, instance, .. } => {
                 match under {
                     Some(_) => self.history.begun(generation, &task.0),
-                    None => assert!(self.worker.held.remove(&task), "it was told as accepted"),
+                    None => assert!(
+                        self.worker.held.remove(&task),
+                        "the task should have been reported as accepted"
+                    ),
                 }
                 self.worker.begins(&task, instance);
                 self.worker.tasks.insert(task);
@@ -511,7 +522,7 @@ impl World {
             }
             WorkerEvent::StopTask(task, at) => self.worker.stopping.push((task, at)),
             WorkerEvent::AbortTask(task) => {
-                // The core ends it in the same breath.
+                // The core ends an aborted task immediately.
                 self.history.said(generation, &task, None);
                 self.worker.tasks.remove(&task);
                 self.worker.aborted.push(task);
@@ -529,18 +540,19 @@ impl World {
     }
 
     fn control_event(&mut self, name: &'static str, event: ControlEvent) {
-        let control = self.controls.get_mut(name).expect("a or b");
+        let control = self.controls.get_mut(name).expect("the control node should be a or b");
         match event {
             ControlEvent::Reply(id, outcome) => {
                 assert!(control.open.remove(&id), "{id} has two replies");
                 control.replies.push((id, outcome));
             }
             ControlEvent::Handle(batch) if batch.generation != self.worker.boot.generation => {
-                // Of a boot that is over: its handler is told what is missing and the end, and nothing is acknowledged.
+                // For a worker boot that has ended, the handler gets a gap and the task's end, and nothing is
+                // acknowledged.
                 let [(first, EventBody::Gap { .. }), (_, EventBody::Ended(TaskEnd::Lost))] =
                     &batch.entries[..]
                 else {
-                    panic!("{batch:?} of a boot that is over")
+                    panic!("unexpected batch for an ended boot: {batch:?}")
                 };
                 control.told_end.push((batch.task.clone(), *first));
                 let (now, core) = (self.now, &mut control.core);
