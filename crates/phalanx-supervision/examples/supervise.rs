@@ -1,4 +1,4 @@
-//! A worker is lost, its instance is replaced, and the old task is stopped when the worker is back.
+//! A worker is lost, its instance is replaced, and the old task is stopped when the worker returns.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -13,7 +13,7 @@ use phalanx_supervision::{
 
 type Error = Box<dyn std::error::Error>;
 
-/// The tasks of each worker that can be reached.
+/// The running tasks of each worker.
 type Workers = BTreeMap<NodeId, BTreeMap<TaskName, Tag>>;
 
 fn class() -> Class {
@@ -32,21 +32,21 @@ fn report(node: &NodeId) -> NodeReport {
     }
 }
 
-/// Does what the supervisor asks for, and prints what happens.
+/// Performs the supervisor's actions, and prints its events.
 fn settle(supervisor: &mut Supervisor, workers: &mut Workers, now: Instant) {
     while let Some(action) = supervisor.poll_action() {
         match action {
             Action::Record(record) => {
                 supervisor.handle_recorded(now, &record.job, &record.instance, record.revision);
             }
-            Action::Forget(record) => println!("  forgotten: {}", record.tag()),
+            Action::Forget(record) => println!("  record deleted: {}", record.tag()),
             Action::Start { tag, node, .. } => {
                 let task = TaskName(Bytes::from(tag.to_string()));
                 workers.entry(node.clone()).or_default().insert(task.clone(), tag.clone());
                 supervisor.handle_start_answered(now, &tag, &node, Ok(task));
             }
             Action::Stop { tag, node, task, .. } => {
-                println!("  stopped at {node}: {tag}");
+                println!("  stopped on {node}: {tag}");
                 workers.entry(node.clone()).or_default().remove(&task);
                 supervisor.handle_ended(now, &tag, &node, End::new(EndKind::Killed));
             }
@@ -65,7 +65,7 @@ fn settle(supervisor: &mut Supervisor, workers: &mut Workers, now: Instant) {
     while let Some(event) = supervisor.poll_event() {
         match event {
             JobEvent::InstanceChanged { tag, to, node, reason, .. } => {
-                let node = node.map(|node| format!(" at {node}")).unwrap_or_default();
+                let node = node.map(|node| format!(" on {node}")).unwrap_or_default();
                 println!("  {tag}{node}: {to}, {reason}");
             }
             JobEvent::JobChanged { job, status } => println!("  {job}: {status:?}"),
@@ -75,8 +75,8 @@ fn settle(supervisor: &mut Supervisor, workers: &mut Workers, now: Instant) {
 }
 
 fn main() -> Result<(), Error> {
-    // The clock of this example stands still but for what is added to it.
-    #[allow(clippy::disallowed_methods, reason = "a core has no clock; its caller has")]
+    // This example reads the clock once, and then advances time itself.
+    #[allow(clippy::disallowed_methods, reason = "the caller supplies the core with the time")]
     let mut now = Instant::now();
     let mut supervisor = Supervisor::new(now, 42);
     let mut workers = Workers::new();
@@ -85,22 +85,22 @@ fn main() -> Result<(), Error> {
         supervisor.handle_node(now, report(&name.parse()?));
     }
 
-    println!("two instances are asked for:");
+    println!("the job asks for two instances:");
     let job = JobSpec::new("shop/web".parse()?, class(), Bytes::new(), Count::Exactly(2));
     let on_lost = LostPolicy::Replace { lost_after: Duration::from_secs(20) };
     supervisor.handle_job(now, JobSpec { on_lost, ..job }, [])?;
     settle(&mut supervisor, &mut workers, now);
 
-    let lost = workers.keys().next().cloned().ok_or("somebody runs something")?;
+    let lost = workers.keys().next().cloned().ok_or("no worker runs a task")?;
     println!("{lost} is lost:");
     supervisor.handle_node_lost(now, &lost);
     for _ in 0..2 {
-        now = supervisor.poll_timeout().ok_or("something is awaited")?.max(now);
+        now = supervisor.poll_timeout().ok_or("the supervisor has no pending timeout")?.max(now);
         supervisor.handle_timeout(now);
         settle(&mut supervisor, &mut workers, now);
     }
 
-    println!("{lost} is back, and its task had run on:");
+    println!("{lost} is back, and its task is still running:");
     supervisor.handle_node(now, report(&lost));
     settle(&mut supervisor, &mut workers, now);
     Ok(())

@@ -1,4 +1,4 @@
-//! What the driver is to do.
+//! The actions that a supervisor asks its I/O driver to perform.
 
 use std::time::Duration;
 
@@ -9,49 +9,54 @@ use phalanx_placement::Class;
 use crate::name::Tag;
 use crate::record::{InstanceRecord, TaskName};
 
-/// What the driver is to do. Each says how it is answered.
+/// An action that the supervisor asks its I/O driver to perform. Each variant names the method that reports
+/// its result.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Action {
-    /// Keep this record in the place of the one before, durably. Answered once by
-    /// [`handle_recorded`](crate::Supervisor::handle_recorded); no start goes out before.
+    /// Persist this instance record, replacing the previous one. The driver confirms it once with
+    /// [`handle_recorded`](crate::Supervisor::handle_recorded). The attempt is not started before that.
     Record(Box<InstanceRecord>),
-    /// Drop this record. Not answered.
+    /// Delete this instance record from the store. The driver does not confirm it.
     Forget(Box<InstanceRecord>),
-    /// Start a task. Answered once by [`handle_start_answered`](crate::Supervisor::handle_start_answered), and by
-    /// [`handle_ended`](crate::Supervisor::handle_ended) when it ends.
+    /// Start a task. The driver reports the worker's response once with
+    /// [`handle_start_answered`](crate::Supervisor::handle_start_answered), and the task's end with
+    /// [`handle_ended`](crate::Supervisor::handle_ended).
     Start {
-        /// What the task carries, for listings.
+        /// The job, instance and attempt of the task. The worker includes this tag in its task listings.
         tag: Tag,
-        /// Where.
+        /// The worker to start the task on.
         node: NodeId,
-        /// In which boot of the worker only.
+        /// The worker's generation. Any other boot of the worker must not start the task.
         generation: Generation,
-        /// The job class.
+        /// The job class of the task.
         class: Class,
-        /// The task, as the class encodes it.
+        /// The task's input, encoded by its job class.
         body: Bytes,
-        /// After how long without an owner the worker ends it by itself.
+        /// How long the worker may be without an owner before it stops the task itself.
         stop_after: Option<Duration>,
     },
-    /// Tell a task to stop, and end it after the grace. Answered by [`handle_ended`](crate::Supervisor::handle_ended), also
-    /// where the worker does not know the task (any more); repeated where no end is heard.
+    /// Ask a task to stop, and kill it after the grace period. The driver responds with
+    /// [`handle_ended`](crate::Supervisor::handle_ended), even if the worker does not know the task. The
+    /// action is repeated until an end is reported.
     Stop {
-        /// Which attempt it is.
+        /// The job, instance and attempt of the task to stop.
         tag: Tag,
-        /// Where.
+        /// The worker that runs the task.
         node: NodeId,
-        /// How the worker calls it.
+        /// The worker's name for the task.
         task: TaskName,
-        /// How long it has to end by itself.
+        /// How long the task has to exit before it is killed.
         grace: Duration,
     },
-    /// Ask a worker what it runs. Answered once by [`handle_listing`](crate::Supervisor::handle_listing).
+    /// Request the list of a worker's tasks. The driver responds once with
+    /// [`handle_listing`](crate::Supervisor::handle_listing).
     List {
-        /// Which worker.
+        /// The worker to query.
         node: NodeId,
-        /// The number of the listing, which the answer repeats.
+        /// The sequence number of this request, to be passed back with the response.
         listing: u64,
-        /// Tasks that should be there: of those that are not, the answer says how they ended, where the worker knows it.
+        /// The tasks that the supervisor expects on the worker. For each one that is no longer running, the
+        /// response reports how it ended, if the worker remembers.
         known: Vec<(Tag, TaskName)>,
     },
 }

@@ -1,26 +1,26 @@
-//! The lot of a pause: which part of a quarter is added to it.
+//! Jitter for backoff: adds up to a quarter of the delay.
 //!
-//! The core has no randomness of its own, so the lot is a hash of the seed and of what waits (the finalizer of `SplitMix64`:
-//! Steele, Lea and Flood, 2014).
+//! The core has no source of randomness, so the jitter is a hash of the seed and the waiting attempt's tag.
+//! The hash is the finalizer of `SplitMix64` (Steele, Lea and Flood, 2014).
 
 use std::time::Duration;
 
 use crate::name::Tag;
 
-/// The pause with up to a quarter more.
+/// Returns `backoff` plus up to 25% of jitter.
 pub(crate) fn jittered(pause: Duration, seed: u64, tag: &Tag) -> Duration {
     let lot = hashed(hashed(mixed(seed ^ tag.attempt.0), tag.job.as_str()), &tag.instance.to_string());
     let more = pause / 4;
-    // The upper 32 bits as a share of what may be added.
+    // The upper 32 bits select a fraction of the maximum jitter.
     more.mul_f64((lot >> 32) as f64 / f64::from(u32::MAX)) + pause
 }
 
-/// Derives a seed from another one and a name.
+/// Derives a new seed from `seed` and `name`.
 pub(crate) fn hashed(seed: u64, name: &str) -> u64 {
     name.bytes().fold(seed, |hash, byte| mixed(hash ^ u64::from(byte)))
 }
 
-/// A number for a choice by lot.
+/// Scrambles `number` into a pseudorandom value.
 pub(crate) fn mixed(number: u64) -> u64 {
     let mut z = number.wrapping_add(0x9e37_79b9_7f4a_7c15);
     z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -44,6 +44,6 @@ mod tests {
             .collect();
         assert!(lots.iter().all(|lot| (pause..=pause + pause / 4).contains(lot)));
         let spread = *lots.iter().max().unwrap() - *lots.iter().min().unwrap();
-        assert!(spread > pause / 5, "they differ: {spread:?}");
+        assert!(spread > pause / 5, "the jitter is spread too narrowly: {spread:?}");
     }
 }

@@ -7,16 +7,16 @@ pub const HEALTH_PAUSE: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
 pub(crate) struct CheckHistory {
-    /// Since when every report was healthy.
+    /// The start of the current run of healthy reports, or `None` if the last report was not healthy.
     pub(crate) since: Option<Instant>,
-    /// When the next query is due.
+    /// When the next health query is due.
     pub(crate) ask_at: Option<Instant>,
-    /// Whether a query is in flight.
+    /// Whether a health query is in flight.
     pub(crate) is_asked: bool,
 }
 
 impl CheckHistory {
-    /// Records the answer to a query. No answer counts as unhealthy.
+    /// Records the result of a health query. The caller treats a missing result as unhealthy.
     pub(crate) fn note(&mut self, now: Instant, is_healthy: bool) {
         self.since = if is_healthy { self.since.or(Some(now)) } else { None };
         (self.ask_at, self.is_asked) = (Some(now + HEALTH_PAUSE), false);

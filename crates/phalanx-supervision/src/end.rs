@@ -1,34 +1,34 @@
-//! What the driver says of a task: how it ended, or why it was not started.
+//! Task outcomes that the I/O driver reports: how a task ended, or why it did not start.
 
 use crate::state::InstanceState;
 
 /// How a task ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum EndKind {
-    /// By itself and well.
+    /// The task finished on its own and succeeded.
     Succeeded,
-    /// By itself and badly.
+    /// The task finished on its own and failed.
     Failed,
-    /// A supervisor or another caller stopped it.
+    /// A supervisor or another caller stopped the task.
     Killed,
-    /// It ended in an unknown way: its worker does not know it any more.
+    /// The outcome is unknown, because the worker no longer knows the task.
     Lost,
 }
 
-/// The end of a task.
+/// The outcome of a task that has ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct End {
-    /// How it ended.
+    /// How the task ended.
     pub kind: EndKind,
-    /// Why, for people; cut to [`REASON_BYTES_MAX`](crate::REASON_BYTES_MAX).
+    /// A human-readable reason for the end. It is truncated to [`REASON_BYTES_MAX`](crate::REASON_BYTES_MAX).
     pub reason: String,
-    /// The last lines that it logged; cut to [`LAST_LINES_MAX`](crate::LAST_LINES_MAX) and
+    /// The last lines of the task's log, truncated to [`LAST_LINES_MAX`](crate::LAST_LINES_MAX) and
     /// [`LAST_LINES_BYTES_MAX`](crate::LAST_LINES_BYTES_MAX).
     pub last_lines: Vec<String>,
 }
 
 impl End {
-    /// An end without words.
+    /// Creates an outcome with an empty reason and no log lines.
     #[must_use]
     pub fn new(kind: EndKind) -> Self {
         Self { kind, reason: String::new(), last_lines: Vec::new() }
@@ -44,23 +44,25 @@ impl End {
     }
 }
 
-/// What is known of a start that failed.
+/// The kind of a failed start, which determines whether the task may be running.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StartFailureKind {
-    /// The task surely does not run: it is started elsewhere.
+    /// The task is certainly not running, so the supervisor starts it elsewhere.
     Refused,
-    /// The worker has had this attempt of the instance before, or a later one: the job was removed and there is another one of its name,
-    /// or the records of its instances are lost. What runs there is looked for and kept; else a later attempt is made.
+    /// The worker has already seen this attempt of the instance, or a later one. This happens when a job is
+    /// removed and created again under the same name, or when its instance records are lost. The supervisor
+    /// lists the worker's tasks and keeps the task if it is running. Otherwise it starts a later attempt.
     Superseded,
-    /// It may run all the same: it is looked for, and not started elsewhere meanwhile.
+    /// The task may be running despite the error. The supervisor lists the worker's tasks, and does not start
+    /// it elsewhere in the meantime.
     InDoubt,
 }
 
-/// Why a task was not started, or perhaps was.
+/// The error of a task start that failed or whose outcome is unknown.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StartFailure {
-    /// What is known.
+    /// Whether the task may be running despite the failure.
     pub kind: StartFailureKind,
-    /// Why, for people.
+    /// A human-readable reason for the failure.
     pub reason: String,
 }

@@ -1,4 +1,4 @@
-//! What happens to jobs, for those who look on. Nothing depends on whether a caller reads it.
+//! Job events for observers. Supervision does not depend on whether the caller reads them.
 
 use std::collections::VecDeque;
 
@@ -7,100 +7,101 @@ use phalanx_base::NodeId;
 use crate::name::{JobName, Tag};
 use crate::state::InstanceState;
 
-/// How many events wait to be read; the oldest are dropped, and counted.
+/// The maximum number of unread job events. Beyond it, the oldest are dropped and counted.
 pub const EVENTS_MAX: usize = 4_096;
 
-/// How a job as a whole is.
+/// The overall status of a job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum JobStatus {
-    /// Its instances are being started for the first time.
+    /// The job's instances are being started for the first time.
     #[default]
     Placing,
-    /// Each instance runs or has succeeded.
+    /// Every instance is running or has succeeded.
     Placed,
-    /// It was placed, and some instance does not run.
+    /// The job was placed, but at least one instance is not running.
     Degraded,
-    /// Each instance has succeeded, and none is started again.
+    /// Every instance has succeeded, and none will be restarted.
     Complete,
-    /// It is stopped, and nothing of it runs.
+    /// The job is stopped, and none of its tasks is running.
     Stopped,
 }
 
-/// Something that happened.
+/// A change in a supervised job.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum JobEvent {
-    /// An attempt is in another state.
+    /// An attempt changed state.
     InstanceChanged {
-        /// Which.
+        /// The job, instance and attempt that changed state.
         tag: Tag,
-        /// How it was.
+        /// The attempt's previous state.
         from: InstanceState,
-        /// How it is.
+        /// The attempt's new state.
         to: InstanceState,
-        /// Where it is.
+        /// The attempt's worker, if it has one.
         node: Option<NodeId>,
-        /// Why, for people.
+        /// A human-readable reason for the change.
         reason: String,
     },
-    /// A job as a whole is otherwise.
+    /// The overall status of a job changed.
     JobChanged {
-        /// Which.
+        /// The name of the job.
         job: JobName,
-        /// How it is.
+        /// The job's new status.
         status: JobStatus,
     },
-    /// Instances of a job wait.
+    /// Some instances of a job cannot be scheduled.
     Waiting {
-        /// Which job.
+        /// The name of the job.
         job: JobName,
-        /// How many.
+        /// The number of waiting instances.
         instances: usize,
-        /// For what, for people: of how many workers how many lack what.
+        /// A human-readable reason, such as how many workers fail which requirement.
         reason: String,
-        /// Whether waiting alone may help. If not, it needs another worker, label or program.
+        /// Whether the obstacle may go away with time. If not, the job needs another worker, label or job
+        /// class.
         may_pass: bool,
     },
-    /// A new version of the task replaces the old one.
+    /// A rolling update to a new task version began.
     RolloutStarted {
-        /// Which job.
+        /// The name of the job.
         job: JobName,
-        /// The version.
+        /// The task version that is being rolled out.
         task_version: u64,
     },
-    /// One more instance of the new version is healthy.
+    /// Another instance of the new task version became healthy.
     RolloutProgressed {
-        /// Which job.
+        /// The name of the job.
         job: JobName,
-        /// How many instances of older versions run yet.
+        /// The number of instances that still run an older task version.
         outdated: usize,
     },
-    /// Nothing more is replaced until the job changes again.
+    /// A rolling update paused. No further instance is replaced until the job changes again.
     RolloutPaused {
-        /// Which job.
+        /// The name of the job.
         job: JobName,
-        /// Why.
+        /// A human-readable reason why the update paused.
         reason: String,
     },
-    /// Every instance is of the new version and healthy.
+    /// A rolling update completed: every instance runs the new task version and is healthy.
     RolloutComplete {
-        /// Which job.
+        /// The name of the job.
         job: JobName,
-        /// The version.
+        /// The task version that was rolled out.
         task_version: u64,
     },
-    /// A job that was removed has nothing left, and is forgotten.
+    /// A removed job has no tasks or records left, and the supervisor has dropped it.
     JobRemoved {
-        /// Which.
+        /// The name of the job.
         job: JobName,
     },
-    /// So many events before the next one were dropped, since the caller did not read them in time.
+    /// Events before the next one were dropped, because the caller did not read them in time.
     Missed {
-        /// How many.
+        /// The number of dropped events.
         count: u64,
     },
 }
 
-/// The events that the caller has not read.
+/// The bounded queue of job events that the caller has not read.
 #[derive(Debug, Default)]
 pub(crate) struct Events {
     waiting: VecDeque<JobEvent>,

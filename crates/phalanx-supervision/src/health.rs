@@ -1,5 +1,5 @@
-//! Whether instances do their work, as their tasks say it. Only jobs with health checks want to know, and only while something waits for
-//! it: an update, or a former attempt that is to end.
+//! Health queries for running instances. They are sent only for jobs with health checks, and only while a
+//! rolling update or a move waits for the result.
 
 use std::collections::VecDeque;
 use std::time::Instant;
@@ -15,23 +15,25 @@ use crate::record::TaskName;
 use crate::spec::JobSpec;
 use crate::state::InstanceState;
 
-/// How many tasks are asked about at one time.
+/// The maximum number of health queries in flight.
 pub const HEALTH_IN_FLIGHT_MAX: usize = 64;
 
-/// Ask the worker whether this task does its work. Answered once by [`handle_health`](crate::Supervisor::handle_health).
+/// A request to query a worker for the health of one task. The driver responds once with
+/// [`handle_health`](crate::Supervisor::handle_health).
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct HealthQuestion {
-    /// Which attempt it is.
+    /// The job, instance and attempt of the task.
     pub tag: Tag,
-    /// Where.
+    /// The worker that runs the task.
     pub node: NodeId,
-    /// How the worker calls it.
+    /// The worker's name for the task.
     pub task: TaskName,
 }
 
 impl Instance {
-    /// When it has done its work for long enough, if it does.
+    /// Returns when the instance will have been healthy for `healthy_after`, or `None` if it is not running
+    /// or not healthy.
     pub(crate) fn healthy_at(&self, spec: &JobSpec) -> Option<Instant> {
         let since = if spec.requirements.is_checked() { self.health.since } else { self.running_since };
         since
@@ -50,7 +52,7 @@ impl Job {
     }
 }
 
-/// The questions that wait for the driver, and how many it has not answered.
+/// The health queries that the driver has yet to send, and the number in flight.
 #[derive(Debug, Default)]
 pub(crate) struct HealthQuestions {
     waiting: VecDeque<HealthQuestion>,
@@ -77,7 +79,7 @@ impl HealthQuestions {
     }
 }
 
-/// Asks about the instances whose health something waits for.
+/// Queues health queries for the instances that an update or a move waits for.
 pub(crate) fn ask(job: &mut Job, turn: &mut Turn<'_>) {
     let awaited = job.instances.values().filter(|one| !one.health.is_asked && job.awaits_check(one));
     let names: Vec<InstanceName> = awaited.map(|one| one.record.instance.clone()).collect();

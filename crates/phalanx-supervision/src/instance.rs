@@ -1,7 +1,7 @@
-//! One instance: its record, and what only the present supervisor knows of it.
+//! The state of one instance: its persistent record, and the in-memory state of the current supervisor.
 //!
-//! Every change of a state passes [`Instance::go`], which refuses what the table of states does not allow. So a terminal
-//! attempt stays as it is, whatever comes late.
+//! Every state change goes through [`Instance::transition`], which rejects illegal transitions. A late
+//! message therefore cannot change an attempt that has ended.
 
 use std::time::{Duration, Instant};
 
@@ -18,55 +18,59 @@ use crate::spec::JobSpec;
 use crate::state::InstanceState;
 use crate::text;
 
-/// How long the last records of a former supervisor may take, and the answer to a start.
+/// How long to allow for a previous supervisor's last records, and for the response to its last start, to
+/// arrive.
 const INHERITED_GRACE: Duration = Duration::from_secs(20);
 
-/// Why an instance is on its way from one attempt to the next.
+/// The reason why an instance's attempt is being replaced by the next one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Change {
-    /// To a new version of the task. Cleared when that version starts.
+    /// The instance is being updated to a new task version. Cleared when that version starts.
     Update,
-    /// To another worker, since its own drains or does not match any more.
+    /// The instance is moving, because its worker is draining or no longer matches the job.
     Move,
 }
 
 #[derive(Debug)]
 pub(crate) struct Instance {
     pub(crate) record: InstanceRecord,
-    /// Which revision was given to the driver, and which is durable.
+    /// The last revision that was handed to the driver, and the last one that is durable.
     pub(crate) sent: u64,
     pub(crate) durable: u64,
-    /// Since when it is supervised here.
+    /// When this supervisor created or adopted the instance.
     pub(crate) since: Instant,
-    /// Whether another supervisor had it before.
+    /// Whether the instance was adopted from another supervisor.
     is_inherited: bool,
-    /// Whether the start of a `Starting` attempt went out.
+    /// Whether the start request of a `Starting` attempt has been sent.
     pub(crate) is_start_sent: bool,
-    /// When this supervisor sent that start; `None` if another one did.
+    /// When this supervisor sent the start request; `None` if another supervisor sent it.
     pub(crate) start_sent_at: Option<Instant>,
     pub(crate) running_since: Option<Instant>,
     pub(crate) health: CheckHistory,
-    /// Whether the instance has been healthy in its task version for long enough, and has not been down since.
+    /// Whether the instance has been healthy in its task version for `healthy_after`, and has not been down
+    /// since.
     pub(crate) is_proven: bool,
-    /// A pending attempt does not start before this time, and an unknown one is not looked for again.
+    /// The end of the backoff. Until then, a `Pending` attempt is not started, and the worker of an `Unknown`
+    /// one is not listed again.
     pub(crate) wait_until: Option<Instant>,
-    /// How often in a row a worker did not take it, and which did so last.
+    /// The number of consecutive refused starts, and the worker to avoid for the next start.
     pub(crate) refusals: u32,
     pub(crate) avoided: Option<NodeId>,
-    /// Where the last one was full: from when on the pause ends as soon as there is room.
+    /// Set if the last worker was full. From this time on, the backoff ends as soon as a worker has capacity.
     pub(crate) room_from: Option<Instant>,
     pub(crate) failures: Failures,
-    /// Whether its worker has had this attempt before, or later ones.
+    /// Whether the worker has already seen this attempt or a later one.
     pub(crate) is_behind: bool,
-    /// A listing with a greater number resolves whether it runs.
+    /// Set while it is unknown whether the attempt runs. Any task listing with a higher sequence number
+    /// resolves that.
     pub(crate) doubt: Option<u64>,
-    /// When it is next told to stop, and how often it was.
+    /// When the next stop request is due, and how many have been sent.
     pub(crate) stop_at: Option<Instant>,
     pub(crate) stops: u32,
     pub(crate) change: Option<Change>,
 }
 
-/// What a change of an instance needs to know.
+/// The time, seed and event queue that a state change of an instance needs.
 pub(crate) struct Moment<'a> {
     pub(crate) now: Instant,
     pub(crate) seed: u64,
@@ -74,7 +78,7 @@ pub(crate) struct Moment<'a> {
 }
 
 impl Instance {
-    /// A new instance, whose revisions come after the given one.
+    /// Creates a pending instance whose revisions start after `last_revision`.
     pub(crate) fn new(job: JobName, name: InstanceName, last_revision: u64, now: Instant) -> Self {
         let revision = last_revision.saturating_add(1);
         Self::with(InstanceRecord { revision, ..InstanceRecord::new(job, name) }, now)
@@ -105,7 +109,8 @@ impl Instance {
         }
     }
 
-    /// An instance as another supervisor left it. Whether a live attempt runs is in doubt; a pause before a restart begins anew.
+    /// Creates an instance from another supervisor's record. A live attempt becomes `Unknown`, and a restart
+    /// backoff starts over.
     pub(crate) fn adopted(record: InstanceRecord, spec: &JobSpec, moment: &mut Moment<'_>) -> Self {
         let revision = record.revision;
         let mut instance = Self::with(record.clipped(), moment.now);
@@ -113,9 +118,9 @@ impl Instance {
         instance.failures = Failures::inherited(instance.record.failures, moment.now);
         instance.change = instance.was_stopped_for_update(spec).then_some(Change::Update);
         if instance.state().is_live() {
-            // Its start may have gone out.
+            // The previous supervisor may have sent the start request.
             instance.is_start_sent = true;
-            instance.doubt(moment, "its supervisor is another one now");
+            instance.doubt(moment, "another supervisor took over the job");
         } else if instance.record.failures > 0 || instance.record.has_succeeded(spec) {
             instance.wait_for(spec.restart.pause(instance.record.failures), moment);
         }
@@ -130,12 +135,13 @@ impl Instance {
         self.record.place.as_ref().map(|place| &place.node)
     }
 
-    /// Whether its former supervisor may have started an attempt of which no record has come here yet.
+    /// Returns whether the previous supervisor may have started an attempt whose record has not arrived yet.
     pub(crate) fn may_have_begun(&self, now: Instant) -> bool {
         self.is_inherited && now < self.since + INHERITED_GRACE
     }
 
-    /// Postpones the verdict on an unanswered start that the former supervisor may still be sending. Returns whether it did.
+    /// Delays treating an unanswered start as missed while the previous supervisor may still be sending it.
+    /// Returns whether it was delayed.
     pub(crate) fn await_inherited_start(&mut self, now: Instant) -> bool {
         let is_awaited = self.start_sent_at.is_none() && self.may_have_begun(now);
         if is_awaited {
@@ -144,17 +150,18 @@ impl Instance {
         is_awaited
     }
 
-    /// Whether its worker has ever said that it runs.
+    /// Returns whether the worker has ever confirmed that it runs this attempt.
     pub(crate) fn has_task(&self) -> bool {
         self.record.place.as_ref().is_some_and(|place| place.task.is_some())
     }
 
-    /// The record has changed.
+    /// Increments the revision after a change to the record.
     pub(crate) fn touch(&mut self) {
         self.record.revision = self.record.revision.saturating_add(1);
     }
 
-    /// The attempt goes to another state, if that is legal.
+    /// Moves the attempt to state `to` and emits an event. Returns `false`, and changes nothing, if the
+    /// transition is illegal.
     pub(crate) fn go(&mut self, to: InstanceState, reason: &str, moment: &mut Moment<'_>) -> bool {
         let from = self.state();
         if !from.may_become(to) {
@@ -175,14 +182,14 @@ impl Instance {
         true
     }
 
-    /// This supervisor does not know whether the attempt runs. A listing has to be asked for.
+    /// Marks the attempt as `Unknown`. The caller must request a task listing to resolve that.
     pub(crate) fn doubt(&mut self, moment: &mut Moment<'_>, reason: &str) {
-        // An attempt that was to stop is told so anew once it is found.
+        // An attempt that was stopping gets a new stop request once it is found.
         self.go(InstanceState::Unknown, reason, moment);
         self.change.take_if(|change| *change == Change::Move);
     }
 
-    /// The attempt was ended by supervision, or withdrawn before it began.
+    /// Records that the supervisor stopped the attempt, or withdrew it before it started.
     pub(crate) fn end_as_asked(&mut self, state: InstanceState, reason: &str, moment: &mut Moment<'_>) {
         self.close(state, End { reason: reason.to_owned(), ..End::new(EndKind::Killed) }, true, moment);
     }
@@ -200,18 +207,22 @@ impl Instance {
         self.wait_for(spec.restart.pause(self.refusals), moment);
     }
 
-    /// The worker has had this attempt before, or a later one, of which no record tells any more. It may run there: a listing says so.
+    /// Records that the worker has already seen this attempt or a later one, of which no record remains. A
+    /// task listing will show whether it is still running there.
     pub(crate) fn may_be_behind(&mut self, reason: &str, moment: &mut Moment<'_>) {
         self.is_behind = true;
         self.doubt(moment, reason);
     }
 
-    /// What the worker has had before does not run any more. The next attempt that starts is far enough ahead to pass all earlier ones
-    /// soon. It waits a moment, and has its own number so long: perhaps another supervisor has made a later one just now, and its
-    /// record, which is on its way, counts for more.
+    /// Ends a superseded attempt after a listing has shown that the worker's earlier task is no longer
+    /// running.
+    ///
+    /// The next start jumps ahead in attempt numbers, to pass all earlier ones quickly. It keeps its number
+    /// during a short backoff first: another supervisor may have just started a later attempt, and that
+    /// record must win when it arrives.
     pub(crate) fn fall_behind(&mut self, spec: &JobSpec, moment: &mut Moment<'_>) {
         self.avoided = self.node().cloned();
-        let reason = "its worker has had this attempt before, or a later one".to_owned();
+        let reason = "its worker has already seen this attempt or a later one".to_owned();
         let end = End { reason, ..End::new(EndKind::Failed) };
         self.close(InstanceState::Failed, end, false, moment);
         self.wait_for(spec.restart.pause(1), moment);
@@ -225,7 +236,7 @@ impl Instance {
         self.wait_for(spec.restart.pause(1), moment);
     }
 
-    /// It is given up with its worker, where it may run (`may_run`) or surely does not.
+    /// Marks the attempt as lost with its worker. `may_run` is whether the task may still be running there.
     pub(crate) fn lose(&mut self, may_run: bool, reason: &str, moment: &mut Moment<'_>) {
         let end = End { reason: reason.to_owned(), ..End::new(EndKind::Lost) };
         self.close(InstanceState::Lost, end, false, moment);
@@ -234,7 +245,8 @@ impl Instance {
         }
     }
 
-    /// The next attempt begins while the present one goes on where it is. Gives the task that goes on.
+    /// Begins the next attempt while the current one keeps running. Returns the number and location of the
+    /// attempt that was set aside.
     pub(crate) fn set_aside(&mut self, reason: &str, moment: &mut Moment<'_>) -> Option<(Attempt, Place)> {
         let place = self.record.place.clone()?;
         if !self.go(InstanceState::Stopping, reason, moment) {
@@ -293,19 +305,21 @@ impl Instance {
         self.touch();
     }
 
-    /// A pending attempt is about to start: now its number counts.
+    /// Raises the attempt number past those that the worker has seen, if the last start was superseded.
+    /// Called just before a pending attempt starts.
     pub(crate) fn catch_up(&mut self) {
         if std::mem::take(&mut self.is_behind) {
             self.record.attempt = self.record.attempt.doubled().max(self.record.attempt.next());
         }
     }
 
-    /// Whether nothing of it can run any more, so that its record may go.
+    /// Returns whether no attempt of the instance can still be running, so that its record can be deleted.
     pub(crate) fn is_over(&self) -> bool {
         !self.state().is_live() && !self.record.ended.iter().any(|ended| ended.may_run)
     }
 
-    /// What was given up at a worker surely does not run there any more, but for the attempts that do. Whether that is news.
+    /// Clears `may_run` on the ended attempts on `node`, except those for which `runs` returns `true`.
+    /// Returns whether the record changed.
     pub(crate) fn settle(&mut self, node: &NodeId, runs: impl Fn(Attempt) -> bool) -> bool {
         let mut is_changed = false;
         for ended in &mut self.record.ended {

@@ -1,4 +1,4 @@
-//! The part of a supervisor's state that belongs to a whole job and must survive a failover.
+//! The job-wide supervisor state that must survive a failover.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ pub enum UpdateState {
     InProgress,
     /// No further instance is replaced until the job is applied again.
     Paused {
-        /// Why, for people.
+        /// A human-readable reason why the update paused.
         reason: String,
     },
 }
@@ -36,17 +36,18 @@ pub struct JobRecord {
 }
 
 impl JobRecord {
-    /// The name of the job.
+    /// Returns the name of the job.
     #[must_use]
     pub fn job(&self) -> &JobName {
         &self.job
     }
 
-    /// The state of the update to `spec`; `None` if it has completed, or the supervisor has not seen that task version yet.
+    /// Returns the state of the update to `spec`, or `None` if it has completed or the supervisor has not
+    /// seen that task version yet.
     #[must_use]
     pub fn update(&self, spec: &JobSpec) -> Option<UpdateState> {
         let update = self.update.clone().filter(|_| self.task == TaskIdentity::of(spec) && !spec.stopped)?;
-        // Any change of the job ends a pause.
+        // Any change to the job resumes a paused update.
         Some(if self.version == spec.version { update } else { UpdateState::InProgress })
     }
 }

@@ -1,4 +1,5 @@
-//! The state of a job as a whole. It is computed here only, from the spec and the instance records, so every view agrees.
+//! The overall state of a job. It is computed only here, from the spec and the instance records, so that all
+//! views agree.
 
 use std::fmt;
 
@@ -9,11 +10,11 @@ use crate::record::InstanceRecord;
 use crate::spec::{Count, JobSpec};
 use crate::state::InstanceState;
 
-/// The state of a job. It is more precise than [`JobStatus`].
+/// The overall state of a job, in more detail than [`JobStatus`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum JobState {
-    /// Some instances are starting or wait for a worker, and none of them has failed.
+    /// Some instances are starting or waiting for a worker, and none has failed.
     Placing,
     /// Every instance is running or has succeeded.
     Placed,
@@ -33,7 +34,7 @@ pub enum JobState {
     Stopped,
     /// The job was removed, and some tasks may still be running.
     Removing,
-    /// The control node that was asked has no majority, so its records of the job's tasks may be stale.
+    /// The queried control node cannot reach a majority, so its records of the job's tasks may be stale.
     Unknown,
 }
 
@@ -54,7 +55,7 @@ impl JobState {
             counts[condition(record, spec) as usize] += 1;
         }
         let [succeeded, failed, up, starting, down] = counts;
-        // An instance has no record until it has a worker. A per-node job waits for its first one.
+        // An instance has no record until it has a worker. A per-node job expects at least one instance.
         let expected = match spec.count {
             Count::Exactly(count) => count as usize,
             Count::PerNode => 1,
@@ -72,7 +73,7 @@ impl JobState {
         }
     }
 
-    /// The state as the CLI, the HTTP API and the metrics name it.
+    /// Returns the name of the state as used by the CLI, the HTTP API and the metrics.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -110,8 +111,8 @@ impl From<JobState> for JobStatus {
 }
 
 impl InstanceRecord {
-    /// Whether the job needs this instance. It does not need one above its count, nor a per-node instance whose task was stopped on
-    /// a worker that takes no tasks.
+    /// Returns whether the job needs this instance. It does not need an index beyond its count, or a per-node
+    /// instance whose task was stopped on a worker that accepts no tasks.
     #[must_use]
     pub fn is_wanted(&self, spec: &JobSpec) -> bool {
         match (&self.instance, spec.count) {
@@ -122,7 +123,7 @@ impl InstanceRecord {
     }
 }
 
-/// What one instance contributes to the state of its job.
+/// The condition of one instance, as counted for the state of its job.
 #[derive(Clone, Copy)]
 enum Condition {
     Succeeded,
@@ -141,7 +142,7 @@ fn condition(record: &InstanceRecord, spec: &JobSpec) -> Condition {
         _ if record.has_failed(spec) && record.set_aside().is_some() => Condition::Down,
         _ if record.has_failed(spec) => Condition::Failed,
         InstanceState::Succeeded if !record.has_successor(spec) => Condition::Succeeded,
-        // Between two runs of a job that always restarts.
+        // The instance is between two runs of a job that always restarts.
         _ if record.has_succeeded(spec) => Condition::Up,
         _ => match record.last_run() {
             Some(run) if !run.was_asked && run.state != InstanceState::Succeeded => Condition::Down,

@@ -33,7 +33,7 @@ mod waits;
 pub use action::Action;
 pub use check_history::HEALTH_PAUSE;
 pub use end::{End, EndKind, StartFailure, StartFailureKind};
-/// The former name.
+/// Deprecated alias of [`JobEvent`].
 #[deprecated(since = "0.1.3", note = "it is called `JobEvent`")]
 pub use event::JobEvent as Event;
 pub use event::{EVENTS_MAX, JobEvent, JobStatus};

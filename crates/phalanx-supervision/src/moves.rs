@@ -17,7 +17,7 @@ use crate::reconcile::Turn;
 use crate::spec::Count;
 use crate::state::InstanceState;
 
-const REASON: &str = "its worker drains or does not match any more";
+const REASON: &str = "its worker is draining or no longer matches the job";
 
 /// Completes the moves whose next attempt is healthy, and begins others. Returns whether an instance now needs a worker.
 pub(crate) fn advance(job: &mut Job, turn: &mut Turn<'_>) -> bool {
@@ -45,7 +45,7 @@ pub(crate) fn advance(job: &mut Job, turn: &mut Turn<'_>) -> bool {
             continue;
         }
         let Some(instance) = job.instances.get_mut(&name) else { continue };
-        // The next attempt at a version that has paused the update may never be healthy, so nothing waits for it.
+        // A version that has paused the update may never become healthy, so the move does not wait for it.
         if !is_unhealthy {
             instance.change = Some(Change::Move);
             moving += 1;
@@ -61,7 +61,7 @@ pub(crate) fn advance(job: &mut Job, turn: &mut Turn<'_>) -> bool {
     needs_worker
 }
 
-/// Frees the slots of the moves that are over. Returns how many remain.
+/// Frees the slots of completed moves. Returns the number of moves still in progress.
 fn complete(job: &mut Job, turn: &mut Turn<'_>) -> usize {
     let is_moving = |(_, instance): &(&InstanceName, &Instance)| instance.change == Some(Change::Move);
     let (mut over, mut moving) = (Vec::new(), 0);
@@ -82,7 +82,8 @@ fn complete(job: &mut Job, turn: &mut Turn<'_>) -> usize {
     moving
 }
 
-/// How many instances should run and do not. Those that a paused update has taken down do not count.
+/// Counts the instances that should be running but are not, excluding those that a paused update has taken
+/// down.
 fn down(job: &Job, turn: &Turn<'_>) -> usize {
     let is_down = |instance: &&Instance| {
         let has_ended = instance.state().is_terminal() && !instance.record.has_successor(&job.spec);
@@ -104,7 +105,7 @@ fn must_leave(job: &Job, instance: &Instance, turn: &Turn<'_>) -> bool {
     is_drained || !job.placing.keeps(node)
 }
 
-/// Whether the attempt has run for so long that it would count as healthy by now if it passed its checks.
+/// Returns whether the attempt has run long enough to count as healthy, had it passed its health checks.
 fn has_had_time(job: &Job, instance: &Instance, turn: &Turn<'_>) -> bool {
     let needed = job.spec.update.healthy_after + HEALTH_PAUSE * 2;
     instance.running_since.is_some_and(|since| turn.now >= since + needed)
@@ -114,7 +115,8 @@ fn has_other_worker(job: &Job, instance: &Instance, turn: &Turn<'_>) -> bool {
     job.placing_of(instance).place(turn.nodes, &Crowd::new(), instance.node(), turn.seed).is_ok()
 }
 
-/// Whether a worker is being emptied. A worker on standby takes no new tasks, but keeps those that it has.
+/// Returns whether a worker is draining. A worker that is only on standby accepts no new tasks, but keeps its
+/// current ones.
 fn is_draining(node: &Node) -> bool {
     !node.status().takes_tasks() && node.report.labels.item(Labels::DRAINING).is_some()
 }

@@ -1,7 +1,8 @@
-//! How jobs, their instances and the attempts at them are called.
+//! Names of jobs, instances and attempts.
 //!
-//! A name says which; the attempt fences. Both together are the *tag* that a task carries to its worker, so that a listing of
-//! the worker says what runs there, to the node that supervises the job by then.
+//! The job and instance names identify an instance, and the attempt number acts as a fencing token. Together
+//! they form the *tag* that a task carries on its worker, so that any later supervisor of the job can
+//! identify the task in a task listing.
 
 use std::fmt;
 use std::str::FromStr;
@@ -10,38 +11,41 @@ use std::sync::Arc;
 use phalanx_base::NodeId;
 use serde::{Deserialize, Serialize};
 
-/// The name of a job: 1 to 128 of `a-z A-Z 0-9 . _ - /`, unique in the cluster. Cheap to clone.
+/// The name of a job: 1 to 128 characters from `a-z A-Z 0-9 . _ - /`, unique in the cluster. Cheap to clone.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct JobName(Arc<str>);
 
-/// Why a text is not a [`JobName`].
+/// The error returned when a string is not a valid [`JobName`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NameError {
-    /// It is empty, or longer than [`JobName::LENGTH_MAX`].
-    #[error("a job's name of {length} bytes: give it 1 to {}", JobName::LENGTH_MAX)]
+    /// The name is empty or longer than [`JobName::LENGTH_MAX`].
+    #[error("job name is {length} bytes long, but must be 1 to {} bytes", JobName::LENGTH_MAX)]
     Length {
-        /// Its length in bytes.
+        /// The length of the name in bytes.
         length: usize,
     },
-    /// It holds a character that no name may have.
-    #[error("{found:?} at byte {at} of a job's name: only a-z, A-Z, 0-9, '.', '_', '-' and '/' are allowed")]
+    /// The name contains a character that is not allowed.
+    #[error(
+        "invalid character {found:?} at byte {at} of the job name: only a-z, A-Z, 0-9, '.', '_', '-' \
+         and '/' are allowed"
+    )]
     Forbidden {
-        /// The character.
+        /// The first invalid character.
         found: char,
-        /// Its position in bytes.
+        /// The byte offset of the invalid character.
         at: usize,
     },
 }
 
 impl JobName {
-    /// The greatest length in bytes: the name is in the tag of each of its tasks.
+    /// The maximum length of a job name in bytes. The name is part of every task's tag.
     pub const LENGTH_MAX: usize = 128;
 
-    /// Checks a name and takes it.
+    /// Validates `name` and creates a job name from it.
     ///
     /// # Errors
-    /// [`NameError`] says what is wrong and where.
+    /// Returns [`NameError`] if the name is empty, is too long or contains an invalid character.
     pub fn new(name: &str) -> Result<Self, NameError> {
         if name.is_empty() || name.len() > Self::LENGTH_MAX {
             return Err(NameError::Length { length: name.len() });
@@ -53,7 +57,7 @@ impl JobName {
         }
     }
 
-    /// The name.
+    /// Returns the job name as a string slice.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
@@ -92,12 +96,12 @@ impl fmt::Debug for JobName {
     }
 }
 
-/// Which instance of a job: by a number, or by the node that it belongs to.
+/// Identifies an instance within its job, by index or by node.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum InstanceName {
-    /// Of a job with so many instances: from 0 on.
+    /// The zero-based index of an instance of a job with a fixed count.
     Index(u32),
-    /// Of a job with one on each node.
+    /// The worker that an instance of a per-node job belongs to.
     Node(NodeId),
 }
 
@@ -110,27 +114,27 @@ impl fmt::Display for InstanceName {
     }
 }
 
-/// The number of a start of an instance, wherever it is: it grows with each, and what carries a lower one is stale. The first
-/// is 1.
+/// The number of one start of an instance, on any worker. It begins at 1 and increases with each start, so
+/// anything with a lower number is stale.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Attempt(pub u64);
 
 impl Attempt {
-    /// The first attempt.
+    /// The number of an instance's first attempt.
     pub const FIRST: Self = Self(1);
 
-    /// The greatest attempt that a worker is believed to run. No honest one comes near it, and after the greatest number of all there
-    /// would be no other.
+    /// The highest attempt number that is accepted from a worker. Real attempts never come close, and
+    /// accepting `u64::MAX` would leave no number for the next one.
     pub(crate) const BELIEVED_MAX: Self = Self(1 << 48);
-    /// Up to where attempts are doubled.
+    /// The cap on doubled attempt numbers.
     const DOUBLED_MAX: u64 = 1 << 32;
 
-    /// Twice as far, to pass attempts that the supervisor does not know; from some four thousand million on no further.
+    /// Doubles the attempt number, up to 2^32, to skip attempts that the supervisor has no record of.
     pub(crate) fn doubled(self) -> Self {
         Self(self.0.saturating_mul(2).min(Self::DOUBLED_MAX))
     }
 
-    /// The attempt after this one.
+    /// Returns the next attempt number.
     #[must_use]
     pub fn next(self) -> Self {
         Self(self.0.saturating_add(1))
@@ -143,14 +147,14 @@ impl fmt::Display for Attempt {
     }
 }
 
-/// Which attempt at which instance of which job: what a task carries to its worker.
+/// Identifies one attempt of one instance of a job. A task carries its tag on its worker.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Tag {
-    /// The job.
+    /// The job that the task belongs to.
     pub job: JobName,
-    /// Its instance.
+    /// The instance within the job.
     pub instance: InstanceName,
-    /// The attempt at it.
+    /// The attempt number of the instance.
     pub attempt: Attempt,
 }
 

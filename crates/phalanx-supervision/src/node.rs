@@ -1,4 +1,4 @@
-//! What the driver tells of a worker.
+//! Worker reports and task listings that the I/O driver passes to the supervisor.
 
 use phalanx_base::{Generation, Labels, NodeId, NodeStatus};
 use phalanx_placement::{Class, Metrics};
@@ -7,41 +7,42 @@ use crate::end::End;
 use crate::name::Tag;
 use crate::record::TaskName;
 
-/// A worker as it is now.
+/// The current state of a worker.
 #[derive(Debug, Clone, PartialEq)]
 pub struct NodeReport {
-    /// Which.
+    /// The name of the worker.
     pub node: NodeId,
-    /// In which boot.
+    /// The generation of the worker's current boot.
     pub generation: Generation,
-    /// How it is. `NotConnected` is the same as [`handle_node_lost`](crate::Supervisor::handle_node_lost).
+    /// The worker's status. Reporting `NotConnected` is equivalent to calling
+    /// [`handle_node_lost`](crate::Supervisor::handle_node_lost).
     pub status: NodeStatus,
-    /// Its labels.
+    /// The worker's labels.
     pub labels: Labels,
-    /// The classes that it has.
+    /// The job classes that the worker supports.
     pub classes: Vec<Class>,
-    /// How full it is.
+    /// The worker's resource utilization.
     pub metrics: Metrics,
-    /// How many tasks it runs.
+    /// The number of tasks that the worker is running.
     pub tasks: u32,
 }
 
-/// What a worker runs, all of it.
+/// The complete list of a worker's tagged tasks.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Listing {
-    /// In which boot.
+    /// The generation of the worker boot that produced the list.
     pub generation: Generation,
-    /// The tasks that carry a tag.
+    /// The worker's tasks that have a tag.
     pub tasks: Vec<Found>,
 }
 
-/// A task that a listing found, or of which it learnt the end.
+/// A task in a worker's listing, either running or ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Found {
-    /// What it carries.
+    /// The job, instance and attempt of the task.
     pub tag: Tag,
-    /// How the worker calls it.
+    /// The worker's name for the task.
     pub task: TaskName,
-    /// How it ended; `None`: it runs.
+    /// The task's outcome, or `None` if it is still running.
     pub end: Option<End>,
 }

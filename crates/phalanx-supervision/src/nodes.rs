@@ -1,4 +1,4 @@
-//! The workers, and which of them have to be asked what they run.
+//! The supervisor's table of workers, and the schedule for listing their tasks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -10,17 +10,19 @@ use crate::node::NodeReport;
 use crate::room::Room;
 use crate::round::Round;
 
-/// How many workers are known at most: twice what a cluster is made for. More are not looked at.
+/// The maximum number of workers that a supervisor tracks: twice the supported cluster size. Further workers
+/// are ignored.
 pub const NODES_MAX: usize = 200_000;
 
-/// How many workers are asked at one time what they run: after a loss of many, their answers do not come all at once.
+/// The maximum number of task listings in flight. It keeps the responses from arriving all at once after many
+/// workers were lost.
 pub const LISTINGS_IN_FLIGHT_MAX: usize = 64;
 
-/// After what time a worker that could not be asked is asked again.
+/// The delay before a failed task listing is retried.
 pub const LISTING_RETRY: Duration = Duration::from_secs(5);
 
-/// How long a new supervisor starts nothing at most, until each worker that has tasks has said which: the records of that may be
-/// lost, as where all control nodes have died at one moment.
+/// The longest time that a new supervisor delays starts while it waits for the first listing of each worker
+/// with tasks. The records of those tasks may be lost, for example if all control nodes crashed at once.
 const FIRST_LISTINGS_MAX: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
@@ -42,26 +44,26 @@ impl Node {
     }
 }
 
-/// What a report says that the one before did not.
+/// How a worker's report differs from its previous one.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Change {
-    /// Only how full it is.
+    /// At most the worker's load changed.
     Load,
-    /// How it is, what it has or is labelled with.
+    /// The worker's status, job classes or labels changed.
     Fitness,
-    /// It is new or back, or has started anew.
+    /// The worker is new, has reconnected or has restarted.
     Presence,
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct Nodes {
     table: BTreeMap<NodeId, Node>,
-    /// Who has to be asked what it runs.
+    /// The workers whose tasks need to be listed.
     to_list: BTreeSet<NodeId>,
-    /// Who has tasks and has never said which; and until when they are waited for.
+    /// The workers with tasks that have never been listed, and the deadline for waiting for them.
     unheard: BTreeSet<NodeId>,
     listens_until: Option<Instant>,
-    /// The number of the last listing that was asked for.
+    /// The sequence number of the last listing that was requested.
     listings: u64,
     in_flight: usize,
     round: Round,
@@ -78,7 +80,7 @@ impl Nodes {
         self.revoked.contains(node)
     }
 
-    /// The number of the last listing that was asked for.
+    /// Returns the sequence number of the last listing that was requested.
     pub(crate) fn listings(&self) -> u64 {
         self.listings
     }
@@ -87,12 +89,13 @@ impl Nodes {
         self.table.iter()
     }
 
-    /// Whether this boot of a worker can be reached.
+    /// Returns whether this boot of the worker is connected.
     pub(crate) fn is_connected(&self, node: &NodeId, generation: Generation) -> bool {
         self.node(node).is_some_and(|node| node.is_connected() && node.report.generation == generation)
     }
 
-    /// A worker reports; `None` where there are too many. A report of an earlier boot says nothing.
+    /// Records a worker's report and returns what changed, or `None` if the table is full. A report from an
+    /// earlier boot is ignored.
     pub(crate) fn report(&mut self, now: Instant, report: NodeReport) -> Option<Change> {
         let Some(node) = self.table.get_mut(&report.node) else {
             if self.table.len() >= NODES_MAX {
@@ -103,7 +106,7 @@ impl Nodes {
             let node = Node { report, lost_since: None, room, asked: None, retry_at: None };
             self.listens_until.get_or_insert(now + FIRST_LISTINGS_MAX);
             if node.is_connected() && node.report.tasks > 0 {
-                // It may run what no record tells of any more.
+                // The worker may be running tasks whose records are lost.
                 self.to_list.insert(name.clone());
                 self.unheard.insert(name.clone());
             }
@@ -126,7 +129,7 @@ impl Nodes {
         node.room.handle_report(now, report.tasks);
         node.report = report;
         if node.is_connected() && (!was_connected || is_new_boot) {
-            // What it runs is asked anew, whatever was asked before.
+            // List the worker's tasks again, and discard any listing in flight.
             self.in_flight -= usize::from(node.asked.take().is_some());
             node.retry_at = None;
             self.to_list.insert(node.report.node.clone());
@@ -135,7 +138,7 @@ impl Nodes {
         Some(if is_as_fit { Change::Load } else { Change::Fitness })
     }
 
-    /// A worker is lost. Whether that is news.
+    /// Marks a worker as lost. Returns `false` if it is unknown or already lost.
     pub(crate) fn lose(&mut self, now: Instant, name: &NodeId) -> bool {
         let Some(node) = self.table.get_mut(name).filter(|node| node.lost_since.is_none()) else {
             return false;
@@ -154,33 +157,35 @@ impl Nodes {
         }
     }
 
-    /// Until when nothing new starts at most, since a worker has not said yet what it runs.
+    /// Returns the time until which starts are delayed, if a worker with tasks has yet to be listed for the
+    /// first time.
     pub(crate) fn listens(&self, now: Instant) -> Option<Instant> {
         self.listens_until.filter(|until| now < *until && !self.unheard.is_empty())
     }
 
-    /// A task is sent to a worker.
+    /// Counts a task that is being started on the worker.
     pub(crate) fn count_sent(&mut self, name: &NodeId) {
         if let Some(node) = self.table.get_mut(name) {
             node.room.count_start();
         }
     }
 
-    /// A task has ended at a worker.
+    /// Counts a task that has ended on the worker.
     pub(crate) fn count_ended(&mut self, name: &NodeId) {
         if let Some(node) = self.table.get_mut(name) {
             node.room.count_end();
         }
     }
 
-    /// A worker has refused a task of this class, since it has as many as it takes.
+    /// Records that the worker refused a task of `class` because it is full.
     pub(crate) fn refuse(&mut self, now: Instant, name: &NodeId, class: &Class) {
         if let Some(node) = self.table.get_mut(name) {
             node.room.refuse(now, class);
         }
     }
 
-    /// A worker has to be asked what it runs. What is in doubt now is resolved by a listing above the number that is returned.
+    /// Schedules a listing of the worker's tasks. Returns the last listing number: any listing with a higher
+    /// number resolves the attempts that are unknown now.
     pub(crate) fn need_listing(&mut self, name: &NodeId) -> u64 {
         if self.table.contains_key(name) {
             self.to_list.insert(name.clone());
@@ -188,7 +193,7 @@ impl Nodes {
         self.listings
     }
 
-    /// Time has passed, and jobs are supervised: whose turn it is, is asked too.
+    /// Schedules the periodic listing of the next worker in the round, if one is due.
     pub(crate) fn go_round(&mut self, now: Instant) {
         let has_tasks = |(_, node): &(&NodeId, &Node)| node.is_connected() && node.report.tasks > 0;
         let workers = || self.table.iter().filter(has_tasks).map(|(name, _)| name.clone()).collect();
@@ -199,12 +204,12 @@ impl Nodes {
         }
     }
 
-    /// When [`go_round`](Self::go_round) has the next worker.
+    /// Returns when [`advance_round`](Self::advance_round) has the next worker to list.
     pub(crate) fn round_timeout(&self) -> Option<Instant> {
         self.round.poll_timeout()
     }
 
-    /// The next listing to ask for.
+    /// Returns the worker and sequence number of the next listing to request, and marks it as in flight.
     pub(crate) fn ask(&mut self, now: Instant) -> Option<(NodeId, u64)> {
         if self.in_flight >= LISTINGS_IN_FLIGHT_MAX {
             return None;
@@ -224,7 +229,8 @@ impl Nodes {
         Some((name, self.listings))
     }
 
-    /// A listing was answered, or failed. Whether it is the one that was asked for.
+    /// Records that a listing completed or failed. Returns `false` if it is not the listing in flight for
+    /// this worker.
     pub(crate) fn answer(&mut self, now: Instant, name: &NodeId, listing: u64, is_complete: bool) -> bool {
         let asked = |node: &&mut Node| node.asked == Some(listing);
         let Some(node) = self.table.get_mut(name).filter(asked) else { return false };
@@ -238,7 +244,7 @@ impl Nodes {
         true
     }
 
-    /// When the next listing is due that waits for its time.
+    /// Returns when the next retry of a failed listing is due.
     pub(crate) fn poll_timeout(&self) -> Option<Instant> {
         if self.in_flight >= LISTINGS_IN_FLIGHT_MAX {
             return None;

@@ -1,8 +1,8 @@
-//! Where an instance goes: of the workers that take one more, the best by the job's preferences; and of those that are as good, the one
-//! with the fewest instances of the job.
+//! Chooses the worker for an instance. Workers with capacity are ranked by the job's preferences, and ties go
+//! to the worker with the fewest instances of the job.
 //!
-//! Reports of how full workers are come seconds after a task has started, so by them alone all instances would go to the worker
-//! that was the emptiest. Only `Ranking::Pack` wants that.
+//! Load reports lag task starts by seconds. Ranking by load alone would therefore send all instances to the
+//! worker that was least loaded, which only `Ranking::Pack` intends.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -17,14 +17,14 @@ use crate::backoff::mixed;
 use crate::nodes::{Node, Nodes};
 use crate::spec::JobSpec;
 
-/// Of how many workers the one with the fewest instances is taken.
+/// The number of top-ranked workers among which the one with the fewest instances is chosen.
 const RANKED: usize = Preferences::RANKED_MAX;
 
-/// By how much a worker may be worse than the best, and how many more tasks it may have, to be taken for as good.
+/// The largest differences in score and in task count at which two workers count as equally good.
 const NEAR_SCORE: f64 = 0.03;
 const NEAR_TASKS: u32 = 1;
 
-/// Who may run instances of a job.
+/// A job's placement rules: which workers may run its instances, and which are preferred.
 #[derive(Debug)]
 pub(crate) struct Placing {
     class: Class,
@@ -32,20 +32,20 @@ pub(crate) struct Placing {
     preferences: Preferences,
 }
 
-/// How many instances of a job are at each worker.
+/// The number of a job's instances on each worker.
 pub(crate) type Crowd = BTreeMap<NodeId, u32>;
 
-/// Why an instance has no worker now.
+/// The reason why an instance cannot be placed now.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Obstacle {
-    /// No worker will do.
+    /// No worker meets the requirements.
     Never(NeverPlaceable),
-    /// So many workers would do, and take no more: each has a number of tasks between these.
+    /// All `workers` eligible workers are full, each with between `fewest` and `most` tasks.
     Full { workers: usize, fewest: u32, most: u32 },
 }
 
 impl Obstacle {
-    /// Whether waiting alone may help.
+    /// Returns whether the obstacle may go away with time.
     pub(crate) fn may_pass(&self) -> bool {
         match self {
             Self::Never(never) => never.may_pass(),
@@ -81,12 +81,14 @@ impl Placing {
         }
     }
 
-    /// Whether a worker meets what lasts: class, labels, and not being excluded.
+    /// Returns whether the worker meets the job's lasting requirements: it has the class and the labels, and
+    /// is not excluded.
     pub(crate) fn matches(&self, node: &Node) -> bool {
         self.keeps(node) && self.requirements.selector.matches(&node.report.labels)
     }
 
-    /// Whether an instance may stay at a worker. The object that it was started beside may have gone since: it has that until it ends.
+    /// Returns whether a running instance may stay on the worker. Object affinity is ignored: a task keeps
+    /// its pinned input even if the worker has dropped the object.
     pub(crate) fn keeps(&self, node: &Node) -> bool {
         let report = &node.report;
         let mut lasting =
@@ -97,10 +99,11 @@ impl Placing {
             && !self.requirements.excluded.contains(&report.node)
     }
 
-    /// The best worker for one more instance. A worker that is to be avoided is taken where there is no other.
+    /// Chooses the best worker for another instance. The `avoided` worker is chosen only if there is no
+    /// other.
     ///
     /// # Errors
-    /// Why there is none.
+    /// Returns the reason if no worker can take the instance.
     pub(crate) fn place(
         &self,
         nodes: &Nodes,
@@ -112,14 +115,14 @@ impl Placing {
         let place = |is_full: &dyn Fn(&Node) -> bool| {
             let views = nodes.iter().map(|(name, node)| {
                 let view = view(name, node, crowd);
-                // What runs at a full worker counts for the spreads all the same.
+                // The tasks on a full worker still count towards the spread preferences.
                 let status = if is_full(node) { NodeStatus::Standby } else { view.status };
                 WorkerView { status, ..view }
             });
             let choice = choose(&self.requirements, &self.preferences, views, lot)?;
             Ok(self.pick(&choice, nodes, crowd, avoided, lot).clone())
         };
-        // One that has refused a task is tried again only where no other one has room.
+        // A worker that has refused a task is retried only if no other worker has capacity.
         let may_try = Cell::new(false);
         let has_refused = |node: &Node| {
             let has_refused = node.room.has_refused(&self.class);
@@ -133,8 +136,9 @@ impl Placing {
         placed.map_err(|never| self.full(nodes).unwrap_or(Obstacle::Never(never)))
     }
 
-    /// One of the best two with the fewest instances of the job. Other control nodes place other jobs at the same time and by the same
-    /// reports: where the two are about equal a lot decides, so that not all take the same one.
+    /// Picks one of the two best workers with the fewest instances of the job. If they are about equal, the
+    /// choice is random, so that control nodes that place other jobs from the same reports do not all pick
+    /// the same worker.
     fn pick<'c>(
         &self,
         choice: &'c Choice<'_>,
@@ -158,38 +162,38 @@ impl Placing {
             first.score.total() - second.score.total() <= NEAR_SCORE
                 && tasks(second) <= tasks(first).saturating_add(NEAR_TASKS)
         });
-        // The choice has used the lot as it is.
+        // `choose` has already used this value, so derive another.
         let is_second = mixed(lot) % 2 == 1;
         &second.filter(|_| is_second).unwrap_or(first).node
     }
 
-    /// Whether this worker takes one more instance now.
+    /// Checks whether the worker can take another instance now.
     ///
     /// # Errors
-    /// Why not.
+    /// Returns the reason if the worker is ineligible or full.
     pub(crate) fn check(&self, node: &Node) -> Result<(), Obstacle> {
         self.suits(node).map_err(Obstacle::Never)?;
         let full = |at| Obstacle::Full { workers: 1, fewest: at, most: at };
         self.full_at(node).map_or(Ok(()), |at| Err(full(at)))
     }
 
-    /// Whether this worker would do if it had room.
+    /// Checks whether the worker meets the requirements, ignoring its capacity.
     fn suits(&self, node: &Node) -> Result<(), NeverPlaceable> {
         let view = view(&node.report.node, node, &Crowd::new());
         choose(&self.requirements, &self.preferences, [view], 0).map(|_| ())
     }
 
-    /// Whether a worker that would do has fewer tasks than when it was full.
+    /// Returns whether an eligible worker now has fewer tasks than when it was full.
     pub(crate) fn has_room_again(&self, nodes: &Nodes) -> bool {
         nodes.iter().any(|(_, node)| node.room.has_fewer(&self.class) && self.suits(node).is_ok())
     }
 
-    /// With how many tasks a worker is full, if it is.
+    /// Returns the task count at which the worker refused this job's class, if it is still full.
     fn full_at(&self, node: &Node) -> Option<u32> {
         node.room.full_at(&self.class)
     }
 
-    /// The workers that lack nothing but room, if there are any: it is those that an instance waits for.
+    /// Summarizes the eligible workers that are full, or returns `None` if there are none.
     pub(crate) fn full(&self, nodes: &Nodes) -> Option<Obstacle> {
         let full = nodes.iter().filter_map(|(_, node)| Some((node, self.full_at(node)?)));
         let caps = full.filter(|(node, _)| self.suits(node).is_ok()).map(|(_, at)| at);
@@ -211,7 +215,7 @@ fn view<'n>(name: &'n NodeId, node: &'n Node, crowd: &Crowd) -> WorkerView<'n> {
     }
 }
 
-/// Whether two workers differ only in how full they are: neither a spread nor an affinity tells them apart.
+/// Returns whether two workers differ only in load, and not in spread or affinity.
 fn is_as_good(best: &Ranked<'_>, other: &Ranked<'_>) -> bool {
     let weight = |ranked: &Ranked<'_>| -> i32 {
         ranked.score.affinities().map(|affinity| i32::from(affinity.weight_percent)).sum()

@@ -1,68 +1,69 @@
-//! What to do when things end, are lost or change: the three policies of a job.
+//! A job's restart, lost-worker and update policies.
 
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-/// The longest time that a policy may name: what is longer is "never", and instants stay in their range.
+/// The longest duration allowed in a policy. It keeps `Instant` arithmetic from overflowing.
 const DURATION_MAX: Duration = Duration::from_secs(366 * 24 * 3_600);
 
-/// Why a policy is refused.
+/// The error returned when a job's policy is invalid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum PolicyError {
-    /// A time is over a year.
-    #[error("{0} is longer than a year: give a shorter time")]
+    /// The named duration is longer than a year.
+    #[error("{0} must not be longer than a year")]
     TooLong(&'static str),
-    /// The first pause is longer than the longest one.
-    #[error("the first pause before a restart is longer than the longest one: exchange them")]
+    /// The initial restart backoff is longer than the maximum backoff.
+    #[error("the initial restart backoff must not be longer than the maximum backoff")]
     PausesCrossed,
-    /// No instance at all may be replaced at one time.
-    #[error("an update of 0 instances at a time never ends: let at least 1 be replaced")]
+    /// The update policy has a `max_parallel` of 0.
+    #[error("an update must be allowed to replace at least 1 instance at a time")]
     NothingInParallel,
 }
 
-/// Refuses a time that is too long.
+/// Rejects a duration above `DURATION_MAX`. `what` names the setting in the error.
 pub(crate) fn checked(what: &'static str, time: Duration) -> Result<(), PolicyError> {
     if time > DURATION_MAX { Err(PolicyError::TooLong(what)) } else { Ok(()) }
 }
 
-/// After which ends *by itself* an instance is started again.
+/// The outcomes after which an instance is restarted when its task ends *on its own*.
 ///
-/// A stop that supervision did not ask for is none: of the worker, by a person, or by what else ends a task from outside. It leaves the work
-/// undone, so another attempt follows whatever stands here, also with [`Never`](Self::Never). What runs as a batch must thus bear to be
-/// begun again.
+/// This setting does not apply to a task that is stopped from outside supervision, for example by its
+/// worker's shutdown or by an operator. Its work is unfinished, so another attempt always follows, even with
+/// [`Never`](Self::Never). A batch task must therefore tolerate being started again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub enum RestartWhen {
-    /// After none, however it ended. No two attempts run beside each other, and a worker that is drained is left to finish them.
+    /// Never restart a task that ended on its own. Attempts never overlap, and a draining worker is allowed
+    /// to finish them.
     Never,
-    /// After each but a success.
+    /// Restart the task unless it succeeded.
     #[default]
     OnFailure,
-    /// After each.
+    /// Restart the task after any outcome.
     Always,
 }
 
-/// Whether, when and how often an instance is started again after its task ended by itself.
+/// Whether, when and how often an instance is restarted after its task ends on its own.
 ///
 /// The backoff after the n-th consecutive failure is `pause_initial × 2^(n - 1)`, at most `pause_max`, plus up to a quarter of
 /// jitter. It is reset by a success, and by an attempt that runs for longer than `window`. A success is restarted after `pause_initial`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestartPolicy {
-    /// After which ends.
+    /// The outcomes that cause a restart.
     pub when: RestartWhen,
-    /// The first pause.
+    /// The backoff before the first restart.
     pub pause_initial: Duration,
-    /// The longest pause, before the lot.
+    /// The maximum backoff, before jitter is added.
     pub pause_max: Duration,
-    /// How many failures are restarted in one window. After the next one the instance stays `Failed` until it is retried or the task
-    /// changes. `None`: no limit.
+    /// The maximum number of restarts after failures in one window, or `None` for no limit. After a further
+    /// failure, the instance stays `Failed` until it is retried or the task changes.
     pub restarts_max: Option<u32>,
-    /// The window of `restarts_max`, which begins with a failure.
+    /// The length of the window in which `restarts_max` applies. A window begins with a failure.
     pub window: Duration,
 }
 
 impl Default for RestartPolicy {
-    /// On failure, after 1 s to 5 min, without an end.
+    /// Restarts on failure without limit, with a backoff of 1 s to 5 min.
     fn default() -> Self {
         Self {
             when: RestartWhen::OnFailure,
@@ -76,39 +77,43 @@ impl Default for RestartPolicy {
 
 impl RestartPolicy {
     pub(crate) fn check(&self) -> Result<(), PolicyError> {
-        checked("the longest pause before a restart", self.pause_max)?;
-        checked("the window of restarts", self.window)?;
+        checked("the maximum restart backoff", self.pause_max)?;
+        checked("the restart window", self.window)?;
         if self.pause_initial > self.pause_max { Err(PolicyError::PausesCrossed) } else { Ok(()) }
     }
 
-    /// The pause after so many failures in a row, before the lot.
+    /// Returns the backoff after `failures` consecutive failures, before jitter is added.
     pub(crate) fn pause(&self, failures: u32) -> Duration {
         let doublings = failures.saturating_sub(1).min(31);
         self.pause_initial.saturating_mul(1 << doublings).min(self.pause_max)
     }
 }
 
-/// What becomes of an instance whose worker is lost: the cluster does not hear of it, and it may be running all the same.
+/// The policy for an instance whose worker is lost. The cluster cannot reach the worker, but the task may
+/// still be running.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub enum LostPolicy {
-    /// It stays where it is, and is found again when the worker is back. It is started anew only when it is certain that it
-    /// ended: a loss never makes two attempts run. One that moves off a worker runs there until the next one is healthy.
+    /// The instance stays on its worker, and is found again when the worker returns. It is restarted only
+    /// when its task has certainly ended, so a lost worker never causes two attempts to run. An instance that
+    /// moves keeps running on the old worker until the next attempt is healthy.
     #[default]
     Keep,
-    /// The worker ends the task by itself after this time without an owner, and the instance is started elsewhere after the
-    /// same time and [`STOP_AFTER_MARGIN`](crate::STOP_AFTER_MARGIN). Two attempts do not run at one time, if the worker's
-    /// clock runs and the task lets itself be ended; also one that moves off a worker ends there first.
+    /// The worker stops the task after this long without an owner. The instance is started elsewhere after
+    /// the same time plus [`STOP_AFTER_MARGIN`](crate::STOP_AFTER_MARGIN). Two attempts never overlap,
+    /// provided that the worker's clock runs and the task can be stopped. An instance that moves is also
+    /// stopped on the old worker first.
     StopAfter(Duration),
-    /// It is started elsewhere after this time. If the worker lives where no control node hears it, two attempts run until it is heard
-    /// again; then the older one is stopped.
+    /// The instance is started elsewhere after `lost_after`. If the worker is alive but unreachable, two
+    /// attempts run until it reconnects, and then the older one is stopped.
     Replace {
-        /// Since the worker is lost.
+        /// How long the worker must be lost before the instance is replaced.
         lost_after: Duration,
     },
 }
 
 impl LostPolicy {
-    /// The time of [`StopAfter`](Self::StopAfter). A task gets it when it starts, so a change of it replaces the running tasks.
+    /// Returns the duration of [`StopAfter`](Self::StopAfter), or `None` for other policies. A task receives
+    /// it at start, so changing it replaces the running tasks.
     #[must_use]
     pub fn stop_after(self) -> Option<Duration> {
         match self {
@@ -120,27 +125,26 @@ impl LostPolicy {
     pub(crate) fn check(self) -> Result<(), PolicyError> {
         match self {
             Self::Keep => Ok(()),
-            Self::StopAfter(after) => checked("the time after which a lost worker stops the task", after),
-            Self::Replace { lost_after } => {
-                checked("the time after which a lost task is replaced", lost_after)
-            }
+            Self::StopAfter(after) => checked("the delay before a lost worker stops the task", after),
+            Self::Replace { lost_after } => checked("the delay before a lost task is replaced", lost_after),
         }
     }
 }
 
-/// How a new version of a job takes the place of the old one, and how instances leave nodes that drain.
+/// The policy for rolling updates, and for moving instances off draining workers.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UpdatePolicy {
-    /// How many instances may be on their way at one time.
+    /// The maximum number of instances that are replaced at the same time.
     pub max_parallel: u32,
-    /// How long a new one must run until it counts as healthy and the next is replaced.
+    /// How long a new instance must run before it counts as healthy and the next one is replaced.
     pub healthy_after: Duration,
-    /// If no instance becomes healthy for so long, the rollout pauses.
+    /// The update pauses if no instance becomes healthy for this long.
     pub progress_deadline: Duration,
 }
 
 impl Default for UpdatePolicy {
-    /// One at a time, healthy after 10 s, and ten minutes of patience.
+    /// Replaces one instance at a time, which counts as healthy after 10 s. The progress deadline is ten
+    /// minutes.
     fn default() -> Self {
         Self {
             max_parallel: 1,
@@ -152,8 +156,8 @@ impl Default for UpdatePolicy {
 
 impl UpdatePolicy {
     pub(crate) fn check(&self) -> Result<(), PolicyError> {
-        checked("the time until an instance is healthy", self.healthy_after)?;
-        checked("the deadline of progress", self.progress_deadline)?;
+        checked("the time until an instance counts as healthy", self.healthy_after)?;
+        checked("the progress deadline", self.progress_deadline)?;
         if self.max_parallel == 0 { Err(PolicyError::NothingInParallel) } else { Ok(()) }
     }
 }
@@ -174,7 +178,7 @@ mod tests {
     fn times_without_an_end_are_refused() {
         assert_eq!(
             LostPolicy::StopAfter(Duration::MAX).check(),
-            Err(PolicyError::TooLong("the time after which a lost worker stops the task"))
+            Err(PolicyError::TooLong("the delay before a lost worker stops the task"))
         );
         let nothing = UpdatePolicy { max_parallel: 0, ..UpdatePolicy::default() };
         assert_eq!(nothing.check(), Err(PolicyError::NothingInParallel));

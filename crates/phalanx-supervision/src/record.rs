@@ -1,4 +1,4 @@
-//! What is kept of an instance, so that its next supervisor goes on from there.
+//! The persistent record of an instance, from which the next supervisor continues.
 
 use bytes::Bytes;
 use phalanx_base::{Generation, NodeId};
@@ -8,75 +8,83 @@ use crate::name::{Attempt, InstanceName, JobName, Tag};
 use crate::state::InstanceState;
 use crate::text;
 
-/// How a worker calls a task: the driver's own name, which nothing here reads.
+/// A worker's identifier for a task. The I/O driver defines the format, and the supervisor treats it as
+/// opaque.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct TaskName(pub Bytes);
 
-/// Where an attempt is.
+/// The location of an attempt: its worker and its task there.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Place {
-    /// The worker.
+    /// The worker that the attempt was placed on.
     pub node: NodeId,
-    /// The boot of the worker in which it was started or last found.
+    /// The generation of the worker boot in which the attempt was started or last found.
     pub generation: Generation,
-    /// The task, once the worker has said how it calls it.
+    /// The worker's name for the task, once the worker has reported it.
     pub task: Option<TaskName>,
 }
 
-/// An attempt that is over. It never changes, but for [`may_run`](Self::may_run).
+/// An attempt that has ended. Only [`may_run`](Self::may_run) changes afterwards.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EndedAttempt {
-    /// Which.
+    /// The number of the attempt.
     pub attempt: Attempt,
-    /// The version of the task that it ran.
+    /// The task version that the attempt ran.
     pub task_version: u64,
-    /// Where it was.
+    /// The attempt's worker, if it had one.
     pub node: Option<NodeId>,
-    /// How it ended.
+    /// The attempt's terminal state.
     pub state: InstanceState,
-    /// Whether it was supervision that ended it: to scale down, to update, to move, or because the job is stopped.
+    /// Whether the supervisor ended the attempt: to scale down, update or move it, or because the job was
+    /// stopped.
     pub was_asked: bool,
-    /// Whether the end counts for the restart policy: not for what was asked for, refused, or lost with its worker.
+    /// Whether the restart policy counts this end. It does not count attempts that were stopped on request,
+    /// refused, or lost with their worker.
     pub counts: bool,
-    /// It was given up with its worker and may run there all the same, until the worker was listed or removed.
+    /// Whether the task may still be running on its worker. Cleared when a listing lacks the task or the
+    /// worker is removed.
     pub may_run: bool,
-    /// Why, for people.
+    /// A human-readable reason why the attempt ended.
     pub reason: String,
-    /// The last lines that it logged.
+    /// The last lines of the task's log.
     pub last_lines: Vec<String>,
 }
 
-/// An instance as it is written down. Of two records of one instance the one with the greater attempt, then with the greater
-/// revision, is the newer one.
+/// The persistent state of an instance. Of two records of the same instance, the newer one has the higher
+/// attempt or, if those are equal, the higher revision.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InstanceRecord {
-    /// Of which job.
+    /// The job that the instance belongs to.
     pub job: JobName,
-    /// Which instance.
+    /// The name of the instance within its job.
     pub instance: InstanceName,
-    /// The present attempt.
+    /// The number of the current attempt.
     pub attempt: Attempt,
-    /// Grows with each change of the record.
+    /// A counter that increases with each change to the record.
     pub revision: u64,
-    /// How the present attempt is.
+    /// The state of the current attempt.
     pub state: InstanceState,
-    /// The version of the task that was started last; 0 if it is unknown, or the instance waits for its first start in a version.
+    /// The task version that was started last. It is 0 if unknown, or if the instance waits for its first
+    /// start in a version.
     pub task_version: u64,
-    /// Where it is, from `Starting` on.
+    /// The location of the current attempt, set from `Starting` on.
     pub place: Option<Place>,
-    /// Consecutive failures; if the job limits restarts, only those in the current window.
+    /// The number of consecutive failures. If the job limits restarts, only those in the current window
+    /// count.
     pub failures: u32,
-    /// The present attempt replaces one that was lost with its worker: it waits for leave.
+    /// Whether the current attempt replaces one that was lost with its worker. Such an attempt starts only
+    /// while replacement is allowed.
     pub replaces_lost: bool,
-    /// The attempts that are over, the last one last: at most [`HISTORY_MAX`](Self::HISTORY_MAX). If the present attempt is
-    /// over, it is the last of them.
+    /// The last [`HISTORY_MAX`](Self::HISTORY_MAX) ended attempts, oldest first. If the current attempt has
+    /// ended, it is the last entry.
     pub ended: Vec<EndedAttempt>,
 }
 
 impl InstanceRecord {
-    /// How many ended attempts are kept: enough to see a pattern, in a record of some 13 KiB at most.
+    /// The number of ended attempts that a record keeps. It is enough to show a pattern, and limits a record
+    /// to about 13 KiB.
     pub const HISTORY_MAX: usize = 5;
-    /// The longest name of a task in bytes that is kept.
+    /// The maximum length in bytes of a task name in a record.
     pub const TASK_NAME_BYTES_MAX: usize = 256;
 
     pub(crate) fn new(job: JobName, instance: InstanceName) -> Self {
@@ -94,33 +102,35 @@ impl InstanceRecord {
         }
     }
 
-    /// The tag of the present attempt.
+    /// Returns the tag of the current attempt.
     #[must_use]
     pub fn tag(&self) -> Tag {
         Tag { job: self.job.clone(), instance: self.instance.clone(), attempt: self.attempt }
     }
 
-    /// How the present attempt ended, if it has.
+    /// Returns the outcome of the current attempt, if it has ended.
     #[must_use]
     pub fn end(&self) -> Option<&EndedAttempt> {
         self.ended.last().filter(|_| self.state.is_terminal())
     }
 
-    /// The attempt that was set aside and may run yet: while an instance moves, its former attempt goes on until the present one has run
-    /// for [`healthy_after`](crate::UpdatePolicy::healthy_after).
+    /// Returns the set-aside attempt, if it may still be running. While an instance moves, its previous
+    /// attempt keeps running until the current one has run for
+    /// [`healthy_after`](crate::UpdatePolicy::healthy_after).
     #[must_use]
     pub fn set_aside(&self) -> Option<&EndedAttempt> {
         self.ended.iter().rev().find(|ended| ended.was_asked && ended.may_run)
     }
 
-    /// Where this attempt is or was, as far as the record knows it.
+    /// Returns the worker of `attempt`, if the record contains it.
     pub(crate) fn node_of(&self, attempt: Attempt) -> Option<&NodeId> {
         let present = self.place.as_ref().filter(|_| self.attempt == attempt).map(|place| &place.node);
         let mut ended = self.ended.iter().rev().filter(|ended| ended.attempt == attempt);
         present.or_else(|| ended.find_map(|ended| ended.node.as_ref()))
     }
 
-    /// One more attempt is over. What may still run is kept longest, since it has to be found.
+    /// Appends an ended attempt to the history. Attempts that may still be running are evicted last, because
+    /// their tasks must still be found.
     pub(crate) fn push(&mut self, ended: EndedAttempt) {
         if self.ended.len() >= Self::HISTORY_MAX {
             let place = self.ended.iter().position(|ended| !ended.may_run).unwrap_or(0);
@@ -129,7 +139,7 @@ impl InstanceRecord {
         self.ended.push(ended);
     }
 
-    /// Cuts what came from elsewhere to what a record may hold.
+    /// Truncates a record from another node to the size limits.
     pub(crate) fn clipped(mut self) -> Self {
         let surplus = self.ended.len().saturating_sub(Self::HISTORY_MAX);
         self.ended.drain(..surplus);

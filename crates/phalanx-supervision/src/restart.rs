@@ -12,32 +12,32 @@ use crate::state::InstanceState;
 /// The shortest backoff of an instance that was stopped from outside twice in a row before it was healthy.
 const INTERRUPTED_PAUSE_MIN: Duration = Duration::from_secs(1);
 
-/// The recent failures of an instance, as far as its record does not hold them.
+/// The in-memory failure counters of an instance, which its record does not hold.
 #[derive(Debug, Default)]
 pub(crate) struct Failures {
     /// When the current window of `restarts_max` began.
     window_start: Option<Instant>,
-    /// Consecutive failures, across windows. They set the backoff.
+    /// The number of consecutive failures, across windows. It determines the backoff.
     streak: u32,
-    /// How often in a row the instance was stopped from outside before it was healthy.
+    /// The number of consecutive times that the instance was stopped from outside before it was healthy.
     interruptions: u32,
 }
 
 impl Failures {
-    /// Continues from the count in another supervisor's record.
+    /// Initializes the counters from the failure count in another supervisor's record.
     pub(crate) fn inherited(count: u32, now: Instant) -> Self {
         Self { window_start: (count > 0).then_some(now), streak: count, interruptions: 0 }
     }
 }
 
 impl InstanceRecord {
-    /// The last attempt that has ended, not counting starts that a worker refused.
+    /// Returns the last attempt that has ended, ignoring starts that a worker refused.
     #[must_use]
     pub fn last_run(&self) -> Option<&EndedAttempt> {
         self.ended.iter().rfind(|ended| !ended.was_refused())
     }
 
-    /// Whether the last run was of the job's current task version, and succeeded.
+    /// Returns whether the last run used the job's current task version and succeeded.
     #[must_use]
     pub fn has_succeeded(&self, spec: &JobSpec) -> bool {
         let is_success = |run: &EndedAttempt| run.state == InstanceState::Succeeded && run.counts;
@@ -45,14 +45,14 @@ impl InstanceRecord {
             && self.last_run().is_some_and(|run| is_success(run) && run.task_version == spec.task_version)
     }
 
-    /// Whether the instance has ended without success and the job's policies will not restart it.
+    /// Returns whether the instance has ended without success and the job's policies will not restart it.
     #[must_use]
     pub fn has_failed(&self, spec: &JobSpec) -> bool {
         self.state.is_terminal() && self.state != InstanceState::Succeeded && !self.has_successor(spec)
     }
 
-    /// The record that gives a [failed](Self::has_failed) instance a new attempt and resets its failure count; `None` for any other
-    /// instance. A supervisor adopts it like every newer record.
+    /// Returns a record that gives a [failed](Self::has_failed) instance a new attempt and resets its failure
+    /// count, or `None` for any other instance. A supervisor adopts it like any newer record.
     #[must_use]
     pub fn retried(&self, spec: &JobSpec) -> Option<Self> {
         self.has_failed(spec).then(|| Self {
@@ -65,12 +65,13 @@ impl InstanceRecord {
         })
     }
 
-    /// Whether the attempt has ended and another one follows, be it a restart or a new task version.
+    /// Returns whether the attempt has ended and another follows, either as a restart or with a new task
+    /// version.
     pub(crate) fn has_successor(&self, spec: &JobSpec) -> bool {
         self.end().is_some() && self.task_version < spec.task_version || self.restarts(spec)
     }
 
-    /// Whether the attempt has ended and the job's policies restart it.
+    /// Returns whether the attempt has ended and the job's policies restart it.
     pub(crate) fn restarts(&self, spec: &JobSpec) -> bool {
         let Some(ended) = self.end() else { return false };
         let when = spec.restart.when;
@@ -86,7 +87,7 @@ impl InstanceRecord {
 }
 
 impl Instance {
-    /// Records that the task ended by itself. The restart policy counts such an end.
+    /// Records that the task ended on its own, which the restart policy counts.
     pub(crate) fn end(&mut self, end: End, spec: &JobSpec, moment: &mut Moment<'_>) {
         let is_over = |since: Instant| moment.now.saturating_duration_since(since) > spec.restart.window;
         if end.kind == EndKind::Succeeded || self.running_since.is_some_and(is_over) {
@@ -109,8 +110,9 @@ impl Instance {
         self.wait_for(spec.restart.pause(self.failures.streak), moment);
     }
 
-    /// Records that the task was stopped from outside, or died with its worker. This is no failure of the task: another attempt follows
-    /// at once, on another worker if possible. Repeated interruptions back off, so that they do not keep the cluster busy.
+    /// Records that the task was stopped from outside or died with its worker. This does not count as a
+    /// failure: another attempt follows at once, on another worker if possible. Repeated interruptions back
+    /// off, so that they do not keep the cluster busy.
     pub(crate) fn interrupt(&mut self, end: End, spec: &JobSpec, moment: &mut Moment<'_>) {
         let has_run = |since: Instant| moment.now >= since + spec.update.healthy_after;
         let was_healthy = self.state() == InstanceState::Running && self.running_since.is_some_and(has_run);
@@ -135,7 +137,7 @@ impl Instance {
         self.advance();
     }
 
-    /// Forgets the failures and ends the backoff.
+    /// Resets the failure counters and cancels the backoff.
     pub(crate) fn reset_failures(&mut self) {
         (self.failures.window_start, self.failures.streak) = (None, 0);
         (self.record.failures, self.wait_until) = (0, None);

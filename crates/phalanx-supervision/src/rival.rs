@@ -1,11 +1,11 @@
-//! Records of an instance that another supervisor has written, beside what is known here.
+//! Resolves conflicts between the local record of an instance and one that another supervisor wrote.
 
 use crate::instance::Instance;
 use crate::record::{InstanceRecord, Place};
 use crate::state::InstanceState;
 
 impl Instance {
-    /// Whether a record tells of the attempt that runs here, and of the worker where it does.
+    /// Returns whether `record` describes the same attempt on the same worker boot as the local record.
     pub(crate) fn is_same_run(&self, record: &InstanceRecord) -> bool {
         let is_same =
             |(own, other): (&Place, &Place)| (&own.node, own.generation) == (&other.node, other.generation);
@@ -13,13 +13,14 @@ impl Instance {
         self.record.attempt == record.attempt && is_same_place
     }
 
-    /// What is known here of the attempt counts for more than a newer record, if that is of a supervisor that had the job too for a
-    /// moment, and does not know whether it runs; and one that says the same is no reason for doubt.
+    /// Keeps the local state despite a newer `record` of the same run, if that record only marks the attempt
+    /// as `Unknown` or has the same state. Both occur when another supervisor briefly had the job too.
+    /// Returns whether the local state was kept.
     pub(crate) fn outdo(&mut self, record: &InstanceRecord) -> bool {
         let state = self.state();
         let is_known = state.is_live() && state != InstanceState::Unknown && self.is_same_run(record);
         if is_known && record.state == InstanceState::Unknown {
-            // What another supervisor has seen of earlier attempts stands.
+            // Keep the other supervisor's history of earlier attempts.
             let (place, replaces_lost) = (self.record.place.take(), self.record.replaces_lost);
             self.record = InstanceRecord { state, place, replaces_lost, ..record.clone().clipped() };
             self.touch();
@@ -33,10 +34,10 @@ impl Instance {
         is_equal
     }
 
-    /// Another supervisor has written this record over the one from here, which counts for more: that is written again, else all others
-    /// would read what is no longer true for as long as nothing changes.
+    /// Persists the local record again if another supervisor has overwritten it with the losing `record`.
+    /// Otherwise, other nodes would read stale state until the next change.
     pub(crate) fn insist(&mut self, record: &InstanceRecord) {
-        // What this supervisor has written itself before is no such record.
+        // This supervisor's own earlier records are not conflicts.
         let is_rival = record.revision == self.record.revision || record.state == InstanceState::Unknown;
         if self.durable >= self.record.revision && is_rival && record.state != self.state() {
             self.touch();

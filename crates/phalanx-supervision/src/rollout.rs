@@ -1,8 +1,9 @@
 //! Rolling updates: a new task version replaces the old one, `max_parallel` instances at a time.
 //!
-//! An instance holds one of those slots from the moment its old task is stopped until the new one has been healthy for `healthy_after`,
-//! or has succeeded. Only that evidence frees a slot: an instance whose state is unknown keeps it. Until its turn comes, an instance
-//! restarts and moves in the [stable version](crate::job::Job::stable_for), so that nothing but the update spreads the new one.
+//! An instance holds one of those slots from the moment its old task is stopped until the new one has been
+//! healthy for `healthy_after`, or has succeeded. Nothing else frees a slot: an instance whose state is
+//! unknown keeps it. Until it gets a slot, an instance restarts and moves in the [stable
+//! version](crate::job::Job::stable_for), so that only the update spreads the new one.
 
 use std::time::Instant;
 
@@ -19,11 +20,11 @@ use crate::spec::JobSpec;
 use crate::state::InstanceState;
 use crate::text;
 
-/// An update that has not completed.
+/// A rolling update that has not completed.
 #[derive(Debug)]
 pub(crate) struct Rollout {
     pub(crate) state: UpdateState,
-    /// The start of the progress deadline.
+    /// When the update last made progress. The progress deadline counts from this time.
     progress_at: Instant,
 }
 
@@ -34,14 +35,14 @@ impl Rollout {
 }
 
 impl Instance {
-    /// Whether the instance runs an old task version, or is about to restart in one.
+    /// Returns whether the instance runs an old task version, or is about to restart in one.
     pub(crate) fn is_outdated(&self, spec: &JobSpec) -> bool {
         let version = self.record.task_version;
         version < spec.task_version
             && (self.state().is_live() || self.state() == InstanceState::Pending && version > 0)
     }
 
-    /// Whether the instance holds a slot of the update, if there is one.
+    /// Returns whether the instance holds an update slot, assuming that an update is in progress.
     pub(crate) fn holds_update_slot(&self, spec: &JobSpec) -> bool {
         match self.record.task_version == spec.task_version {
             true => !self.is_proven,
@@ -49,7 +50,8 @@ impl Instance {
         }
     }
 
-    /// Whether another supervisor's record shows that it stopped the old task in order to start a new version.
+    /// Returns whether an adopted record shows that the previous supervisor stopped the old task to start a
+    /// new version.
     pub(crate) fn was_stopped_for_update(&self, spec: &JobSpec) -> bool {
         let record = &self.record;
         let was_asked = || record.last_run().is_some_and(|run| run.was_asked);
@@ -119,7 +121,8 @@ pub(crate) fn advance(job: &mut Job, turn: &mut Turn<'_>) {
     turn.events.push(JobEvent::RolloutPaused { job: name, reason });
 }
 
-/// Marks the instances that have proven the new version. Returns whether there were any.
+/// Marks the instances that have been healthy in the new version for long enough, or have succeeded. Returns
+/// whether there were any.
 fn free_slots(job: &mut Job, turn: &mut Turn<'_>) -> bool {
     let mut has_progressed = false;
     let is_unproven =
@@ -181,7 +184,11 @@ fn replace(job: &mut Job, mut held: usize, turn: &mut Turn<'_>) -> usize {
             held += 1;
         }
         instance.change = Some(Change::Update);
-        instance.go(InstanceState::Stopping, "a new version replaces it", &mut turn.moment());
+        instance.go(
+            InstanceState::Stopping,
+            "the instance is being replaced by a new version",
+            &mut turn.moment(),
+        );
     }
     if held == 0 && names.is_empty() {
         release_pending(job, turn);
@@ -189,7 +196,8 @@ fn replace(job: &mut Job, mut held: usize, turn: &mut Turn<'_>) -> usize {
     held
 }
 
-/// Switches the instances that wait to restart in the stable version to the new one, which all others have proven.
+/// Switches the instances that are waiting to restart in the stable version to the new one, once all others
+/// are healthy in it.
 fn release_pending(job: &mut Job, turn: &mut Turn<'_>) {
     let is_waiting = |(name, one): &(&InstanceName, &Instance)| {
         one.state() == InstanceState::Pending

@@ -1,54 +1,59 @@
-//! How many tasks a worker has, and how many it takes, as far as it is known here.
+//! Estimates a worker's task count and task limit.
 //!
-//! A worker tells how many tasks it has some seconds late, and never how many it takes. So what this supervisor has sent and seen
-//! end is counted until reports show it, and a cap is learnt from a refusal, once for all jobs.
+//! A worker reports its task count a few seconds late, and never reports its limit. The supervisor therefore
+//! counts its own starts and ends until reports reflect them, and learns the limit from a refused start. All
+//! jobs share the estimate.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use phalanx_placement::Class;
 
-/// How long a start or an end counts that no report shows: longer than a worker keeps silent while its number changes.
+/// How long a start or an end is counted while no report reflects it. This exceeds a worker's longest delay
+/// in reporting a changed task count.
 const UNSEEN_MAX: Duration = Duration::from_secs(7);
 
-/// After what time one more task is tried at a worker that is full by its number of tasks. Those may be of other classes by then.
+/// The delay before another task is tried on a full worker, whose tasks may belong to other classes by then.
 const TRY_PAUSE: Duration = Duration::from_secs(10);
 
-/// After what time more follow where the last ones were taken, and how many at most at one time.
+/// The delay before further tasks are tried after a full worker accepted the last ones, and the maximum
+/// number tried at once.
 const MORE_PAUSE: Duration = Duration::from_secs(2);
 const MORE_MAX: u32 = 8;
 
-/// The room of one boot of a worker.
+/// The estimated task count and limits of one boot of a worker.
 #[derive(Debug, Default)]
 pub(crate) struct Room {
     reported: u32,
-    /// Starts less ends that no report has shown: since the last turn of the window, and in the one before.
+    /// Starts minus ends that no report has reflected yet, in the current time window and in the previous
+    /// one.
     unseen: i64,
     unseen_before: i64,
     turned_at: Option<Instant>,
-    /// Where it is full, by the class that it has refused.
+    /// The learned limit for each job class that the worker has refused.
     full: BTreeMap<Class, Full>,
 }
 
-/// What is known of a cap.
+/// A worker's task limit for one job class, learned from a refused start.
 #[derive(Debug)]
 struct Full {
-    /// With so many tasks, whatever their class, it takes no more of this one.
+    /// The total task count, across all classes, at which the worker refused this class.
     at: u32,
-    /// How many more may be tried now, since when, and how many next.
+    /// The number of extra tasks that may be tried now, when that was set, and the number to try next.
     tried: u32,
     since: Instant,
     next: u32,
 }
 
 impl Room {
-    /// How many tasks the worker has.
+    /// Returns the worker's estimated task count.
     pub(crate) fn tasks(&self) -> u32 {
         let tasks = i64::from(self.reported) + self.unseen + self.unseen_before;
         u32::try_from(tasks.max(0)).unwrap_or(u32::MAX)
     }
 
-    /// The worker has told how many tasks it has. What it has more or less than before is taken for what is known here.
+    /// Records a reported task count. A change in the count is assumed to reflect the starts and ends that
+    /// were counted locally.
     pub(crate) fn handle_report(&mut self, now: Instant, tasks: u32) {
         let mut shown = i64::from(tasks) - i64::from(self.reported);
         for unseen in [&mut self.unseen_before, &mut self.unseen] {
@@ -63,19 +68,20 @@ impl Room {
         self.full.values_mut().for_each(|full| full.handle_report(now, tasks, has));
     }
 
-    /// A task was sent to the worker.
+    /// Counts a task that was sent to the worker.
     pub(crate) fn count_start(&mut self) {
         self.unseen += 1;
     }
 
-    /// A task has ended at the worker.
+    /// Counts a task that has ended on the worker.
     pub(crate) fn count_end(&mut self) {
         self.unseen -= 1;
     }
 
-    /// The worker has refused a task of this class that was sent to it, since it has as many as it takes.
+    /// Records that the worker refused a task of `class` because it is full.
     pub(crate) fn refuse(&mut self, now: Instant, class: &Class) {
-        // Where a report was taken to show it, that was the task of another supervisor.
+        // If a report has already cancelled this start's count, that report reflected another supervisor's
+        // task.
         if let Some(unseen) =
             [&mut self.unseen, &mut self.unseen_before].into_iter().find(|unseen| **unseen > 0)
         {
@@ -84,19 +90,20 @@ impl Room {
         self.full.insert(class.clone(), Full { at: self.tasks(), tried: 0, since: now, next: 1 });
     }
 
-    /// With how many tasks the worker takes no more of this class, if it has so many.
+    /// Returns the worker's task limit for `class`, if the worker has reached it and no probe is due.
     pub(crate) fn full_at(&self, class: &Class) -> Option<u32> {
         let full = self.full.get(class)?;
         (self.tasks() >= full.at.saturating_add(full.tried)).then_some(full.at)
     }
 
-    /// Whether the worker has refused a task of this class with as many tasks as it has now.
+    /// Returns whether the worker has refused a task of `class` and has at least as many tasks now as it had
+    /// then.
     pub(crate) fn has_refused(&self, class: &Class) -> bool {
         self.full.get(class).is_some_and(|full| self.tasks() >= full.at)
     }
 
-    /// Whether the worker has refused a task of this class, and has told of fewer tasks since. An end that is only known here may
-    /// have been told of already.
+    /// Returns whether the worker has refused a task of `class` and has reported fewer tasks since. A locally
+    /// counted end is not enough, because a report may already have reflected it.
     pub(crate) fn has_fewer(&self, class: &Class) -> bool {
         self.full.get(class).is_some_and(|full| self.reported.max(self.tasks()) < full.at)
     }
@@ -105,7 +112,7 @@ impl Room {
 impl Full {
     fn handle_report(&mut self, now: Instant, reported: u32, has: u32) {
         if reported > self.at {
-            // It takes as many as it has.
+            // The limit is at least the number of tasks that the worker runs.
             (self.at, self.tried) = (reported, 0);
         }
         let pause = if self.next == 1 { TRY_PAUSE } else { MORE_PAUSE };
@@ -124,7 +131,7 @@ mod tests {
         Class { name: "shop.web".into(), version: 1 }
     }
 
-    #[allow(clippy::disallowed_methods, reason = "a test may begin whenever it likes")]
+    #[allow(clippy::disallowed_methods, reason = "a test may start at any time")]
     fn begin() -> Instant {
         Instant::now()
     }
@@ -137,14 +144,14 @@ mod tests {
             room.count_start();
         }
         assert_eq!(room.tasks(), 7);
-        // The worker has told that before they came.
+        // This report was sent before the tasks arrived.
         room.handle_report(now + Duration::from_secs(1), 3);
         assert_eq!(room.tasks(), 7);
         room.handle_report(now + Duration::from_secs(2), 5);
         assert_eq!(room.tasks(), 7);
         room.count_end();
         assert_eq!(room.tasks(), 6);
-        // What is never shown has ended unheard.
+        // A start that no report ever reflects is assumed to have ended.
         for second in 3..20 {
             room.handle_report(now + Duration::from_secs(second), 5);
         }
@@ -162,22 +169,22 @@ mod tests {
             room.handle_report(at(second), 64);
             assert_eq!(room.full_at(&class()), Some(64));
         }
-        assert_eq!(
-            room.full_at(&Class { version: 2, ..class() }),
-            None,
-            "another class has a cap of its own"
-        );
+        assert_eq!(room.full_at(&Class { version: 2, ..class() }), None, "each class has its own limit");
         room.handle_report(at(9), 63);
         assert_eq!(room.full_at(&class()), None);
         room.count_start();
         assert_eq!(room.full_at(&class()), Some(64));
         room.handle_report(at(10), 64);
-        assert_eq!(room.full_at(&class()), None, "they may be of another class by now");
+        assert_eq!(
+            room.full_at(&class()),
+            None,
+            "a probe is due, since the tasks may be of another class by now"
+        );
         room.count_start();
-        assert_eq!(room.full_at(&class()), Some(64), "one is enough");
+        assert_eq!(room.full_at(&class()), Some(64), "only one probe is allowed");
         room.refuse(at(10), &class());
         assert_eq!(room.full_at(&class()), Some(64));
-        // The next one is taken, and more follow.
+        // The worker accepts the next probe, so more follow.
         room.handle_report(at(20), 64);
         room.count_start();
         room.handle_report(at(21), 65);
@@ -189,7 +196,7 @@ mod tests {
         assert_eq!(room.full_at(&class()), Some(65));
     }
 
-    /// Two are on their way while a report shows the tasks that another supervisor has started.
+    /// Two starts are in flight when a report shows the tasks that another supervisor has started.
     #[test]
     fn what_was_refused_makes_no_room() {
         let (mut room, now) = (Room::default(), begin());
@@ -208,7 +215,7 @@ mod tests {
     }
 
     proptest! {
-        /// Whatever is reported when, what is counted here is forgotten in the end.
+        /// For any sequence of starts, ends and reports, the local adjustments eventually expire.
         #[test]
         fn reports_have_the_last_word(steps in prop::collection::vec((0..3_u8, 0..9_u32), 0..60), last in 0..9_u32) {
             let (mut room, mut now) = (Room::default(), begin());

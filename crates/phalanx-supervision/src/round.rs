@@ -1,17 +1,20 @@
-//! The round: each worker with tasks is asked from time to time what it runs, though nothing of it is in doubt.
+//! Periodic task listings: each worker with tasks is listed in turn, even if none of its attempts is
+//! `Unknown`.
 //!
-//! Beside a partition two control nodes may have one job for some seconds. Each starts what it misses, and of two records of one
-//! instance only the later one stays. So a task may run that no record tells of: only its worker knows it.
+//! During a network partition, two control nodes may supervise the same job for a few seconds. Each starts
+//! the instances that it is missing, and only the later of two records of an instance survives. A task can
+//! thus run without a record, and only a listing of its worker finds it.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use phalanx_base::NodeId;
 
-/// How long one round takes at least.
+/// The minimum duration of one round of periodic task listings across all workers.
 pub const ROUND_MIN: Duration = Duration::from_secs(30);
 
-/// How long at least passes between two workers: where there are thousands of them, a round takes longer.
+/// The minimum interval between two periodic listings. With thousands of workers, a round takes longer than
+/// `ROUND_MIN`.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Default)]
@@ -22,7 +25,7 @@ pub(crate) struct Round {
 }
 
 impl Round {
-    /// The worker whose turn it is now. A new round begins with those that `workers` gives.
+    /// Returns the next worker to list, if one is due. Calls `workers` to begin a new round.
     pub(crate) fn next(
         &mut self,
         now: Instant,
@@ -40,7 +43,7 @@ impl Round {
         self.left.pop_front()
     }
 
-    /// When it is the next one's turn.
+    /// Returns when the next worker is due.
     pub(crate) fn poll_timeout(&self) -> Option<Instant> {
         self.next_at
     }
@@ -54,8 +57,8 @@ mod tests {
         (0..count).map(|number| format!("worker-{number}").parse().unwrap()).collect()
     }
 
-    /// How many turns there are in this time, where each comes as soon as it may.
-    #[allow(clippy::disallowed_methods, reason = "a test may begin whenever it likes")]
+    /// Returns the workers that are listed within `time`, if each is listed as soon as it is due.
+    #[allow(clippy::disallowed_methods, reason = "a test may start at any time")]
     fn turns(count: usize, time: Duration) -> Vec<NodeId> {
         let (mut round, began) = (Round::default(), Instant::now());
         let (mut now, mut turns) = (began, Vec::new());

@@ -1,4 +1,4 @@
-//! A job: what its user asked for.
+//! The job spec: the user's definition of a job.
 
 use std::time::Duration;
 
@@ -12,112 +12,120 @@ use crate::policy::{LostPolicy, PolicyError, RestartPolicy, UpdatePolicy, checke
 /// How many instances a job has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Count {
-    /// So many, wherever there is place: indexes from 0 on.
+    /// A fixed number of instances, indexed from 0, on any workers with capacity.
     Exactly(u32),
-    /// One on each node that meets the requirements, as nodes come and go.
+    /// One instance on each worker that meets the requirements, as workers join and leave.
     PerNode,
 }
 
-/// A job: the desired state.
+/// The definition of a job: its desired state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JobSpec {
-    /// Its name.
+    /// The name of the job.
     pub name: JobName,
-    /// Raised with each change; of two specs of one job the greater version is the newer one.
+    /// The version of the spec, which increases with each change.
     pub version: u64,
-    /// The version in which what runs was last changed. Instances that were started for an earlier one are replaced; a change
-    /// that leaves it as it is, such as of the count, replaces none. [`after`](Self::after) sets both.
+    /// The spec version in which the task last changed. Instances that were started for an earlier task
+    /// version are replaced. Other changes, such as a new count, replace no instances. [`after`](Self::after)
+    /// sets both versions.
     pub task_version: u64,
-    /// The class of its tasks, which a worker must have.
+    /// The job class of the tasks. A worker must support it.
     pub class: Class,
-    /// What each task is given, as the class encodes it.
+    /// The input of each task, encoded by the job class.
     pub body: Bytes,
-    /// How many there are to be.
+    /// The desired number of instances.
     pub count: Count,
-    /// What a worker must meet. Its class and purpose are the job's.
+    /// The requirements that a worker must meet. Their class and purpose are ignored in favor of the job's.
     pub requirements: Requirements,
-    /// Which worker is the best.
+    /// The criteria that rank eligible workers.
     pub preferences: Preferences,
-    /// What follows an end.
+    /// The policy for restarting a task that has ended.
     pub restart: RestartPolicy,
-    /// What follows the loss of a worker.
+    /// The policy for instances whose worker is lost.
     pub on_lost: LostPolicy,
-    /// How a new version replaces the old one.
+    /// The policy for rolling out a new task version.
     pub update: UpdatePolicy,
-    /// How long a task that is told to stop has to end by itself.
+    /// How long a task has to exit after a stop request before it is killed.
     pub stop_grace: Duration,
-    /// Whether it is to have no task for now. Its instances stay in the records.
+    /// Whether the job is stopped. A stopped job runs no tasks, but keeps its instance records.
     pub stopped: bool,
 }
 
-/// Why a job is refused. Nothing has changed.
+/// The error returned when a job spec is invalid. The job is left unchanged.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SpecError {
     /// The body is longer than [`JobSpec::BODY_BYTES_MAX`].
     #[error("{}", refused_body(*.length))]
     Body {
-        /// Its length in bytes; [`usize::MAX`] for one that does not encode.
+        /// The length of the body in bytes, or [`usize::MAX`] if the input could not be encoded.
         length: usize,
     },
-    /// The class has a name that no class has.
-    #[error("a class name of {length} bytes: give it 1 to {}", JobSpec::CLASS_NAME_BYTES_MAX)]
+    /// The class name is empty or longer than [`JobSpec::CLASS_NAME_BYTES_MAX`].
+    #[error("class name is {length} bytes long, but must be 1 to {} bytes", JobSpec::CLASS_NAME_BYTES_MAX)]
     Class {
-        /// Its length in bytes.
+        /// The length of the class name in bytes.
         length: usize,
     },
     /// Selectors, labels and excluded nodes together are longer than [`JobSpec::PLACEMENT_BYTES_MAX`].
     #[error(
-        "the placement has {length} bytes of text, more than {}: say it shorter",
+        "the placement rules are {length} bytes long, but the limit is {} bytes",
         JobSpec::PLACEMENT_BYTES_MAX
     )]
     Placement {
-        /// Their length in bytes.
+        /// The total length of the placement rules in bytes.
         length: usize,
     },
     /// The count is above [`JobSpec::INSTANCES_MAX`].
-    #[error("{count} instances are more than {}: make several jobs of it", JobSpec::INSTANCES_MAX)]
+    #[error(
+        "{count} instances exceed the limit of {}; split the job into several jobs",
+        JobSpec::INSTANCES_MAX
+    )]
     Count {
-        /// How many were asked for.
+        /// The requested number of instances.
         count: u32,
     },
-    /// The task's version is greater than the spec's.
-    #[error("task version {task_version} is after version {version}: make changes by `JobSpec::after`")]
+    /// The task version is greater than the spec version.
+    #[error(
+        "task version {task_version} is greater than spec version {version}; use `JobSpec::after` to \
+         change a job"
+    )]
     Versions {
-        /// The spec's.
+        /// The version of the spec.
         version: u64,
-        /// The task's.
+        /// The task version in the spec.
         task_version: u64,
     },
-    /// A policy cannot be.
+    /// One of the job's policies is invalid.
     #[error(transparent)]
     Policy(#[from] PolicyError),
 }
 
 fn refused_body(length: usize) -> String {
     match length {
-        usize::MAX => {
-            "what the job's tasks start with does not encode: the log names its type, and why".to_owned()
-        }
+        usize::MAX => "cannot encode the job's task input; see the log for its type and the cause".to_owned(),
         _ => format!(
-            "a job's body of {length} bytes is longer than {}: let its tasks fetch what is large",
+            "the job's body is {length} bytes long, but the limit is {} bytes; let the tasks fetch \
+             large inputs instead",
             JobSpec::BODY_BYTES_MAX
         ),
     }
 }
 
 impl JobSpec {
-    /// The greatest length of a body in bytes: a whole spec fits into 64 KiB, as what is replicated to all control nodes must.
+    /// The maximum length of the body in bytes. A complete spec must fit into 64 KiB to be replicated to all
+    /// control nodes.
     pub const BODY_BYTES_MAX: usize = 32 << 10;
-    /// The greatest length of a class name in bytes, as job classes have it.
+    /// The maximum length of a class name in bytes, the same as for job classes.
     pub const CLASS_NAME_BYTES_MAX: usize = 64;
-    /// The greatest length of all texts of the placement together, for the same reason.
+    /// The maximum total length in bytes of the selectors, labels and node names in the placement rules. It
+    /// keeps the spec within 64 KiB.
     pub const PLACEMENT_BYTES_MAX: usize = 16 << 10;
-    /// The most instances of one job: one on each worker of the largest cluster.
+    /// The maximum number of instances of one job: one on each worker of the largest supported cluster.
     pub const INSTANCES_MAX: u32 = 100_000;
-    /// How long a task has to end by itself if nothing is said.
+    /// The default time that a task has to exit after a stop request.
     pub const STOP_GRACE: Duration = Duration::from_secs(30);
 
-    /// A job with the usual policies, in its first version.
+    /// Creates version 1 of a job spec, with the default policies.
     #[must_use]
     pub fn new(name: JobName, class: Class, body: Bytes, count: Count) -> Self {
         Self {
@@ -137,8 +145,8 @@ impl JobSpec {
         }
     }
 
-    /// This job as a change of a previous one: with the next version, and, if other tasks are to run (another class or body, or
-    /// it was stopped and is not any more), with a new version of the task.
+    /// Returns this spec as the successor of `previous`, with the next version. It also gets a new task
+    /// version if the class or body changed, or if a stopped job is started again.
     #[must_use]
     pub fn after(self, previous: &Self) -> Self {
         let version = previous.version.saturating_add(1);
@@ -148,17 +156,17 @@ impl JobSpec {
         Self { version, task_version, ..self }
     }
 
-    /// What is to be written instead of this spec, which was written after the `known` one by a caller that did not know that:
-    /// the same as a change of it. `None` where this is a later version, or the same.
+    /// Rebases a spec whose author did not know the `known` version, so that it becomes the successor of
+    /// `known`. Returns `None` if this spec is identical to `known` or already has a later version.
     #[must_use]
     pub fn rebased(&self, known: &Self) -> Option<Self> {
         (self.version <= known.version && self != known).then(|| self.clone().after(known))
     }
 
-    /// Whether it is within all limits.
+    /// Checks that the spec is within all limits.
     ///
     /// # Errors
-    /// The first [`SpecError`].
+    /// Returns the first [`SpecError`] found.
     pub fn check(&self) -> Result<(), SpecError> {
         if self.body.len() > Self::BODY_BYTES_MAX {
             return Err(SpecError::Body { length: self.body.len() });
@@ -183,7 +191,7 @@ impl JobSpec {
         self.restart.check()?;
         self.on_lost.check()?;
         self.update.check()?;
-        checked("the time to stop", self.stop_grace)?;
+        checked("the stop grace period", self.stop_grace)?;
         Ok(())
     }
 
@@ -217,7 +225,11 @@ mod tests {
         let stopped = JobSpec { stopped: true, ..changed.clone() }.after(&changed);
         assert_eq!((stopped.version, stopped.task_version), (4, 3));
         let started = JobSpec { stopped: false, ..stopped.clone() }.after(&stopped);
-        assert_eq!((started.version, started.task_version), (5, 5), "all of it starts anew");
+        assert_eq!(
+            (started.version, started.task_version),
+            (5, 5),
+            "starting a stopped job needs a new task version"
+        );
     }
 
     #[test]
@@ -245,7 +257,7 @@ mod tests {
         let many = JobSpec { count: Count::Exactly(100_001), ..spec() };
         assert_eq!(many.check(), Err(SpecError::Count { count: 100_001 }));
         let endless = JobSpec { stop_grace: Duration::MAX, ..spec() };
-        assert_eq!(endless.check(), Err(SpecError::Policy(PolicyError::TooLong("the time to stop"))));
+        assert_eq!(endless.check(), Err(SpecError::Policy(PolicyError::TooLong("the stop grace period"))));
         let word = format!("a{}", "b".repeat(60));
         let selector: phalanx_placement::Selector = vec![word; 60].join(" && ").parse().unwrap();
         let preferences = (0..5)

@@ -1,4 +1,4 @@
-//! The life of one attempt.
+//! The state machine of one attempt.
 //!
 //! ```text
 //! Pending ─► Starting ─► Running ─► Stopping
@@ -11,44 +11,48 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// How an attempt is. The last four are terminal: an attempt never leaves them, what follows is another attempt.
+/// The state of an attempt. `Succeeded`, `Failed`, `Killed` and `Lost` are terminal: an attempt never leaves
+/// them, and a restart is a new attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum InstanceState {
-    /// It waits: for a worker, for a pause to pass, or for leave to replace what is lost.
+    /// The attempt is waiting for a worker, for its backoff to end, or for permission to replace a lost
+    /// attempt.
     Pending,
-    /// A worker is chosen and written down; it is told to start once that is durable.
+    /// A worker has been chosen. The start request is sent once that choice is durable.
     Starting,
-    /// The worker says that it runs.
+    /// The worker has confirmed that the task is running.
     Running,
-    /// The worker is told to stop it.
+    /// The worker is being asked to stop the task.
     Stopping,
-    /// It ended by itself and well.
+    /// The task finished on its own and succeeded.
     Succeeded,
-    /// It ended badly, or the worker did not take it.
+    /// The task failed, or the worker refused to start it.
     Failed,
-    /// It was stopped.
+    /// The task was stopped.
     Killed,
-    /// The supervisor takes it for ended, and does not know how: its worker is lost or has started anew.
+    /// The task is presumed to have ended with an unknown outcome, because its worker is lost or has
+    /// restarted.
     Lost,
-    /// It may run: its start was not answered, its worker is not heard, or its supervisor is gone. A listing of its
-    /// worker resolves it, or the loss of that worker by the job's policy.
+    /// The task may be running: its start got no response, its worker is unreachable, or its supervisor has
+    /// changed. A task listing of the worker resolves this state, or else the job's policy for lost workers
+    /// does.
     Unknown,
 }
 
 impl InstanceState {
-    /// Whether the attempt is over for good.
+    /// Returns whether the attempt has ended permanently.
     #[must_use]
     pub fn is_terminal(self) -> bool {
         matches!(self, Self::Succeeded | Self::Failed | Self::Killed | Self::Lost)
     }
 
-    /// Whether it runs or may run.
+    /// Returns whether the attempt's task is running or may be running.
     #[must_use]
     pub fn is_live(self) -> bool {
         !self.is_terminal() && self != Self::Pending
     }
 
-    /// Whether an attempt may go from this state to that one.
+    /// Returns whether the transition from this state to `next` is legal.
     #[must_use]
     pub fn may_become(self, next: Self) -> bool {
         match self {

@@ -1,21 +1,23 @@
-//! Texts that come from tasks and stay in records: cut to what a record may hold.
+//! Truncates task reasons and log lines to the size limits of a record.
 
-/// The greatest length of a reason in bytes.
+/// The maximum length in bytes of a reason in a record.
 pub const REASON_BYTES_MAX: usize = 256;
 
-/// How many of the last lines of an attempt are kept.
+/// The maximum number of log lines kept per ended attempt.
 pub const LAST_LINES_MAX: usize = 50;
 
-/// The greatest length of those lines together in bytes: five attempts of them are a sixth of what a record may have.
+/// The maximum total length in bytes of the log lines kept per ended attempt. Five attempts then use a sixth
+/// of a record's size limit.
 pub const LAST_LINES_BYTES_MAX: usize = 2 << 10;
 
-/// The beginning of a text.
+/// Truncates `text` to `REASON_BYTES_MAX` at a character boundary.
 pub(crate) fn reason(mut text: String) -> String {
     text.truncate(text.floor_char_boundary(REASON_BYTES_MAX));
     text
 }
 
-/// The last lines, as many as may be kept. Of a last line that is too long its beginning stays.
+/// Returns as many of the last lines as fit the limits. If the last line alone is too long, returns its
+/// beginning.
 pub(crate) fn last_lines(mut lines: Vec<String>) -> Vec<String> {
     let mut bytes = 0;
     let fits = |line: &&String| {
@@ -43,7 +45,7 @@ mod tests {
             let kept = last_lines(lines.clone());
             prop_assert!(kept.len() <= LAST_LINES_MAX);
             prop_assert!(kept.iter().map(|line| line.len() + 1).sum::<usize>() <= LAST_LINES_BYTES_MAX);
-            prop_assert!(lines.ends_with(&kept), "these lines are short enough to stay whole");
+            prop_assert!(lines.ends_with(&kept), "these lines are short enough not to be truncated");
             prop_assert_eq!(kept.is_empty(), lines.is_empty());
             prop_assert!(long.starts_with(&reason(long.clone())));
         }

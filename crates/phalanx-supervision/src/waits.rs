@@ -1,4 +1,4 @@
-//! Marks in its record that an instance waits for a full worker, so that every control node can report it.
+//! Records that an instance is waiting for worker capacity, so that every control node can report it.
 //!
 //! The record format has no field for this. The marker is an entry of `ended` with attempt 0 and no worker; views hide it.
 
@@ -8,13 +8,13 @@ use crate::state::InstanceState;
 use crate::text;
 
 impl EndedAttempt {
-    /// Whether it has run nowhere: its worker did not take it, or no worker had room for it.
+    /// Returns whether the attempt never ran, because its worker refused it or no worker had capacity.
     #[must_use]
     pub fn was_refused(&self) -> bool {
         self.state == InstanceState::Failed && !self.counts && !self.was_asked && !self.may_run
     }
 
-    /// Whether it only says that no worker had room.
+    /// Returns whether this entry is only a marker that no worker had capacity.
     #[must_use]
     pub fn found_no_room(&self) -> bool {
         self.was_refused() && self.node.is_none()
@@ -22,14 +22,14 @@ impl EndedAttempt {
 }
 
 impl InstanceRecord {
-    /// Which workers have no room for it, in words, while it waits for that.
+    /// Returns a description of the full workers, if the instance is waiting for capacity.
     #[must_use]
     pub fn waits_for(&self) -> Option<&str> {
         let ended = self.ended.last().filter(|_| self.state == InstanceState::Pending)?;
         ended.found_no_room().then_some(ended.reason.as_str())
     }
 
-    /// Notes that no worker has room, once for as long as it is the same. Whether that is new.
+    /// Adds or updates the marker that no worker has capacity. Returns whether the record changed.
     pub(crate) fn note_no_room(&mut self, reason: &str) -> bool {
         if self.state != InstanceState::Pending || self.waits_for() == Some(reason) {
             return false;
@@ -49,7 +49,8 @@ impl InstanceRecord {
         true
     }
 
-    /// There is room. What else is kept of the instance is worth more than that there was none.
+    /// Removes the marker that no worker has capacity, so that it does not displace real attempts from the
+    /// history.
     pub(crate) fn forget_no_room(&mut self) {
         self.ended.retain(|ended| !ended.found_no_room());
     }

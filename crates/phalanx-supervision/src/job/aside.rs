@@ -1,8 +1,9 @@
-//! Attempts that are set aside: an instance that leaves its worker runs on there until the next attempt has shown elsewhere that it
-//! runs.
+//! Set-aside attempts: an instance that moves keeps running on its old worker until the next attempt is
+//! healthy elsewhere.
 //!
-//! The record of such an instance is that of the next attempt, and has the former one among its ended ones: asked to end, and may run.
-//! So another supervisor finds the same, has its worker listed, and goes on. It ends as every other stray does, only later.
+//! The instance's record describes the next attempt, and lists the old one in `ended` with `was_asked` and
+//! `may_run` set. After a failover, the new supervisor sees that entry, lists the worker's tasks and
+//! continues the move. The old task is stopped like any other orphan, only later.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -20,14 +21,14 @@ use crate::policy::{LostPolicy, RestartWhen};
 use crate::state::InstanceState;
 
 impl Job {
-    /// Whether two attempts at an instance may run beside each other while it moves.
+    /// Returns whether two attempts of an instance may run at the same time while it moves.
     pub(crate) fn may_overlap(&self) -> bool {
         planted!("beside-each-other")
             || !matches!(self.spec.on_lost, LostPolicy::StopAfter(_))
                 && self.spec.restart.when != RestartWhen::Never
     }
 
-    /// Lets the next attempt at an instance begin, and the present one go on until that is healthy.
+    /// Begins the instance's next attempt, and keeps the current one running until the next one is healthy.
     pub(crate) fn set_aside(
         &mut self,
         name: &InstanceName,
@@ -48,7 +49,8 @@ impl Job {
         }
     }
 
-    /// The attempts that go on, each with the time when the next one has run for long enough, if that runs.
+    /// Returns the set-aside attempts that must keep running. Each maps to the time when its successor will
+    /// count as healthy, if that is known.
     pub(crate) fn set_asides(&self, nodes: &Nodes, now: Instant) -> BTreeMap<StrayName, Option<Instant>> {
         if self.strays.is_empty() || !self.may_overlap() {
             return BTreeMap::new();
@@ -66,8 +68,8 @@ impl Job {
         self.instances.iter().filter_map(goes_on).collect()
     }
 
-    /// An attempt that was set aside has ended. If it has done its work by itself, that is not to be done again; one that was told to stop
-    /// may say the same.
+    /// Handles the end of a set-aside attempt. If it succeeded on its own, the instance succeeds and the work
+    /// is not repeated. A success after a stop request does not count.
     pub(crate) fn handle_aside_ended(
         &mut self,
         tag: &Tag,
@@ -89,8 +91,8 @@ impl Job {
         }
         self.abandon(&tag.instance, nodes, moment.now);
         let Some(instance) = self.instances.get_mut(&tag.instance) else { return };
-        let reason = format!("attempt {} has done the work", tag.attempt);
-        // Only what has a worker can succeed.
+        let reason = format!("attempt {} already completed the work", tag.attempt);
+        // A `Pending` attempt cannot become `Succeeded` directly.
         instance.go(InstanceState::Starting, &reason, moment);
         instance.end(End { reason, ..End::new(EndKind::Succeeded) }, &self.spec, moment);
     }

@@ -1,7 +1,7 @@
-//! A job under supervision: what was asked for, and its instances.
+//! A supervised job: its spec and its instances.
 //!
-//! What comes from workers is taken in here; what follows from it is decided in [`reconcile`](crate::reconcile), once for all
-//! that came.
+//! This module only records input from workers. [`reconcile`](crate::reconcile) decides what to do about it,
+//! once per batch of inputs.
 
 mod aside;
 mod reports;
@@ -26,14 +26,14 @@ use crate::spec::{Count, JobSpec};
 pub(crate) use strays::Strays;
 use versions::{RecordKey, Stable};
 
-/// What is to become of an instance.
+/// The desired state of an instance.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Fate {
-    /// It is to run.
+    /// The instance should run.
     Run,
-    /// It is not to run now, and its record stays.
+    /// The instance should not run for now, but its record is kept.
     Rest,
-    /// It is not to be.
+    /// The instance should be stopped and its record deleted.
     Go,
 }
 
@@ -43,20 +43,20 @@ pub(crate) struct Job {
     pub(crate) placing: Placing,
     task: TaskIdentity,
     stable: Option<Stable>,
-    /// Identifies the job record that the driver was given last.
+    /// Identifies the job record that was last handed to the driver.
     recorded: Option<RecordKey>,
     pub(crate) is_removed: bool,
     pub(crate) instances: BTreeMap<InstanceName, Instance>,
     pub(crate) strays: Strays,
-    /// Workers that are to be asked what they run, as soon as they are there.
+    /// The workers whose tasks must be listed as soon as they are connected.
     pub(crate) sought: BTreeSet<NodeId>,
     pub(crate) rollout: Option<Rollout>,
     pub(crate) status: JobStatus,
-    /// What was last said of those that wait, and when.
+    /// The instance count, reason and time of the last `JobEvent::Waiting`.
     pub(crate) explained: Option<(usize, String, Instant)>,
-    /// Whether the pause of an instance ends as soon as a full worker has room.
+    /// Whether an instance's backoff ends as soon as a full worker has capacity.
     pub(crate) awaits_room: bool,
-    /// How often a worker was chosen: a lot for each.
+    /// The number of placement decisions so far. It gives each decision a different random seed.
     pub(crate) draws: u64,
     pub(crate) wake_at: Option<Instant>,
 }
@@ -86,13 +86,13 @@ impl Job {
         usize::try_from(self.spec.update.max_parallel).unwrap_or(usize::MAX)
     }
 
-    /// The instances that should run.
+    /// Returns the instances that should run.
     pub(crate) fn wanted<'a>(&'a self, nodes: &'a Nodes) -> impl Iterator<Item = &'a Instance> {
         self.instances.values().filter(|instance| self.fate(&instance.record.instance, nodes) == Fate::Run)
     }
 
-    /// Another supervisor's record of an instance. The newer of two records is the one that counts; what runs by ours is
-    /// stopped if that is another attempt, or somewhere else.
+    /// Merges another supervisor's record of an instance. The newer record wins. If the local record loses
+    /// and names another attempt or worker, its task is stopped.
     pub(crate) fn adopt(&mut self, record: InstanceRecord, nodes: &Nodes, moment: &mut Moment<'_>) {
         let name = record.instance.clone();
         if let Some(own) = self.instances.get_mut(&name) {
@@ -100,7 +100,8 @@ impl Job {
             if newness(&record) <= newness(&own.record) {
                 let is_rival = record.attempt == own.record.attempt && !own.is_same_run(&record);
                 if is_rival && record.state.is_live() {
-                    // Two supervisors have started one each: what runs there is found, and stopped.
+                    // Two supervisors each started this attempt. List the other worker so that its task is
+                    // found and stopped.
                     self.sought.extend(record.place.as_ref().map(|place| place.node.clone()));
                 }
                 own.insist(&record);
@@ -123,7 +124,7 @@ impl Job {
         self.instances.insert(name, Instance::adopted(record, &self.spec, moment));
     }
 
-    /// What an instance runs here is not its present attempt any more.
+    /// Turns the instance's live task into an orphan, because it is no longer the current attempt.
     fn abandon(&mut self, name: &InstanceName, nodes: &Nodes, now: Instant) {
         let Some(own) = self.instances.get(name).filter(|own| own.state().is_live()) else { return };
         let Some(place) = &own.record.place else { return };
@@ -144,7 +145,7 @@ impl Job {
         if fate == Fate::Run && self.spec.stopped { Fate::Rest } else { fate }
     }
 
-    /// The fate of a per-node instance.
+    /// Returns the desired state of the per-node instance on worker `name`.
     fn fate_on(&self, name: &NodeId, instance: Option<&Instance>, nodes: &Nodes) -> Fate {
         let lives = instance.is_some_and(|one| one.state().is_live());
         // A final result is kept while its worker is away, or the task would run again when the worker returns.

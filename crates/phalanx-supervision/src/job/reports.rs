@@ -1,4 +1,4 @@
-//! What workers say of a job's tasks.
+//! Handles workers' reports about a job's tasks.
 
 use std::time::{Duration, Instant};
 
@@ -15,11 +15,11 @@ use crate::record::{EndedAttempt, InstanceRecord, Place, TaskName};
 use crate::spec::JobSpec;
 use crate::state::InstanceState;
 
-/// How long a later attempt than the one that runs is left alone when no record has it.
+/// How long to wait before stopping an unrecorded attempt that is later than the running one.
 const LATER_GRACE: Duration = Duration::from_secs(10);
 
 impl Job {
-    /// A start was answered.
+    /// Handles a worker's response to a start request.
     pub(crate) fn handle_started(
         &mut self,
         tag: &Tag,
@@ -43,7 +43,7 @@ impl Job {
                 let is_connected = nodes.is_connected(&place.node, place.generation);
                 instance.touch();
                 if is_starting || is_connected {
-                    instance.go(InstanceState::Running, "the worker runs it", moment);
+                    instance.go(InstanceState::Running, "the task started on its worker", moment);
                 }
             }
             Err(StartFailure { kind: StartFailureKind::InDoubt, reason }) => {
@@ -66,7 +66,8 @@ impl Job {
         }
     }
 
-    /// The start of an attempt that was given up meanwhile, or that another supervisor has started elsewhere.
+    /// Handles the start response of an attempt that has since been abandoned, or that another supervisor has
+    /// started elsewhere.
     fn handle_started_late(
         &mut self,
         tag: &Tag,
@@ -93,7 +94,7 @@ impl Job {
         }
     }
 
-    /// A task has ended.
+    /// Handles the end of a task on `node`.
     pub(crate) fn handle_ended(
         &mut self,
         tag: &Tag,
@@ -131,7 +132,8 @@ impl Job {
         }
     }
 
-    /// A task was found at a worker.
+    /// Handles a task that was found on `node`: adopts it as the current attempt, records its end, or marks
+    /// it as an orphan.
     pub(crate) fn handle_found(
         &mut self,
         node: &NodeId,
@@ -142,7 +144,7 @@ impl Job {
     ) {
         let Found { tag, task, end } = found;
         if let Some(end) = end {
-            // The answer to the start may have been lost. The task's name leads to its log.
+            // The start response may have been lost. Keep the task's name, which is needed to read its log.
             let current =
                 self.instances.get_mut(&tag.instance).filter(|one| one.record.attempt == tag.attempt);
             let place = current.and_then(|one| one.record.place.as_mut()).filter(|place| place.node == *node);
@@ -156,7 +158,8 @@ impl Job {
             return self.strays.add(moment.now, stray, task, nodes.listings());
         };
         let record = &instance.record;
-        // What runs where it should is not given up for what another worker says: who started a later one writes that down too.
+        // Do not abandon a running attempt on another worker's report alone. A supervisor that started a
+        // later attempt also persists a record of it.
         let runs_elsewhere = record.state == InstanceState::Running
             && record.place.as_ref().is_some_and(|place| {
                 place.node != *node && nodes.is_connected(&place.node, place.generation)
@@ -177,12 +180,13 @@ impl Job {
             instance.doubt = None;
             instance.is_start_sent = true;
             if instance.is_behind {
-                // It was started before, and its version is unknown: the present one replaces it in order.
+                // The task was started earlier and its version is unknown, so a rolling update replaces it
+                // with the current one.
                 instance.record.task_version = 0;
             }
-            instance.go(InstanceState::Running, "it was found at its worker", moment);
+            instance.go(InstanceState::Running, "the task was found on its worker", moment);
         } else {
-            // The record of a later one may be on its way.
+            // The record of a later attempt may still be in flight.
             let stop_at =
                 moment.now + if tag.attempt > record.attempt { LATER_GRACE } else { Duration::ZERO };
             let stray = (tag.instance, tag.attempt, node.clone());
@@ -190,7 +194,7 @@ impl Job {
         }
     }
 
-    /// Another control node started an attempt that no record here has.
+    /// Adopts an attempt that another control node started and that no local record contains.
     fn handle_newer(&mut self, tag: &Tag, place: Place, nodes: &Nodes, moment: &mut Moment<'_>) {
         self.abandon(&tag.instance, nodes, moment.now);
         let Some(instance) = self.instances.get_mut(&tag.instance) else { return };
@@ -205,10 +209,11 @@ impl Job {
         (instance.change, instance.is_proven) = (may_be_updated.then_some(Change::Update), false);
         instance.is_start_sent = true;
         instance.go(InstanceState::Starting, "another supervisor started it", moment);
-        instance.go(InstanceState::Running, "it was found at its worker", moment);
+        instance.go(InstanceState::Running, "the task was found on its worker", moment);
     }
 
-    /// A worker was listed, completely: what is in doubt since before and was not found does not run. Whether that is news.
+    /// Handles the end of a complete task listing. An attempt that was unresolved before the listing and is
+    /// not in it is not running. Returns whether anything changed.
     pub(crate) fn handle_listed(
         &mut self,
         node: &NodeId,
@@ -232,13 +237,13 @@ impl Job {
                 InstanceState::Stopping => {
                     instance.end_as_asked(
                         InstanceState::Killed,
-                        "its worker does not know it any more",
+                        "its worker no longer knows the task",
                         moment,
                     );
                 }
                 InstanceState::Unknown if instance.is_behind => instance.fall_behind(&self.spec, moment),
                 InstanceState::Unknown if !is_same_boot => {
-                    instance.lose(false, "its worker has started anew", moment);
+                    instance.lose(false, "its worker restarted", moment);
                 }
                 InstanceState::Unknown if !instance.has_task() => {
                     let may_run_twice = self.spec.restart.when == RestartWhen::Always;
@@ -247,10 +252,15 @@ impl Job {
                     }
                 }
                 InstanceState::Unknown if matches!(self.spec.on_lost, LostPolicy::StopAfter(_)) => {
-                    instance.lose(false, "its worker has ended it, as it was lost", moment);
+                    instance.lose(
+                        false,
+                        "its worker lost contact with the cluster and stopped the task",
+                        moment,
+                    );
                 }
                 InstanceState::Unknown => {
-                    let reason = "its worker does not know it, and its end was not reported".to_owned();
+                    let reason =
+                        "its worker does not know the task, and no exit status was reported".to_owned();
                     instance.end(End { reason, ..End::new(EndKind::Lost) }, &self.spec, moment);
                 }
                 _ => {}
@@ -259,7 +269,7 @@ impl Job {
         is_changed
     }
 
-    /// A worker has gone, and nothing runs there.
+    /// Ends the attempts on a worker that left gracefully.
     pub(crate) fn handle_node_left(&mut self, node: &NodeId, moment: &mut Moment<'_>) {
         let reason = "its worker has stopped";
         self.clear(node, |instance, spec| match instance.state() {
@@ -275,16 +285,17 @@ impl Job {
         });
     }
 
-    /// A worker will not come back.
+    /// Ends the attempts on a worker that was removed permanently.
     pub(crate) fn handle_node_removed(&mut self, node: &NodeId, moment: &mut Moment<'_>) {
         self.clear(node, |instance, _| instance.lose(false, "its worker was removed", moment));
-        // Without a version its result is not final, so that the record of a per-node instance is dropped.
+        // Clearing the version makes the result non-final, so that the per-node instance's record is deleted.
         if let Some(instance) = self.instances.get_mut(&InstanceName::Node(node.clone())) {
             instance.set_task_version(0);
         }
     }
 
-    /// Nothing runs at a worker any more: ends the attempts that are there.
+    /// Calls `end` for each live attempt on `node`, where nothing is running any more, and drops the orphans
+    /// there.
     fn clear(&mut self, node: &NodeId, mut end: impl FnMut(&mut Instance, &JobSpec)) {
         self.strays.retain_not_at(node);
         self.sought.remove(node);

@@ -1,4 +1,5 @@
-//! Tasks that run and should not: older attempts that came back with their worker, and second ones of the same attempt.
+//! Orphan tasks, which run but should not: old attempts that returned with their worker, and duplicates of
+//! the current attempt.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -8,28 +9,29 @@ use phalanx_base::NodeId;
 use crate::name::{Attempt, InstanceName};
 use crate::record::TaskName;
 
-/// How many strays of one job are known at one time; the others are found by a later listing.
+/// The maximum number of orphans tracked per job. A later task listing finds the rest.
 pub(crate) const STRAYS_MAX: usize = 10_000;
 
 #[derive(Debug)]
 pub(crate) struct Stray {
     pub(crate) task: TaskName,
-    /// When it is next told to stop.
+    /// When the next stop request is due.
     pub(crate) stop_at: Instant,
-    /// Whether it was told so, perhaps by another supervisor or an operator.
+    /// Whether the task may have received a stop request, possibly from another supervisor or an operator.
     pub(crate) is_told: bool,
-    /// A listing with a greater number that does not show it says that it is gone.
+    /// The latest listing number when the task was last seen. If a later listing lacks the task, it has
+    /// ended.
     seen: u64,
 }
 
-/// Which instance, which attempt, where.
+/// Identifies an orphan task by instance, attempt and worker.
 pub(crate) type StrayName = (InstanceName, Attempt, NodeId);
 
 #[derive(Debug, Default)]
 pub(crate) struct Strays(BTreeMap<StrayName, Stray>);
 
 impl Strays {
-    /// One more, or the same again. It is told to stop from `stop_at` on.
+    /// Adds an orphan that is sent stop requests from `stop_at` on, or refreshes a known one.
     pub(crate) fn add(&mut self, stop_at: Instant, name: StrayName, task: TaskName, seen: u64) {
         if let Some(stray) = self.0.get_mut(&name) {
             (stray.task, stray.seen) = (task, seen);
@@ -38,7 +40,7 @@ impl Strays {
         }
     }
 
-    /// An attempt that is set aside, and that no supervisor has told to stop.
+    /// Adds a set-aside attempt, which has not been sent a stop request by any supervisor.
     pub(crate) fn add_untold(&mut self, now: Instant, name: &StrayName, task: TaskName, seen: u64) {
         self.add(now, name.clone(), task, seen);
         if let Some(stray) = self.0.get_mut(name) {
@@ -54,7 +56,8 @@ impl Strays {
         self.0.retain(|(.., at), _| at != node);
     }
 
-    /// A listing of a worker is complete: what it did not show is gone. Whether there was any.
+    /// Drops the orphans on `node` that a complete task listing did not contain. Returns whether there were
+    /// any.
     pub(crate) fn handle_listed(&mut self, node: &NodeId, listing: u64) -> bool {
         let before = self.0.len();
         self.0.retain(|(.., at), stray| at != node || stray.seen >= listing);

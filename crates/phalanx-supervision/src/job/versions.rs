@@ -1,4 +1,4 @@
-//! Task versions: which one each instance runs, and which one it restarts in while an update is incomplete.
+//! Task versions: which version each instance runs, and which it restarts in while an update is incomplete.
 
 use std::time::{Duration, Instant};
 
@@ -23,11 +23,13 @@ impl Stable {
     }
 }
 
-/// The parts of a [`JobRecord`] that change: the spec's version, the stable spec's version, and the update.
+/// The fields of a [`JobRecord`] that change: the spec's version, the stable spec's version, and the update
+/// state.
 pub(crate) type RecordKey = (u64, Option<u64>, Option<UpdateState>);
 
 impl Instance {
-    /// Relabels the instance. Version 0 means none or unknown: the next start uses the current version.
+    /// Sets the instance's task version and resets its health and failure counts. Version 0 means none or
+    /// unknown: the next start uses the current version.
     pub(crate) fn set_task_version(&mut self, version: u64) {
         (self.record.task_version, self.is_proven) = (version, false);
         self.reset_failures();
@@ -36,7 +38,7 @@ impl Instance {
 }
 
 impl Job {
-    /// Takes a new spec. Any change resumes a paused update.
+    /// Applies a new spec. Any change resumes a paused update.
     pub(crate) fn change(&mut self, spec: JobSpec, now: Instant) {
         let previous = std::mem::replace(&mut self.spec, spec);
         let ran = std::mem::replace(&mut self.task, TaskIdentity::of(&self.spec));
@@ -64,7 +66,7 @@ impl Job {
         self.correct_versions(ran);
     }
 
-    /// Continues from the previous supervisor's record.
+    /// Restores the job's update state from the previous supervisor's record.
     pub(crate) fn restore(&mut self, record: JobRecord, now: Instant) {
         self.recorded = Some(key_of(&record));
         self.rollout = record.update(&self.spec).map(|state| Rollout::new(state, now));
@@ -87,11 +89,13 @@ impl Job {
         }
     }
 
-    /// Makes version numbers agree with content after the task has changed from `ran`.
+    /// Corrects the instances' task versions to match what they run, after the job's task has changed from
+    /// `previous_task`.
     fn correct_versions(&mut self, ran: TaskIdentity) {
         let current = self.task;
         if ran.version >= current.version {
-            // The spec was written on the other side of a partition, so its number says nothing about what the instances run.
+            // The spec was written on the other side of a network partition, so its version number is not
+            // comparable with those of the instances.
             let is_same = |version| version == ran.version && ran.digest == current.digest;
             for instance in self.instances.values_mut() {
                 let version = instance.record.task_version;
@@ -113,14 +117,14 @@ impl Job {
         }
     }
 
-    /// Notes that no update is in progress.
+    /// Records the current spec as the stable one. Called when no update is in progress.
     pub(crate) fn mark_stable(&mut self) {
         if self.stable.as_ref().is_none_or(|stable| stable.spec.version != self.spec.version) {
             self.stable = Some(Stable::new(self.spec.clone()));
         }
     }
 
-    /// The stable spec, if the instance is of that version and an update has yet to replace it.
+    /// Returns the stable spec, if the instance runs that version and the update has yet to replace it.
     pub(crate) fn stable_for(&self, instance: &Instance) -> Option<&Stable> {
         let version = instance.record.task_version;
         self.stable.as_ref().filter(|Stable { spec, .. }| {
@@ -131,18 +135,18 @@ impl Job {
         })
     }
 
-    /// The spec by which the instance starts and is judged healthy.
+    /// Returns the spec that is used to start the instance and to judge its health.
     pub(crate) fn spec_of(&self, instance: &Instance) -> &JobSpec {
         self.stable_for(instance).map_or(&self.spec, |stable| &stable.spec)
     }
 
-    /// The placement rules of [that spec](Self::spec_of).
+    /// Returns the placement rules of [the instance's spec](Self::spec_of).
     pub(crate) fn placing_of(&self, instance: &Instance) -> &Placing {
         self.stable_for(instance).map_or(&self.placing, |stable| &stable.placing)
     }
 
-    /// Whether an instance that has ended restarts in the stable version. One that crashed tries the new version, unless that has
-    /// failed too.
+    /// Returns whether an instance that has ended restarts in the stable version. A crashed instance tries
+    /// the new version, unless the update is paused.
     pub(crate) fn restarts_in_stable(&self, instance: &Instance) -> bool {
         self.stable_for(instance).is_some()
             && instance.record.restarts(&self.spec)
@@ -153,7 +157,7 @@ impl Job {
         self.rollout.as_ref().is_some_and(|rollout| rollout.state != UpdateState::InProgress)
     }
 
-    /// The job's record, if it has changed since the last call.
+    /// Returns the job's record if it has changed since the last call.
     pub(crate) fn changed_record(&mut self) -> Option<JobRecord> {
         let stable = self.stable.as_ref().map(|stable| &stable.spec);
         let update = self.rollout.as_ref().map(|rollout| rollout.state.clone());

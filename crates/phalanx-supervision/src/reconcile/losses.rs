@@ -1,4 +1,5 @@
-//! Workers that are not heard: what runs there is in doubt, and after a time is given up, if the job wants that.
+//! Handles attempts on lost workers. They become `Unknown`, and are later marked as lost if the job's policy
+//! allows it.
 
 use std::time::Instant;
 
@@ -9,17 +10,17 @@ use crate::reconcile::{STOP_AFTER_MARGIN, Turn, UNSEEN_GRACE};
 use crate::spec::JobSpec;
 use crate::state::InstanceState;
 
-/// Where the worker of an attempt is.
+/// The connection state of an attempt's worker.
 enum Whereabouts {
-    /// There, in the boot that the attempt was last seen in.
+    /// The worker is connected, in the same boot in which the attempt was last seen.
     Here,
-    /// There, in another boot.
+    /// The worker is connected, but has restarted.
     Anew,
-    /// Not heard since then.
+    /// The worker has been unreachable since this time.
     Away(Instant),
 }
 
-/// Judges all instances by the whereabouts of their workers.
+/// Updates every live instance according to the connection state of its worker.
 pub(crate) fn judge(job: &mut Job, turn: &mut Turn<'_>) {
     let here: Vec<_> = job.sought.iter().filter(|node| is_connected(turn, node)).cloned().collect();
     for node in here {
@@ -31,12 +32,12 @@ pub(crate) fn judge(job: &mut Job, turn: &mut Turn<'_>) {
         match whereabouts(instance, turn) {
             Whereabouts::Here => doubt_here(instance, turn),
             Whereabouts::Anew | Whereabouts::Away(_) if is_withdrawable => {
-                let reason = "its worker was lost before it was told to start";
+                let reason = "its worker was lost before the start request was sent";
                 instance.end_as_asked(InstanceState::Killed, reason, &mut turn.moment());
             }
             Whereabouts::Anew => {
                 if matches!(instance.state(), InstanceState::Running | InstanceState::Stopping) {
-                    instance.doubt(&mut turn.moment(), "its worker has started anew");
+                    instance.doubt(&mut turn.moment(), "its worker restarted");
                 }
                 doubt_here(instance, turn);
             }
@@ -44,7 +45,7 @@ pub(crate) fn judge(job: &mut Job, turn: &mut Turn<'_>) {
                 if matches!(instance.state(), InstanceState::Running | InstanceState::Stopping) {
                     instance.doubt(&mut turn.moment(), "its worker is lost");
                 }
-                // It is asked anew once it is back.
+                // A new listing is requested when the worker returns.
                 instance.doubt = None;
                 if instance.node().is_some_and(|node| turn.nodes.node(node).is_some()) {
                     instance.change.take_if(|change| *change == Change::Move);
@@ -62,7 +63,7 @@ fn is_connected(turn: &Turn<'_>, node: &phalanx_base::NodeId) -> bool {
 }
 
 fn whereabouts(instance: &Instance, turn: &Turn<'_>) -> Whereabouts {
-    // Whatever lives has a place, but records come from elsewhere.
+    // A live attempt always has a location, but records from other nodes are not trusted to.
     let Some(place) = &instance.record.place else { return Whereabouts::Away(instance.since + UNSEEN_GRACE) };
     match turn.nodes.node(&place.node) {
         None => Whereabouts::Away(instance.since + UNSEEN_GRACE),
@@ -72,7 +73,7 @@ fn whereabouts(instance: &Instance, turn: &Turn<'_>) -> Whereabouts {
     }
 }
 
-/// Has a worker that is there asked about what is in doubt.
+/// Requests a task listing from the connected worker of an `Unknown` attempt, once its backoff has passed.
 fn doubt_here(instance: &mut Instance, turn: &mut Turn<'_>) {
     if instance.state() != InstanceState::Unknown || instance.doubt.is_some() {
         return;
@@ -84,7 +85,8 @@ fn doubt_here(instance: &mut Instance, turn: &mut Turn<'_>) {
     }
 }
 
-/// Gives up an attempt whose worker is lost for long enough, where that is allowed. Whether it did.
+/// Marks an attempt as lost if its worker has been unreachable for long enough and replacement is allowed.
+/// Returns whether it did.
 fn give_up(instance: &mut Instance, spec: &JobSpec, since: Instant, turn: &mut Turn<'_>) -> bool {
     if instance.state() != InstanceState::Unknown {
         return false;
@@ -96,11 +98,12 @@ fn give_up(instance: &mut Instance, spec: &JobSpec, since: Instant, turn: &mut T
         // A task of an unknown version may have been started without `stop-after`.
         LostPolicy::StopAfter(_) if instance.record.task_version == 0 && !is_revoked => return false,
         LostPolicy::StopAfter(after) => {
-            // A supervisor that has slept may not know that the worker was back: what counts is since when it looks after the task.
+            // A supervisor that was suspended may have missed the worker's return, so count only from when it
+            // took over the instance.
             let since = since.max(instance.since);
-            (since + after + STOP_AFTER_MARGIN, "its worker is lost, and ends it by itself")
+            (since + after + STOP_AFTER_MARGIN, "its worker is lost and stops the task on its own")
         }
-        LostPolicy::Replace { lost_after } => (since + lost_after, "its worker is lost for too long"),
+        LostPolicy::Replace { lost_after } => (since + lost_after, "its worker has been lost for too long"),
     };
     if turn.now < at {
         turn.wake(at);

@@ -1,8 +1,8 @@
-//! From what is to what is asked for: one look at a job, after whatever came.
+//! Reconciliation: one pass over a job that moves its actual state towards its spec.
 //!
-//! Each step looks at all instances and changes what it must; the next step sees it. No step waits for anything: what has to
-//! be durable or answered first is a state, and the next look goes on from there. So a new supervisor, which finds the states
-//! and nothing else, does the same.
+//! Each step examines all instances, and later steps see its changes. No step blocks: waiting for a write or
+//! a response is represented as an instance state, from which the next pass continues. A new supervisor,
+//! which has only those states, therefore behaves the same way.
 
 mod losses;
 mod starting;
@@ -23,47 +23,49 @@ use crate::nodes::Nodes;
 use crate::state::InstanceState;
 use crate::{moves, rollout};
 
-/// How many actions wait for the driver at most; what more there is to do is found by the next look.
+/// The maximum number of actions queued for the driver. The next reconciliation pass finds any remaining
+/// work.
 pub const ACTIONS_MAX: usize = 256;
 
-/// How many instances of one job are being started at one time: a worker that is chosen counts from then on, and later ones are
-/// chosen by fresher reports.
+/// The maximum number of a job's instances that are starting at the same time, counted from when their worker
+/// is chosen. Later instances are then placed with fresher load reports.
 pub const STARTS_IN_FLIGHT_MAX: usize = 64;
 
-/// How long after its grace a task that is told to stop is told again.
+/// How long after the end of the grace period a stop request is repeated.
 pub const STOP_REPEAT: Duration = Duration::from_secs(15);
 
-/// How much longer than the worker supervision waits with [`LostPolicy::StopAfter`](crate::LostPolicy::StopAfter): a worker
-/// notices the loss up to 15 s later, and ends the task with a grace.
+/// The extra time that the supervisor waits beyond [`LostPolicy::StopAfter`](crate::LostPolicy::StopAfter)
+/// before it replaces a task. The worker may notice the loss up to 15 s later, and then gives the task a
+/// grace period.
 pub const STOP_AFTER_MARGIN: Duration = Duration::from_secs(45);
 
-/// How long a new supervisor waits for a worker of which it has not been told yet, before it counts as lost: its own view of
-/// the workers may come later than the jobs.
+/// How long a new supervisor waits for the first report of a worker before treating it as lost. Worker
+/// reports may arrive later than the jobs.
 pub const UNSEEN_GRACE: Duration = Duration::from_secs(30);
 
-/// How many instances there are in all: each known worker has one of some job.
+/// The maximum number of instances across all jobs: enough for one on every tracked worker.
 pub(crate) const INSTANCES_MAX: usize = 200_000;
 
-/// Everything that a look at a job reads and writes besides the job.
+/// The supervisor state, other than the job itself, that one reconciliation pass reads and writes.
 pub(crate) struct Turn<'a> {
     pub(crate) now: Instant,
     pub(crate) seed: u64,
     pub(crate) may_replace: bool,
-    /// How many more instances there may be.
+    /// The number of instances that may still be created.
     pub(crate) room: usize,
-    /// The greatest revision of an instance that is gone.
+    /// The highest revision of any deleted instance.
     pub(crate) last_revision: &'a mut u64,
     pub(crate) nodes: &'a mut Nodes,
     pub(crate) actions: &'a mut VecDeque<Action>,
     pub(crate) questions: &'a mut HealthQuestions,
     pub(crate) events: &'a mut Events,
     pub(crate) wake_at: Option<Instant>,
-    /// There was more to do than fits.
+    /// Whether work remains, so that the job needs another pass at once.
     pub(crate) is_unfinished: bool,
 }
 
 impl Turn<'_> {
-    /// The job wants to be looked at then.
+    /// Schedules another pass over the job no later than `at`.
     pub(crate) fn wake(&mut self, at: Instant) {
         self.wake_at = Some(self.wake_at.map_or(at, |own| own.min(at)));
     }
@@ -72,7 +74,7 @@ impl Turn<'_> {
         Moment { now: self.now, seed: self.seed, events: self.events }
     }
 
-    /// Gives the driver something to do, unless it has enough.
+    /// Queues an action for the driver. Returns `false` if the queue is full.
     pub(crate) fn act(&mut self, action: impl FnOnce() -> Action) -> bool {
         let has_room = self.actions.len() < ACTIONS_MAX;
         if has_room {
@@ -83,7 +85,7 @@ impl Turn<'_> {
     }
 }
 
-/// Looks at a job once.
+/// Runs one reconciliation pass over a job.
 pub(crate) fn reconcile(job: &mut Job, turn: &mut Turn<'_>) {
     losses::judge(job, turn);
     wanted::dismiss(job, turn);

@@ -1,4 +1,4 @@
-//! From pending to running: a worker is chosen, that is written down, and only then it is told to start.
+//! Starts pending instances: chooses a worker, persists the choice, and only then sends the start request.
 
 use phalanx_base::NodeId;
 
@@ -13,14 +13,14 @@ use crate::reconcile::{STARTS_IN_FLIGHT_MAX, Turn};
 use crate::record::Place;
 use crate::state::InstanceState;
 
-/// How often new words are found for the same waiting.
+/// The minimum interval between `Waiting` events for one job.
 const EXPLAIN_PAUSE: std::time::Duration = std::time::Duration::from_secs(5);
 
-/// Why an instance has nowhere to go.
+/// The reason why an instance cannot be placed.
 struct Reason {
     words: String,
     may_pass: bool,
-    /// Who waits for room, if it is that.
+    /// The instance that waits for capacity, if that is the reason.
     for_room: Option<InstanceName>,
 }
 
@@ -36,7 +36,7 @@ impl Reason {
     }
 }
 
-/// Why instances wait that have nowhere to go.
+/// The number of instances that cannot be placed, and the first reason.
 #[derive(Default)]
 struct Waiting {
     instances: usize,
@@ -50,7 +50,7 @@ impl Waiting {
     }
 }
 
-/// Chooses workers for those that may start.
+/// Chooses workers for the pending instances that may start now.
 pub(crate) fn place(job: &mut Job, turn: &mut Turn<'_>) {
     let pending = job.wanted(turn.nodes).filter(|instance| instance.state() == InstanceState::Pending);
     let pending: Vec<InstanceName> = pending.map(|instance| instance.record.instance.clone()).collect();
@@ -84,7 +84,11 @@ pub(crate) fn place(job: &mut Job, turn: &mut Turn<'_>) {
             }
         }
         if instance.record.replaces_lost && !turn.may_replace {
-            waiting.count(|| Reason::passing("many workers are lost at one time: nothing is replaced"));
+            waiting.count(|| {
+                Reason::passing(
+                    "replacement is suspended: too many workers are lost, or there is no majority",
+                )
+            });
             continue;
         }
         let is_current = job.stable_for(instance).is_none();
@@ -109,7 +113,7 @@ pub(crate) fn place(job: &mut Job, turn: &mut Turn<'_>) {
     explain(job, waiting, turn);
 }
 
-/// The worker for an instance, or why there is none.
+/// Chooses the worker for an instance, or returns the reason why there is none.
 fn choose(
     job: &Job,
     name: &InstanceName,
@@ -124,7 +128,7 @@ fn choose(
         }
         InstanceName::Node(node) => match turn.nodes.node(node) {
             Some(found) => job.placing_of(instance).check(found).map(|()| node.clone()),
-            None => return Err(Reason::passing(format!("worker {node} is not known"))),
+            None => return Err(Reason::passing(format!("worker {node} is unknown"))),
         },
     };
     chosen.map_err(|obstacle| Reason::obstacle(name, &obstacle))
@@ -153,7 +157,7 @@ fn begin(job: &mut Job, name: &InstanceName, node: NodeId, turn: &mut Turn<'_>) 
     instance.go(InstanceState::Starting, "a worker was chosen", &mut turn.moment());
 }
 
-/// Says why instances wait, when that is news.
+/// Emits a `Waiting` event if the number of waiting instances or their reason has changed.
 fn explain(job: &mut Job, waiting: Waiting, turn: &mut Turn<'_>) {
     let Some(Reason { words: reason, may_pass, for_room }) = waiting.reason else {
         job.explained = None;
@@ -178,7 +182,7 @@ fn explain(job: &mut Job, waiting: Waiting, turn: &mut Turn<'_>) {
     turn.events.push(JobEvent::Waiting { job: name, instances: waiting.instances, reason, may_pass });
 }
 
-/// Sends the starts whose record is durable.
+/// Sends the start requests of the attempts whose records are durable.
 pub(crate) fn send(job: &mut Job, turn: &mut Turn<'_>) {
     let stop_after = job.spec.on_lost.stop_after();
     let is_ready = |one: &&Instance| {
@@ -194,9 +198,9 @@ pub(crate) fn send(job: &mut Job, turn: &mut Turn<'_>) {
         let record = &instance.record;
         let Some(place) = record.place.clone() else { continue };
         let obstacle = if record.replaces_lost && !turn.may_replace {
-            Some("many workers are lost at one time: nothing is replaced")
+            Some("replacement is suspended: too many workers are lost, or there is no majority")
         } else {
-            (record.task_version != version).then_some("another version is wanted by now")
+            (record.task_version != version).then_some("the task version changed before the start")
         };
         if let Some(reason) = obstacle {
             instance.end_as_asked(InstanceState::Killed, reason, &mut turn.moment());

@@ -1,4 +1,4 @@
-//! Tells tasks to stop, and again where no end is heard.
+//! Sends stop requests, and repeats them until the task's end is reported.
 
 use crate::action::Action;
 use crate::job::Job;
@@ -6,7 +6,7 @@ use crate::name::Tag;
 use crate::reconcile::{STOP_REPEAT, Turn};
 use crate::state::InstanceState;
 
-/// Sends the stops that are due, to those that are to stop and to those that should not run (any more).
+/// Sends the stop requests that are due, to `Stopping` instances and to orphan tasks.
 pub(crate) fn send(job: &mut Job, turn: &mut Turn<'_>) {
     let grace = job.spec.stop_grace;
     let repeat = grace + STOP_REPEAT;
@@ -20,7 +20,7 @@ pub(crate) fn send(job: &mut Job, turn: &mut Turn<'_>) {
         let tag = instance.record.tag();
         let Some(task) = place.task else { continue };
         if instance.stops > 0 {
-            // Its end may have been missed: the worker is asked.
+            // The task's end may have been missed, so list the worker's tasks.
             instance.doubt = Some(turn.nodes.need_listing(&place.node));
         }
         let node = place.node;

@@ -1,4 +1,4 @@
-//! Which instances there are to be.
+//! Creates and removes instances to match the job's spec.
 
 use crate::action::Action;
 use crate::instance::Instance;
@@ -8,7 +8,8 @@ use crate::reconcile::Turn;
 use crate::spec::Count;
 use crate::state::InstanceState;
 
-/// Stops what is not to run, the highest index first, and forgets what is not to be and is surely over.
+/// Stops the instances that should not run, highest index first. Deletes an unwanted instance once none of
+/// its attempts can still be running.
 pub(crate) fn dismiss(job: &mut Job, turn: &mut Turn<'_>) {
     let names: Vec<InstanceName> = job.instances.keys().rev().cloned().collect();
     for name in names {
@@ -16,9 +17,9 @@ pub(crate) fn dismiss(job: &mut Job, turn: &mut Turn<'_>) {
         let Some(instance) = job.instances.get_mut(&name).filter(|_| fate != Fate::Run) else { continue };
         let reason = match (fate, job.is_removed) {
             (Fate::Rest, _) if job.spec.stopped => "the job is stopped",
-            (Fate::Rest, _) => "its worker takes no tasks",
+            (Fate::Rest, _) => "its worker accepts no tasks",
             (_, true) => "the job was removed",
-            _ => "it is not wanted any more",
+            _ => "the instance is no longer needed",
         };
         end(instance, fate, reason, turn);
         if fate == Fate::Go && instance.is_over() && !job.strays.has(&name) {
@@ -48,7 +49,7 @@ fn end(instance: &mut Instance, fate: Fate, reason: &str, turn: &mut Turn<'_>) {
     }
 }
 
-/// Makes the instances that are missing.
+/// Creates the instances that the job is missing.
 pub(crate) fn create(job: &mut Job, turn: &mut Turn<'_>) {
     if job.is_removed || job.spec.stopped {
         return;
@@ -74,7 +75,7 @@ pub(crate) fn create(job: &mut Job, turn: &mut Turn<'_>) {
     }
 }
 
-/// Begins the next attempt at what has ended and is to run.
+/// Begins the next attempt of each instance that has ended and should run again.
 pub(crate) fn succeed(job: &mut Job, turn: &mut Turn<'_>) {
     let ended = job.wanted(turn.nodes).filter(|instance| instance.record.has_successor(&job.spec));
     let next: Vec<(InstanceName, bool)> =

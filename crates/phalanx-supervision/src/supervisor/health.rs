@@ -1,4 +1,4 @@
-//! What the root asks and hears of the health of tasks.
+//! The supervisor's interface for task health queries.
 
 use std::time::Instant;
 
@@ -10,15 +10,15 @@ use crate::name::Tag;
 use crate::state::InstanceState;
 
 impl Supervisor {
-    /// Of which task the driver is to ask next whether it does its work. Only jobs with
-    /// [health checks](phalanx_placement::Requirements::checked) have such questions. Call it after
-    /// [`poll_action`](Self::poll_action), until it has no more.
+    /// Returns the next health query for the driver to send. Only jobs with [health
+    /// checks](phalanx_placement::Requirements::checked) produce queries. Call this after
+    /// [`poll_action`](Self::poll_action), until it returns `None`.
     pub fn poll_health(&mut self) -> Option<HealthQuestion> {
         self.questions.poll()
     }
 
-    /// A worker has answered a question, with what the last check of the task has said; `None` where there was none, and where the worker
-    /// could not be asked. Each question is answered once.
+    /// Reports the response to a health query, exactly once per query. `is_healthy` is the result of the
+    /// task's last check, or `None` if no check has run or the worker was unreachable.
     pub fn handle_health(&mut self, now: Instant, tag: &Tag, node: &NodeId, is_healthy: Option<bool>) {
         self.questions.note_answer();
         self.with_job(now, &tag.job, |job, _, _| {

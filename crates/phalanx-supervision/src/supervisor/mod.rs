@@ -1,4 +1,4 @@
-//! The root: takes in what happens, and looks at the jobs that it concerns.
+//! The supervisor core: records inputs, and reconciles the jobs that they affect.
 
 mod health;
 mod starts;
@@ -24,45 +24,53 @@ use crate::reconcile::{INSTANCES_MAX, Turn, reconcile};
 use crate::record::InstanceRecord;
 use crate::spec::{JobSpec, SpecError};
 
-/// How many jobs one control node supervises at most.
+/// The maximum number of jobs that one control node supervises.
 pub const JOBS_MAX: usize = 1_024;
 
-/// How long changes of workers are collected before jobs are looked at: when many change, each job is looked at ten times a
-/// second and not for each.
+/// How long worker changes are batched before jobs are reconciled. When many workers change, each job is
+/// reconciled ten times per second instead of once per change.
 pub const NODES_PAUSE: Duration = Duration::from_millis(100);
 
-/// Why a job is not supervised. Nothing has changed.
+/// The error returned when a supervisor rejects a job. Its state is unchanged.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum JobError {
-    /// There are [`JOBS_MAX`] jobs.
-    #[error("this control node supervises {JOBS_MAX} jobs already: let another one take some")]
+    /// The supervisor already has [`JOBS_MAX`] jobs.
+    #[error(
+        "this control node already supervises the maximum of {JOBS_MAX} jobs; add a control node to \
+         take some"
+    )]
     TooManyJobs,
-    /// A spec of this version, or of a later one, is known.
-    #[error("version {given} of the job is not after version {known}: change the present one")]
+    /// The supervisor already has a later version of the spec.
+    #[error(
+        "version {given} of the job is older than the current version {known}; apply the change to the \
+         current version"
+    )]
     Stale {
-        /// The version that was given.
+        /// The version of the rejected spec.
         given: u64,
-        /// The version that is known.
+        /// The version of the supervisor's current spec.
         known: u64,
     },
-    /// The job was removed, and something of it runs yet.
-    #[error("job {0} was removed and is not gone yet: wait for it, or give the new one another name")]
+    /// A job of this name was removed, and some of its tasks may still be running.
+    #[error("job {0} is still being removed; wait until it is gone, or use another name")]
     BeingRemoved(JobName),
-    /// The spec cannot be.
+    /// The job spec is invalid.
     #[error(transparent)]
     Spec(#[from] SpecError),
 }
 
-/// Keeps jobs at the number of tasks that was asked for; supervises those that it was given.
+/// A state machine that keeps each of its jobs at the desired number of running tasks.
 ///
-/// *Inputs* are the methods `handle_…`: jobs, workers, answers, ends, the passing of time. Each takes `now`, which must not go
-/// back; none decides anything. *Outputs* are [`poll_action`](Self::poll_action), which decides, and
-/// [`poll_event`](Self::poll_event) and [`poll_timeout`](Self::poll_timeout). After any inputs call `poll_action` until it
-/// has no more, and then `poll_timeout`: many inputs at once cost one look at each job.
+/// The `handle_…` methods are the *inputs*: jobs, worker reports, responses, task ends and timeouts. They
+/// only record the input, and their `now` must never decrease. The *outputs* are
+/// [`poll_action`](Self::poll_action), which makes the decisions, [`poll_event`](Self::poll_event) and
+/// [`poll_timeout`](Self::poll_timeout). After a batch of inputs, call `poll_action` until it returns `None`,
+/// and then `poll_timeout`. A batch costs one reconciliation pass per affected job.
 ///
-/// The driver follows each task of which it has said that it runs (by `handle_start_answered`, `handle_found` or `handle_listing`),
-/// and says its end by `handle_ended`. It starts with [`handle_may_replace`](Self::handle_may_replace), since without leave
-/// nothing that is lost is replaced.
+/// The I/O driver must watch every task that it has reported as running (with `handle_start_answered`,
+/// `handle_found` or `handle_listing`), and report its end with `handle_ended`. It must first call
+/// [`handle_may_replace`](Self::handle_may_replace), because lost tasks are not replaced until that allows
+/// it.
 ///
 /// ```rust
 /// use std::time::Instant;
@@ -92,11 +100,11 @@ pub enum JobError {
 /// let mut started = Vec::new();
 /// while let Some(action) = supervisor.poll_action() {
 ///     match action {
-///         // Written down first …
+///         // The attempt is persisted first …
 ///         Action::Record(record) => {
 ///             supervisor.handle_recorded(now, &record.job, &record.instance, record.revision);
 ///         }
-///         // … and started then.
+///         // … and only then started.
 ///         Action::Start { tag, node, .. } => {
 ///             started.push((tag.to_string(), node.to_string()));
 ///             let task = TaskName(Bytes::from_static(b"task"));
@@ -108,8 +116,8 @@ pub enum JobError {
 /// started.sort();
 /// assert_eq!(started.len(), 2);
 /// assert_eq!(started[0].0, "shop/web[0]#1");
-/// assert_ne!(started[0].1, started[1].1, "each worker has one");
-/// let view = supervisor.job(&job.name).ok_or("it is supervised")?;
+/// assert_ne!(started[0].1, started[1].1, "each worker runs one instance");
+/// let view = supervisor.job(&job.name).ok_or("the job is not supervised")?;
 /// assert!(view.records().all(|record| record.state == InstanceState::Running));
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
@@ -120,13 +128,13 @@ pub struct Supervisor {
     may_replace: bool,
     nodes: Nodes,
     jobs: BTreeMap<JobName, Job>,
-    /// Jobs to look at.
+    /// The jobs that need a reconciliation pass.
     to_do: BTreeSet<JobName>,
-    /// When jobs are looked at because of workers, and whether more than their load has changed.
+    /// When the batched worker changes are processed, and whether more than load has changed.
     nodes_at: Option<Instant>,
     is_fitness_changed: bool,
-    /// The greatest revision of an instance that is gone. A new one of its name begins after it, so that a late word of what is
-    /// durable is never taken for its own.
+    /// The highest revision of any deleted instance. New instances start above it, so that a late write
+    /// confirmation for a deleted instance is never mistaken for one of theirs.
     last_revision: u64,
     actions: VecDeque<Action>,
     /// The job records that the driver has yet to store.
@@ -136,7 +144,8 @@ pub struct Supervisor {
 }
 
 impl Supervisor {
-    /// A supervisor of no job. The seed decides lots: which of equal workers, and how much longer a pause is.
+    /// Creates a supervisor with no jobs. `seed` determines its random choices: ties between workers, and
+    /// backoff jitter.
     #[must_use]
     pub fn new(now: Instant, seed: u64) -> Self {
         Self {
@@ -156,22 +165,24 @@ impl Supervisor {
         }
     }
 
-    /// A job that it supervises, as it is.
+    /// Returns a view of the named job, if this supervisor has it.
     #[must_use]
     pub fn job(&self, name: &JobName) -> Option<JobView<'_>> {
         self.jobs.get(name).map(JobView)
     }
 
-    /// The jobs that it supervises.
+    /// Returns views of all supervised jobs.
     pub fn jobs(&self) -> impl Iterator<Item = JobView<'_>> {
         self.jobs.values().map(JobView)
     }
 
-    /// Supervises a job from now on, with what is recorded of it; or takes a change of one, and records that another supervisor has
-    /// written. Of two records of one instance the newer one counts. Records of other jobs are left alone.
+    /// Starts supervising a job from its stored `records`, or updates a supervised job with a new spec and
+    /// with records that another supervisor wrote. Of two records of an instance, the newer one wins. Records
+    /// of other jobs are ignored.
     ///
     /// # Errors
-    /// [`JobError`]; nothing has changed then. The version that is known already is no error, so that records can come with it.
+    /// Returns [`JobError`], and changes nothing, if the job is rejected. Passing the current version again
+    /// is not an error, so that records can be delivered with it.
     pub fn handle_job(
         &mut self,
         now: Instant,
@@ -202,26 +213,27 @@ impl Supervisor {
         Ok(())
     }
 
-    /// Continues from the record of a job's previous supervisor. Call it once, directly after the [`handle_job`](Self::handle_job) that
-    /// takes the job over. Without it, a paused update resumes, and outdated instances restart in the new version.
+    /// Restores a job's update state from the record of its previous supervisor. Call it once, directly after
+    /// the [`handle_job`](Self::handle_job) that takes the job over. Without it, a paused update resumes, and
+    /// outdated instances restart in the new version.
     pub fn handle_job_record(&mut self, now: Instant, record: JobRecord) {
         self.with_job(now, &record.job.clone(), |job, _, _| job.restore(record, now));
     }
 
-    /// The next job record that has changed. The driver stores it in place of the previous one, and deletes it with the job. Call it after
-    /// [`poll_action`](Self::poll_action), until it returns `None`.
+    /// Returns the next job record that has changed. The driver stores it in place of the previous one, and
+    /// deletes it with the job. Call this after [`poll_action`](Self::poll_action), until it returns `None`.
     pub fn poll_job_record(&mut self) -> Option<JobRecord> {
         self.job_records.pop_first().map(|(_, record)| record)
     }
 
-    /// A job was removed: its tasks are stopped, its records forgotten, and then the job. What runs at workers that are lost
-    /// holds that up until they are back or removed, so that it is stopped when it comes back.
+    /// Removes a job: stops its tasks, deletes its records, and then drops the job. Tasks on lost workers
+    /// delay this until those workers return or are removed, so that the tasks can still be stopped.
     pub fn handle_job_removed(&mut self, now: Instant, name: &JobName) {
         self.with_job(now, name, |job, _, _| job.is_removed = true);
         self.job_records.remove(name);
     }
 
-    /// Another control node supervises the job from now on: it is let go, and its tasks run on.
+    /// Releases a job to another control node. This supervisor drops the job and leaves its tasks running.
     pub fn handle_release(&mut self, name: &JobName) {
         if let Some(job) = self.jobs.remove(name) {
             let revisions = job.instances.values().map(|instance| instance.record.revision);
@@ -233,8 +245,8 @@ impl Supervisor {
         self.questions.release(name);
     }
 
-    /// Whether what is lost with its worker may be started elsewhere now: not while many are lost at one time, nor without a
-    /// majority of control nodes. It is `false` at first.
+    /// Sets whether tasks that were lost with their worker may be started elsewhere. The driver passes
+    /// `false` during a mass failure, and without a majority of control nodes. The initial value is `false`.
     pub fn handle_may_replace(&mut self, now: Instant, may_replace: bool) {
         self.now = now;
         if self.may_replace != may_replace {
@@ -243,7 +255,7 @@ impl Supervisor {
         }
     }
 
-    /// This revision of a record is durable.
+    /// Confirms that `revision` of an instance's record is durable.
     pub fn handle_recorded(&mut self, now: Instant, job: &JobName, instance: &InstanceName, revision: u64) {
         self.with_job(now, job, |job, _, _| {
             if let Some(instance) = job.instances.get_mut(instance) {
@@ -252,13 +264,15 @@ impl Supervisor {
         });
     }
 
-    /// A task has ended at a worker, or the worker does not know it (any more): [`Lost`](crate::EndKind::Lost).
+    /// Reports that a task has ended on `node`. If the worker does not know the task, the end's kind is
+    /// [`Lost`](crate::EndKind::Lost).
     pub fn handle_ended(&mut self, now: Instant, tag: &Tag, node: &NodeId, end: End) {
         self.nodes.count_ended(node);
         self.with_job(now, &tag.job, |job, nodes, moment| job.handle_ended(tag, node, end, nodes, moment));
     }
 
-    /// A task was found at a worker, by whatever means. Of a job that is not supervised here it says nothing.
+    /// Reports a task that was found on `node`, by a listing or otherwise. Tasks of jobs that this supervisor
+    /// does not have are ignored.
     pub fn handle_found(&mut self, now: Instant, node: &NodeId, generation: Generation, found: Found) {
         if found.task.0.len() > InstanceRecord::TASK_NAME_BYTES_MAX {
             return;
@@ -269,7 +283,7 @@ impl Supervisor {
         });
     }
 
-    /// Time has passed, at least until [`poll_timeout`](Self::poll_timeout).
+    /// Advances the clock. Call it when the time from [`poll_timeout`](Self::poll_timeout) has been reached.
     pub fn handle_timeout(&mut self, now: Instant) {
         self.now = now;
         let due = self.jobs.iter().filter(|(_, job)| job.wake_at.is_some_and(|at| at <= now));
@@ -283,7 +297,7 @@ impl Supervisor {
         }
     }
 
-    /// What the driver is to do next. Looks at the jobs where something has changed.
+    /// Returns the next action for the driver, reconciling the jobs that have changed as needed.
     pub fn poll_action(&mut self) -> Option<Action> {
         loop {
             if let Some(action) = self.actions.pop_front() {
@@ -305,12 +319,13 @@ impl Supervisor {
         }
     }
 
-    /// What happened, oldest first.
+    /// Returns the oldest unread event.
     pub fn poll_event(&mut self) -> Option<JobEvent> {
         self.events.pop()
     }
 
-    /// When [`handle_timeout`](Self::handle_timeout) is to be called, unless something comes before.
+    /// Returns when [`handle_timeout`](Self::handle_timeout) must be called next. Any input can change the
+    /// result.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Instant> {
         let jobs = self.jobs.values().filter_map(|job| job.wake_at).min();
@@ -363,7 +378,7 @@ impl Supervisor {
     }
 }
 
-/// Which job an action is for.
+/// Returns the job that an action belongs to, or `None` for a task listing.
 fn action_job(action: &Action) -> Option<&JobName> {
     match action {
         Action::Record(record) | Action::Forget(record) => Some(&record.job),

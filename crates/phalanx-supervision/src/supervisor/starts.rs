@@ -1,4 +1,5 @@
-//! What becomes of starts: the answers of workers to them, and leave that is withdrawn before they are sent.
+//! Handles workers' responses to start requests, and withholds queued starts when replacement is no longer
+//! allowed.
 
 use std::time::{Duration, Instant};
 
@@ -10,13 +11,15 @@ use crate::end::{StartFailure, StartFailureKind};
 use crate::name::Tag;
 use crate::record::{InstanceRecord, TaskName};
 
-/// How long an instance rests at least that has found a worker full.
+/// The minimum backoff of an instance that a full worker refused.
 const ROOM_PAUSE: Duration = Duration::from_secs(1);
 
 impl Supervisor {
-    /// A worker has answered a start: so it calls the task, or it did not take it, or neither is certain.
+    /// Reports a worker's response to a start request: its name for the task, a refusal, or an unknown
+    /// outcome.
     ///
-    /// The answer may be late. The job has been at another control node since then, and the same attempt was started at another worker.
+    /// The response may be late: another control node may have supervised the job in the meantime, and
+    /// started the same attempt on another worker.
     pub fn handle_start_answered(
         &mut self,
         now: Instant,
@@ -26,7 +29,7 @@ impl Supervisor {
     ) {
         let answer = answer.and_then(|task| {
             let is_short = task.0.len() <= InstanceRecord::TASK_NAME_BYTES_MAX;
-            let reason = "the name of the task is too long to be kept".to_owned();
+            let reason = "the task name is too long to store".to_owned();
             if is_short { Ok(task) } else { Err(StartFailure { kind: StartFailureKind::InDoubt, reason }) }
         });
         self.with_job(now, &tag.job, |job, nodes, moment| {
@@ -34,8 +37,9 @@ impl Supervisor {
         });
     }
 
-    /// The same for a caller that does not say where: the attempt is taken to be where the record has it.
-    #[deprecated(since = "0.1.11", note = "say by `handle_start_answered` which worker has answered")]
+    /// Like [`handle_start_answered`](Self::handle_start_answered), but assumes that the response came from
+    /// the worker in the attempt's record.
+    #[deprecated(since = "0.1.11", note = "use `handle_start_answered`, which takes the responding worker")]
     pub fn handle_started(&mut self, now: Instant, tag: &Tag, answer: Result<TaskName, StartFailure>) {
         let instance = self.jobs.get(&tag.job).and_then(|job| job.instances.get(&tag.instance));
         let node = instance.and_then(|instance| instance.record.node_of(tag.attempt)).cloned();
@@ -44,10 +48,11 @@ impl Supervisor {
         }
     }
 
-    /// A worker has refused to start this task because it has as many as it takes. Said before
-    /// [`handle_start_answered`](Self::handle_start_answered) it spares other instances and jobs the way there until the worker has fewer.
+    /// Reports that a worker refused to start this task because it is full. Call it before
+    /// [`handle_start_answered`](Self::handle_start_answered). Other instances and jobs then avoid the worker
+    /// until it has fewer tasks.
     ///
-    /// The refusal may be late, as an answer may be: then it says nothing of the worker where the task is now.
+    /// A late refusal does not affect the worker that the task has since been placed on.
     pub fn handle_full_worker(&mut self, now: Instant, tag: &Tag, node: &NodeId) {
         self.now = now;
         let Some(job) = self.jobs.get_mut(&tag.job) else { return };
@@ -58,8 +63,9 @@ impl Supervisor {
         }
     }
 
-    /// The same for a caller that does not say which worker: it is taken to be the one where the record has the task.
-    #[deprecated(since = "0.1.12", note = "say by `handle_full_worker` which worker has refused")]
+    /// Like [`handle_full_worker`](Self::handle_full_worker), but assumes that the refusal came from the
+    /// worker in the attempt's record.
+    #[deprecated(since = "0.1.12", note = "use `handle_full_worker`, which takes the refusing worker")]
     pub fn handle_full(&mut self, now: Instant, tag: &Tag) {
         let instance = self.jobs.get(&tag.job).and_then(|job| job.instances.get(&tag.instance));
         let present = instance.filter(|one| one.record.attempt == tag.attempt);
@@ -68,7 +74,8 @@ impl Supervisor {
         }
     }
 
-    /// Takes back a start for which the leave was withdrawn while it waited for the driver.
+    /// Withdraws a queued start of a replacement attempt if replacement is no longer allowed. Returns whether
+    /// it did.
     pub(super) fn is_withheld(&mut self, action: &Action) -> bool {
         let Action::Start { tag, .. } = action else { return false };
         let job = self.jobs.get_mut(&tag.job).filter(|_| !self.may_replace);

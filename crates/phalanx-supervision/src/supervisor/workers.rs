@@ -1,4 +1,4 @@
-//! What a supervisor hears of workers: how they are, whether they are lost, and what they say that they run.
+//! The supervisor's inputs about workers: status reports, losses and task listings.
 
 use std::collections::BTreeSet;
 use std::time::Instant;
@@ -13,24 +13,26 @@ use crate::nodes::Change;
 use crate::record::TaskName;
 
 impl Supervisor {
-    /// A worker is there, or is otherwise than before. One that was lost is back with it.
+    /// Reports a new worker or a change in a known one. A report of a connected status also marks a lost
+    /// worker as back.
     pub fn handle_node(&mut self, now: Instant, report: NodeReport) {
         self.now = now;
         let (node, is_lost) = (report.node.clone(), report.status == NodeStatus::NotConnected);
         let Some(change) = self.nodes.report(now, report) else { return };
         let is_news = is_lost && self.nodes.lose(now, &node);
         if change > Change::Load || is_news {
-            // What should not run there is stopped at once.
+            // Stop orphans on this worker without waiting for the batch.
             let seeking = self.jobs.iter().filter(|(_, job)| job.sought.contains(&node));
             self.to_do.extend(seeking.map(|(name, _)| name.clone()));
             self.nodes_changed(true);
         } else {
-            // Whether a job waits for that is seen once for all workers.
+            // Whether a job waits for a load change is checked once per batch.
             self.nodes_changed(false);
         }
     }
 
-    /// A worker stops, as its task's end tells before its next report does: nothing more is started there, in its last moment.
+    /// Reports that a worker is shutting down, so that no further task is started there. A task's end can
+    /// reveal this before the worker's next report does.
     pub fn handle_node_stopping(&mut self, now: Instant, node: &NodeId) {
         let known = self.nodes.node(node).filter(|node| node.is_connected());
         let report = known.map(|node| NodeReport { status: NodeStatus::Stopping, ..node.report.clone() });
@@ -39,7 +41,7 @@ impl Supervisor {
         }
     }
 
-    /// A worker is lost: the cluster does not hear of it. What runs there is in doubt.
+    /// Reports that the cluster has lost contact with a worker. Its attempts become `Unknown`.
     pub fn handle_node_lost(&mut self, now: Instant, node: &NodeId) {
         self.now = now;
         if self.nodes.lose(now, node) {
@@ -47,10 +49,13 @@ impl Supervisor {
         }
     }
 
-    /// A worker has gone in order: it said that it was stopped and had no task left. So what ran there has ended, whatever was heard of it,
-    /// and is started elsewhere at once. One that goes while a task outlives its process is [lost](Self::handle_node_lost), until it is back.
+    /// Reports that a worker left gracefully: it announced that it had stopped with no tasks left. Its
+    /// attempts are treated as ended, even if their ends were not reported, and are started elsewhere at
+    /// once. A worker that exits while a task outlives its process is [lost](Self::handle_node_lost) instead,
+    /// until it returns.
     ///
-    /// That holds for the boot that has reported last. Where a record tells of a later one, the worker is lost only to this control node.
+    /// This applies to the boot that reported last. If a record names a later boot, the worker is only
+    /// treated as lost.
     pub fn handle_node_left(&mut self, now: Instant, node: &NodeId) {
         self.handle_node_lost(now, node);
         if self.has_record_of_later_boot(node) {
@@ -61,7 +66,7 @@ impl Supervisor {
         self.look_at_all();
     }
 
-    /// A worker will not come back, as the caller knows for certain: what ran there is lost, without a pause.
+    /// Reports that a worker will certainly not return. Its attempts are marked as lost immediately.
     pub fn handle_node_removed(&mut self, now: Instant, node: &NodeId) {
         self.now = now;
         self.nodes.remove(node);
@@ -80,13 +85,14 @@ impl Supervisor {
         }
     }
 
-    /// The attempts whose start on `node` was not answered, each with the time when this supervisor sent it. The answer to an
-    /// [`Action::List`](crate::Action::List) must include those of them that have already ended: an attempt that it lacks is taken as never
-    /// started, and is repeated.
+    /// Returns the attempts whose start on `node` got no response, each with the time when this supervisor
+    /// sent it. The response to an [`Action::List`](crate::Action::List) must include those of them that have
+    /// already ended: an attempt that it lacks is treated as never started, and is repeated.
     #[must_use]
     pub fn unanswered_starts(&self, node: &NodeId) -> Vec<(Tag, Option<Instant>)> {
         let instances = self.jobs.values().flat_map(|job| job.instances.values());
-        // A start that was refused as superseded did not happen, whichever task of that name the worker remembers.
+        // A start that was refused as superseded did not happen, even if the worker remembers a task with
+        // that tag.
         let unanswered = instances.filter(|one| one.state().is_live() && !one.has_task() && !one.is_behind);
         unanswered
             .filter(|one| one.node() == Some(node))
@@ -94,8 +100,8 @@ impl Supervisor {
             .collect()
     }
 
-    /// A worker was asked by [`Action::List`](crate::Action::List), and this is all that it runs; `None`: it could not be asked, and is
-    /// asked again.
+    /// Reports the response to an [`Action::List`](crate::Action::List), which must contain all of the
+    /// worker's tagged tasks. `None` means that the request failed, and it is retried.
     pub fn handle_listing(&mut self, now: Instant, node: &NodeId, listing: u64, answer: Option<Listing>) {
         self.now = now;
         let known = self.nodes.node(node).map(|node| node.report.generation);
@@ -113,14 +119,15 @@ impl Supervisor {
         }
         for (name, job) in &mut self.jobs {
             let mut moment = Moment { now, seed: self.seed, events: &mut self.events };
-            // Most listings say nothing new of most jobs, and to look at one costs as much as it has instances.
+            // Most listings change nothing for most jobs, and a reconciliation pass is linear in the job's
+            // instances.
             if job.handle_listed(node, generation, listing, &mut moment) {
                 self.to_do.insert(name.clone());
             }
         }
     }
 
-    /// What should run at a worker, or is in doubt there.
+    /// Returns the tags and task names of the live attempts on `node`.
     pub(super) fn known_at(&self, node: &NodeId) -> Vec<(Tag, TaskName)> {
         let instances = self.jobs.values().flat_map(|job| job.instances.values());
         let live = instances.filter(|one| one.node() == Some(node) && one.state().is_live());
@@ -131,7 +138,8 @@ impl Supervisor {
         .collect()
     }
 
-    /// Whether another supervisor has placed something at a boot of a worker that has not reported here.
+    /// Returns whether another supervisor has placed an attempt on a boot of the worker that has not reported
+    /// to this one.
     fn has_record_of_later_boot(&self, node: &NodeId) -> bool {
         let Some(known) = self.nodes.node(node).map(|node| node.report.generation) else { return false };
         let instances = self.jobs.values().flat_map(|job| job.instances.values());

@@ -1,4 +1,5 @@
-//! What is written down is read again, within its caps, and nothing that is read makes a supervisor panic.
+//! Specs and records round-trip through their encoding, stay within their size limits, and never make a
+//! supervisor panic.
 
 use std::time::Duration;
 
@@ -36,7 +37,7 @@ fn ended() -> impl Strategy<Value = EndedAttempt> {
         })
 }
 
-/// Records as nobody should write them: any state with any history.
+/// Generates arbitrary records, including invalid combinations of state and history.
 fn record() -> impl Strategy<Value = InstanceRecord> {
     let name = prop_oneof![(0..5_u32).prop_map(InstanceName::Index), Just(InstanceName::Node(id("a")))];
     let place = prop::option::of((any::<bool>(), 0..3_u64, prop::option::of(0..300_usize)));

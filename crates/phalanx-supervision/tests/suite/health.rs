@@ -1,11 +1,11 @@
-//! Jobs with health checks: what waits until a task says that it does its work.
+//! Jobs with health checks: updates and drains wait until the new task is healthy.
 
 use bytes::Bytes;
 use phalanx_supervision::{Count, EndKind, JobEvent, JobSpec};
 
 use crate::common::{World, id, seconds, spec};
 
-/// A job whose tasks say how they are, and one at a time is updated.
+/// Returns a job with health checks that updates one instance at a time.
 fn checked(count: u32) -> JobSpec {
     let mut job = spec(Count::Exactly(count));
     job.update.healthy_after = seconds(10);
@@ -32,7 +32,7 @@ fn an_update_goes_on_once_the_new_instance_has_passed_its_check_for_long_enough(
     }
     world.health = Some(true);
     world.advance(seconds(8));
-    // It begins anew with each failure.
+    // Each failed check restarts the `healthy_after` period.
     world.health = Some(false);
     world.advance(seconds(2));
     world.health = Some(true);
@@ -45,7 +45,7 @@ fn an_update_goes_on_once_the_new_instance_has_passed_its_check_for_long_enough(
     assert!(updated(&world) == 3 && world.events.contains(&complete), "{:?}", world.events);
     let asked = world.asked;
     world.advance(seconds(600));
-    assert_eq!(world.asked, asked, "nothing waits for it any more");
+    assert_eq!(world.asked, asked, "no health is queried after the update has completed");
 }
 
 #[test]
@@ -69,7 +69,7 @@ fn an_update_pauses_when_a_new_instance_fails_its_check() {
     assert_eq!(updated(&world), 1);
 }
 
-/// Its control node is killed in the middle of an update, again and again.
+/// The supervisor fails over repeatedly in the middle of an update.
 #[test]
 fn a_new_supervisor_waits_for_the_same_check() {
     let mut world = World::new(&["a", "b"], checked(3));

@@ -1,4 +1,4 @@
-//! Workers and supervisors that are lost, and what becomes of their instances.
+//! Tests of lost workers and supervisor failover.
 
 use bytes::Bytes;
 use phalanx_base::Generation;
@@ -22,7 +22,7 @@ fn kept_instances_stay_with_a_worker_that_is_lost() {
     world.back("a");
     world.advance(seconds(1));
     assert!(world.records.values().all(|record| record.state == InstanceState::Running));
-    // A boot ends them for certain.
+    // After a reboot the old tasks have certainly ended.
     world.reboot("a");
     world.advance(seconds(1));
     assert_eq!((world.starts.len(), world.running(true).len()), (3, 2));
@@ -43,7 +43,11 @@ fn a_lost_instance_is_replaced_with_leave_only_and_the_old_one_is_stopped_when_i
     world.set_may_replace(true);
     world.advance(seconds(1));
     assert_eq!(world.record(0).attempt, Attempt(2));
-    assert_eq!(world.running(false).len(), 2, "nobody can stop what nobody can reach");
+    assert_eq!(
+        world.running(false).len(),
+        2,
+        "the old task cannot be stopped while its worker is unreachable"
+    );
     world.back(first.as_str());
     assert_eq!(world.running(false).len(), 1);
     assert_ne!(world.at(0), Some(first));
@@ -60,7 +64,7 @@ fn the_old_attempt_is_stopped_also_by_a_new_supervisor_and_after_a_scale_down() 
     world.advance(seconds(10));
     world.change(|spec| spec.count = Count::Exactly(0));
     world.advance(seconds(10));
-    assert_eq!(world.records.len(), 1, "the record stays for as long as something of it may run");
+    assert_eq!(world.records.len(), 1, "the record is kept while one of its attempts may be running");
     world.take_over();
     world.advance(seconds(60));
     assert_eq!(world.running(false).len(), 1);
@@ -93,7 +97,7 @@ fn a_new_supervisor_finds_what_runs_and_starts_nothing_twice() {
     assert!(world.records.values().all(|record| record.state == InstanceState::Running));
 }
 
-/// Nobody knows in which version it runs: it is updated one by one, and fails nowhere.
+/// The version of the found tasks is unknown, so they are updated one at a time, without failures.
 #[test]
 fn what_runs_is_found_where_its_records_are_lost() {
     for answers_listings in [true, false] {
@@ -101,12 +105,12 @@ fn what_runs_is_found_where_its_records_are_lost() {
         let mut world = World::new(workers, spec(Count::Exactly(4)));
         let running = world.running(true);
         world.fewest = 3;
-        // A worker that says late what it runs refuses to start that again before.
+        // A worker whose listing is late refuses the duplicate starts in the meantime.
         world.set_answers_listings(answers_listings);
         world.lose_records();
         world.advance(seconds(8));
         world.set_answers_listings(true);
-        assert!(!answers_listings || world.starts.len() < 8, "not all of them at one time");
+        assert!(!answers_listings || world.starts.len() < 8, "the tasks must not all be replaced at once");
         assert!(answers_listings || world.running(true) == running);
         world.advance(seconds(120));
         assert_eq!(world.running(true).len(), 4);
@@ -139,7 +143,7 @@ fn a_second_supervisor_for_a_moment_stops_and_starts_nothing() {
     }));
 }
 
-/// The word that the worker has started anew may come before the look at the workers that shows it.
+/// A task may be reported as lost before the worker report that shows the restart.
 #[test]
 fn a_loss_with_the_boot_of_a_worker_does_not_count_as_a_failure() {
     for when in [RestartWhen::OnFailure, RestartWhen::Always] {
@@ -201,7 +205,8 @@ fn of_two_that_were_started_as_the_same_attempt_one_is_stopped() {
     let mut world = World::new(&["a", "b"], spec(Count::Exactly(1)));
     let own = world.record(0).clone();
     let other = id(if world.at(0) == Some(id("a")) { "b" } else { "a" });
-    // A supervisor that stood still starts the same attempt elsewhere, and its record is as new.
+    // A supervisor that was suspended starts the same attempt elsewhere, and its record has the same
+    // revision.
     let task = TaskName(Bytes::from_static(b"rival"));
     let worker = world.worker(other.as_str());
     worker.tasks.insert(task.clone(), own.tag());
@@ -212,7 +217,7 @@ fn of_two_that_were_started_as_the_same_attempt_one_is_stopped() {
     assert_eq!((world.running(false).len(), world.at(0)), (1, own.place.map(|place| place.node)));
 }
 
-/// Another supervisor has started each, beside a partition; of its records none is left.
+/// Another supervisor started the extra task during a network partition, and its record did not survive.
 #[test]
 fn what_runs_without_a_record_is_found_and_stopped() {
     for (own, unrecorded) in [(2, 1), (2, 2), (2, 3)] {
@@ -222,17 +227,18 @@ fn what_runs_without_a_record_is_found_and_stopped() {
         let (tag, here) = (world.record(0).tag(), world.at(0).unwrap());
         assert_eq!(tag.attempt, Attempt(own));
         let other = id(if here == id("a") { "b" } else { "a" });
-        // What runs twice is found in a while, and not at once.
+        // Suspend the one-attempt check, because only a periodic listing finds the duplicate.
         world.set_answers_listings(true);
         let second = Tag { attempt: Attempt(unrecorded), ..tag.clone() };
         world.worker(other.as_str()).tasks.insert(TaskName(Bytes::from_static(b"unrecorded")), second);
         world.report(&other);
         world.advance(ROUND_MIN * 2);
-        assert_eq!(world.running(false), [(tag, here)], "beside attempt {unrecorded}");
+        assert_eq!(world.running(false), [(tag, here)], "with unrecorded attempt {unrecorded}");
     }
 }
 
-/// The job was at another control node meanwhile, which has started the same attempt at its worker.
+/// Another control node supervised the job in the meantime, and started the same attempt on a different
+/// worker.
 #[test]
 fn a_late_answer_of_another_worker_says_nothing_of_the_present_task() {
     let mut world = World::new(&["a", "b"], spec(Count::Exactly(1)));
@@ -244,16 +250,16 @@ fn a_late_answer_of_another_worker_says_nothing_of_the_present_task() {
     world.supervisor.handle_start_answered(world.now, &own.tag(), &other, Ok(task));
     world.advance(seconds(1));
     assert_eq!(world.record(0).place, own.place);
-    assert_eq!(world.running(false), [(own.tag(), here.clone())], "the late one was stopped");
-    let failure = StartFailure { kind: StartFailureKind::Refused, reason: "it is full".to_owned() };
+    assert_eq!(world.running(false), [(own.tag(), here.clone())], "the late task must be stopped");
+    let failure = StartFailure { kind: StartFailureKind::Refused, reason: "the worker is full".to_owned() };
     world.supervisor.handle_start_answered(world.now, &own.tag(), &other, Err(failure));
     world.advance(seconds(1));
     assert_eq!(world.running(false), [(own.tag(), here)]);
 }
 
-/// Programs of earlier versions do not say which worker has answered.
+/// Applications written for earlier versions do not pass the responding worker.
 #[test]
-#[allow(deprecated, reason = "the former name is tested")]
+#[allow(deprecated, reason = "tests the deprecated method")]
 fn an_answer_without_its_worker_is_that_of_the_worker_in_the_record() {
     let mut world = World::new(&["a", "b"], spec(Count::Exactly(1)));
     let (own, task) = (world.record(0).clone(), TaskName(Bytes::from_static(b"answered")));
@@ -267,7 +273,8 @@ fn an_answer_without_its_worker_is_that_of_the_worker_in_the_record() {
     assert_eq!((world.record(0).state, &world.record(0).place), (InstanceState::Running, &place));
 }
 
-/// It lost the worker long ago, and was asleep while that came back, worked for another supervisor, and is on its way here again.
+/// The supervisor lost the worker long ago. While it was suspended, the worker returned and ran tasks for
+/// another supervisor, and is now about to reconnect.
 #[test]
 fn a_supervisor_that_takes_over_gives_a_worker_the_time_to_end_its_tasks() {
     let mut job = spec(Count::Exactly(1));

@@ -1,4 +1,4 @@
-//! The supervisor of jobs in a world of workers that fail.
+//! Tests of the job supervisor against simulated workers that fail.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
 

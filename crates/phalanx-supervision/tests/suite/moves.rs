@@ -14,7 +14,10 @@ fn a_stop_from_outside_is_neither_a_success_nor_a_failure() {
         let first = world.at(0).unwrap();
         world.advance(seconds(60));
         world.end_of(0, EndKind::Killed);
-        assert!(world.at(0).is_some_and(|node| node != first), "{when:?}: at once, and elsewhere");
+        assert!(
+            world.at(0).is_some_and(|node| node != first),
+            "{when:?}: the task must restart at once on another worker"
+        );
         assert_eq!((world.record(0).attempt, world.record(0).failures), (Attempt(2), 0));
     }
 }
@@ -31,7 +34,7 @@ fn what_is_stopped_again_and_again_waits_longer_each_time() {
     assert!((5..15).contains(&world.starts.len()), "{} starts in ten minutes", world.starts.len());
     world.advance(seconds(600));
     world.end_of(0, EndKind::Killed);
-    assert!(world.at(0).is_some(), "who was well for a while begins anew");
+    assert!(world.at(0).is_some(), "a healthy run must reset the backoff");
 }
 
 #[test]
@@ -40,7 +43,7 @@ fn a_worker_that_has_stopped_has_no_task_left_whatever_was_heard() {
         let mut world = World::new(&["a", "b", "c"], spec(Count::Exactly(3)));
         world.set_may_replace(false);
         world.leave("a", is_heard);
-        assert_eq!((world.running(true).len(), world.starts.len()), (3, 4), "heard: {is_heard}");
+        assert_eq!((world.running(true).len(), world.starts.len()), (3, 4), "ends reported: {is_heard}");
         world.reboot("a");
         world.advance(seconds(60));
         assert_eq!((world.running(true).len(), world.starts.len()), (3, 4));
@@ -53,16 +56,20 @@ fn a_drain_starts_instances_elsewhere_before_it_stops_them() {
     world.fewest = 2;
     world.drain("a");
     world.advance(seconds(60));
-    assert_eq!((world.count_at("a"), world.starts.len()), (2, 2), "there is no place yet");
+    assert_eq!((world.count_at("a"), world.starts.len()), (2, 2), "there is no other worker yet");
     world.come("b");
     world.advance(seconds(1));
-    assert_eq!((world.count_at("a"), world.count_at("b")), (2, 1), "one at a time, and the new one first");
+    assert_eq!(
+        (world.count_at("a"), world.count_at("b")),
+        (2, 1),
+        "instances move one at a time, and the new task starts first"
+    );
     assert_eq!(world.supervisor.job(&world.spec.name).unwrap().status(), JobStatus::Placed);
     world.advance(seconds(10));
     assert_eq!((world.count_at("a"), world.count_at("b")), (1, 2));
     world.advance(seconds(10));
     assert_eq!((world.count_at("a"), world.count_at("b")), (0, 2));
-    // Standby takes nothing new and gives nothing away.
+    // A worker on standby accepts no new tasks, but keeps its current ones.
     world.worker("b").status = NodeStatus::Standby;
     world.report(&id("b"));
     world.come("c");
@@ -79,7 +86,7 @@ fn a_new_supervisor_goes_on_with_a_move() {
     world.drain("a");
     world.advance(seconds(1));
     assert_eq!(world.record(0).set_aside().map(|aside| aside.attempt), Some(Attempt(1)));
-    // While no new one runs, and while it has not run for long enough.
+    // The old task stays while the new one is not running, and until the new one has run for long enough.
     for _ in 0..4 {
         world.take_over();
         world.advance(seconds(5));
@@ -155,7 +162,7 @@ fn what_runs_beside_an_object_stays_though_the_object_goes() {
             world.report(&id(name));
             world.advance(seconds(10));
         };
-        assert_eq!(["a", "b"].map(|name| world.count_at(name)), [0, 0], "nobody has it");
+        assert_eq!(["a", "b"].map(|name| world.count_at(name)), [0, 0], "no worker has the object");
         label(&mut world, "a", WITH_OBJECT);
         assert_eq!(["a", "b"].map(|name| world.count_at(name)), [1, 0]);
         label(&mut world, "a", "fit");
@@ -163,6 +170,10 @@ fn what_runs_beside_an_object_stays_though_the_object_goes() {
         assert_eq!(["a", "b"].map(|name| world.count_at(name)), expected);
         world.leave("a", true);
         world.advance(seconds(10));
-        assert_eq!(["a", "b"].map(|name| world.count_at(name)), [0, 1], "the next attempt needs it again");
+        assert_eq!(
+            ["a", "b"].map(|name| world.count_at(name)),
+            [0, 1],
+            "the next attempt needs the object again"
+        );
     }
 }

@@ -1,4 +1,4 @@
-//! How the ends of tasks lead to restarts and to the state of a job.
+//! How task outcomes determine restarts and the state of a job.
 
 use std::collections::BTreeSet;
 
@@ -27,7 +27,7 @@ fn a_success_is_no_failure() {
         assert_eq!((world.state(), world.record(0).failures), (JobState::Placed, 0));
         world.advance(seconds(2));
     }
-    // A success also proves a new version, however short it runs.
+    // A success also completes an update, however short the run is.
     world.change(|spec| spec.body = Bytes::from_static(b"2"));
     world.end_of(0, EndKind::Succeeded);
     assert_eq!(world.state(), JobState::Placed);
@@ -66,7 +66,7 @@ fn a_job_has_failed_when_all_instances_have_ended_and_a_retry_repeats_only_the_f
     world.settle();
     world.end_of(0, EndKind::Succeeded);
     assert_eq!((world.state(), world.starts.len()), (JobState::Complete, 3));
-    // The results are those of the old version until the supervisor has seen the new one.
+    // The records belong to the old version until the supervisor has seen the new one.
     world.spec = JobSpec { body: Bytes::from_static(b"2"), ..world.spec.clone() }.after(&world.spec);
     assert_eq!(world.state(), JobState::Placing);
 }

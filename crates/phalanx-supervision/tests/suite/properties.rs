@@ -1,4 +1,5 @@
-//! Whatever happens, in whatever order: what must always hold, and that in the end there are as many as were asked for.
+//! Property tests: the invariants hold for any sequence of events, and the job converges to the desired
+//! count.
 
 use std::time::Duration;
 
@@ -20,9 +21,9 @@ enum Step {
     Lose(usize),
     Back(usize),
     Reboot(usize),
-    /// What it ran goes on.
+    /// The worker's process restarts, and its tasks keep running.
     Restart(usize),
-    /// In order; whether the ends of its tasks are heard.
+    /// The worker leaves gracefully. The flag is whether the ends of its tasks are reported.
     Leave(usize, bool),
     Drain(usize),
     Ready(usize),
@@ -30,7 +31,7 @@ enum Step {
     Status(usize, NodeStatus),
     Fit(usize, bool),
     End(usize, EndKind),
-    /// A task ends at a worker that nobody hears.
+    /// A task ends on a disconnected worker.
     EndUnheard(usize),
     NextStart(Outcome),
     Scale(u32),
@@ -159,7 +160,7 @@ fn apply(world: &mut World, step: Step) {
     }
 }
 
-/// Everything works again, and the user asks for a version that works.
+/// Clears all faults, and applies a working version of the job.
 fn mend(world: &mut World) {
     world.outcomes.clear();
     world.set_answers_listings(true);
@@ -196,7 +197,7 @@ fn holds(count: Count, policies: (LostPolicy, UpdatePolicy, RestartPolicy), step
         let nodes: Vec<NodeId> = running.into_iter().map(|(_, node)| node).collect();
         assert_eq!(nodes, NAMES.map(id));
     }
-    // And then it is quiet, but for the question of each round to each worker.
+    // The supervisor is then idle, except for one listing of each worker per round.
     world.advance(seconds(100));
     let (actions, events, listings) = (world.actions, world.events.len(), world.listings);
     world.advance(ROUND_MIN * 30);
@@ -205,16 +206,16 @@ fn holds(count: Count, policies: (LostPolicy, UpdatePolicy, RestartPolicy), step
     assert!(asked <= 31 * world.workers.len(), "{asked} listings in 30 rounds");
 }
 
-/// What befalls a job from outside, and is no business of its own.
+/// An external event that the job did not request.
 #[derive(Debug, Clone, Copy)]
 enum Visit {
-    /// One worker is drained until nothing is left there; then it stops, or not, and is back.
+    /// A worker is drained until it is empty. It then optionally stops, and becomes ready again.
     Drain {
         worker: usize,
         stops: bool,
         is_heard: bool,
     },
-    /// The same, and another control node supervises from the moment on when so many seconds have passed.
+    /// A worker is drained, and the supervisor fails over after `after` seconds.
     TakenOver {
         worker: usize,
         after: u64,
@@ -240,7 +241,7 @@ fn visit() -> impl Strategy<Value = Visit> {
     ]
 }
 
-/// While only drains happen, `fewest` instances run at each moment.
+/// Applies a disruption. During a drain, at least `running_min` instances must be running at all times.
 fn visited(world: &mut World, visit: Visit, fewest: usize) {
     let empty = |world: &mut World, name: &str| {
         world.advance(seconds(300));
@@ -280,7 +281,7 @@ fn visited(world: &mut World, visit: Visit, fewest: usize) {
         }
         Visit::Advance(time) => world.advance(seconds(time)),
     }
-    // What was stopped again and again is back.
+    // Wait for the backoff after repeated stops to end.
     world.fewest = 0;
     world.advance(seconds(60));
 }
@@ -324,7 +325,8 @@ proptest! {
         holds(Count::Exactly(count), policies, steps);
     }
 
-    /// No stop that the job did not ask for costs it an instance, and no drain more than it allows.
+    /// An external stop never costs the job an instance, and a drain never takes down more instances than the
+    /// update policy allows.
     #[test]
     fn a_job_stays_whoever_stops_its_tasks(
         count in 1..6_usize,
@@ -334,7 +336,7 @@ proptest! {
         visits in prop::collection::vec(visit(), 0..12),
     ) {
         let (lost, update, restart) = policies;
-        // After an end by itself none of them is started again.
+        // With `is_final`, a task that ended on its own would not be restarted.
         let (when, restarts_max) = if is_final { (RestartWhen::OnFailure, Some(0)) } else { (restart.when, None) };
         stays(count, (lost, update, RestartPolicy { when, restarts_max, ..restart }), stopped_as, visits);
     }

@@ -1,4 +1,4 @@
-//! Many jobs of one task each, placed by several control nodes that do not hear of each other, on workers with a cap.
+//! Several independent supervisors place many single-task jobs on workers with a task limit.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
@@ -12,7 +12,7 @@ use phalanx_supervision::{
 };
 use proptest::prelude::*;
 
-/// How often a supervisor looks at the workers, and how old what they say is then.
+/// The interval between worker reports, and the number of intervals by which a report lags.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 const REPORTS_LATE: usize = 5;
 
@@ -20,7 +20,7 @@ struct Worker {
     cap: usize,
     used: f64,
     tasks: Vec<Tag>,
-    /// How many tasks it had at each look, the last one first.
+    /// The worker's task count at each recent report, newest first.
     had: VecDeque<u32>,
 }
 
@@ -42,7 +42,7 @@ fn job(number: usize) -> JobSpec {
 }
 
 impl World {
-    #[allow(clippy::disallowed_methods, reason = "a test may begin whenever it likes")]
+    #[allow(clippy::disallowed_methods, reason = "a test may start at any time")]
     fn new(supervisors: usize, workers: impl IntoIterator<Item = (usize, f64)>) -> Self {
         let now = Instant::now();
         let worker = |(number, (cap, used))| {
@@ -61,7 +61,7 @@ impl World {
         world
     }
 
-    /// Jobs are applied at one time; each supervisor has its share.
+    /// Applies the jobs all at once, distributed round-robin across the supervisors.
     fn apply(&mut self, jobs: std::ops::Range<usize>) {
         for number in jobs {
             let share = number % self.supervisors.len();
@@ -103,7 +103,7 @@ impl World {
         }
     }
 
-    /// Does what the supervisors want, in turn, until they want no more.
+    /// Performs the supervisors' actions in turn, until none is left.
     fn settle(&mut self) {
         loop {
             let mut is_done = true;
@@ -139,7 +139,7 @@ impl World {
                     return supervisor.handle_start_answered(now, &tag, &node, Ok(task));
                 }
                 *self.refused.entry(tag.job.to_string()).or_default() += 1;
-                let (kind, reason) = (StartFailureKind::Refused, "it is full".to_owned());
+                let (kind, reason) = (StartFailureKind::Refused, "the worker is full".to_owned());
                 supervisor.handle_full_worker(now, &tag, &node);
                 supervisor.handle_start_answered(now, &tag, &node, Err(StartFailure { kind, reason }));
             }
@@ -151,7 +151,7 @@ impl World {
         }
     }
 
-    /// The first tasks of a worker end.
+    /// Ends the `count` oldest tasks of a worker.
     fn end(&mut self, node: &str, count: usize) {
         let node: NodeId = node.parse().unwrap();
         let ended: Vec<Tag> = self.workers.get_mut(&node).unwrap().tasks.drain(..count).collect();
@@ -170,7 +170,7 @@ impl World {
         self.tasks().iter().sum()
     }
 
-    /// What the jobs wait for, by their records.
+    /// Returns the waiting reasons in the jobs' records.
     fn waits(&self) -> Vec<String> {
         self.records().iter().filter_map(|record| record.waits_for().map(str::to_owned)).collect()
     }
@@ -186,7 +186,7 @@ fn a_hundred_jobs_share_two_empty_workers() {
     for supervisors in 1..=3 {
         let mut world = World::new(supervisors, [(64, 0.12), (64, 0.13)]);
         world.apply(0..100);
-        assert_eq!(world.running(), 100, "at once");
+        assert_eq!(world.running(), 100, "all jobs must start at once");
         let tasks = world.tasks();
         assert!(tasks[0].abs_diff(tasks[1]) <= 12, "{supervisors}: {tasks:?}");
         assert!(world.refused.is_empty());
@@ -194,7 +194,7 @@ fn a_hundred_jobs_share_two_empty_workers() {
     }
 }
 
-/// The job was at another control node meanwhile, which has started the same attempt elsewhere.
+/// Another control node supervised the job in the meantime, and started the same attempt elsewhere.
 #[test]
 fn a_late_refusal_says_nothing_of_the_worker_where_the_task_is_now() {
     let mut world = World::new(1, [(64, 0.1), (64, 0.1)]);
@@ -208,8 +208,8 @@ fn a_late_refusal_says_nothing_of_the_worker_where_the_task_is_now() {
     world.supervisors[0].handle_full_worker(world.now, &tag, &there);
     world.apply(1..10);
     assert_eq!((world.workers[&here].tasks.len(), world.workers[&there].tasks.len()), (10, 0));
-    // Its former name takes the refusal for one of the worker in the record.
-    #[allow(deprecated, reason = "the former name is tested")]
+    // The deprecated method attributes the refusal to the worker in the record.
+    #[allow(deprecated, reason = "tests the deprecated method")]
     world.supervisors[0].handle_full(world.now, &tag);
     world.apply(10..12);
     assert_eq!((world.running(), world.waits().len()), (10, 2));
@@ -220,7 +220,11 @@ fn who_finds_no_room_says_so_and_goes_where_there_is_some() {
     let mut world = World::new(1, [(64, 0.1), (64, 0.1)]);
     world.apply(0..140);
     world.pass(9);
-    assert_eq!((world.tasks(), world.refused.len()), (vec![64, 64], 2), "one refusal of each tells all");
+    assert_eq!(
+        (world.tasks(), world.refused.len()),
+        (vec![64, 64], 2),
+        "one refusal per worker is enough for all jobs"
+    );
     world.apply(140..150);
     world.pass(9);
     assert!(
@@ -240,7 +244,7 @@ fn who_finds_no_room_says_so_and_goes_where_there_is_some() {
     assert!(world.events.iter().any(is_said));
     assert!(
         !world.status.values().any(|status| *status == JobStatus::Degraded),
-        "they wait for their first worker"
+        "jobs that wait for their first worker are not degraded"
     );
 
     world.end("w1", 22);
@@ -257,14 +261,14 @@ fn what_was_refused_for_long_starts_as_soon_as_there_is_room() {
     world.apply(0..7);
     world.pass(10);
     world.apply(7..9);
-    // A worker is tried now and then, so by now the pauses are minutes long.
+    // Full workers are probed periodically, so by now the backoffs are minutes long.
     world.pass(600);
     assert!(world.refused["job-007"] > 5, "{:?}", world.refused);
     for worker in ["w0", "w1"] {
         world.end(worker, 1);
         assert_eq!(world.running(), 6);
         world.pass(REPORTS_LATE as u64 + 1);
-        assert_eq!(world.running(), 7, "one has the place at {worker}");
+        assert_eq!(world.running(), 7, "a waiting job must take the free slot on {worker}");
     }
 }
 
@@ -277,11 +281,11 @@ proptest! {
     ) {
         let cap = jobs.div_ceil(workers) + room;
         let mut world = World::new(supervisors, vec![(cap, 0.2); workers]);
-        // Some come when the workers have told of the others.
+        // The second half of the jobs arrives later than the first.
         world.apply(0..jobs / 2);
         world.pass(2);
         world.apply(jobs / 2..jobs);
-        // Where there is room for just so many, each full worker may refuse the last one before it finds its place.
+        // Without spare capacity, every full worker may refuse the last job before it is placed.
         world.pass(60);
         let tasks = world.tasks();
         prop_assert_eq!(world.running(), jobs, "{:?}", tasks);

@@ -1,4 +1,4 @@
-//! Each rule as a story.
+//! One scenario for each basic rule of supervision.
 
 use bytes::Bytes;
 use phalanx_base::Generation;
@@ -44,7 +44,7 @@ fn nothing_starts_before_its_record_is_durable() {
     assert_eq!(world.supervisor.poll_action(), None);
     let now = world.now;
     world.supervisor.handle_recorded(now, &record.job, &record.instance, record.revision - 1);
-    assert_eq!(world.supervisor.poll_action(), None, "an older revision is not it");
+    assert_eq!(world.supervisor.poll_action(), None, "an older revision must not release the start");
     world.supervisor.handle_recorded(now, &record.job, &record.instance, record.revision);
     assert!(matches!(world.supervisor.poll_action(), Some(Action::Start { tag, .. }) if tag == record.tag()));
 }
@@ -85,10 +85,11 @@ fn scaling_down_stops_the_highest_indexes_and_forgets_them() {
     assert_eq!(world.running(false).len(), 2);
     assert!(world.at(0).is_some() && world.at(1).is_some());
     assert_eq!(world.records.len(), 2);
-    assert_eq!(world.starts.len(), 5, "what stays is not started anew");
+    assert_eq!(world.starts.len(), 5, "the remaining instances must not be restarted");
 }
 
-/// A worker that stops is gone a moment after the end of its last task: a start on its way there would be in doubt for ever.
+/// A stopping worker exits just after its last task ends. The outcome of a start in flight to it would stay
+/// unknown forever.
 #[test]
 fn nothing_is_started_where_the_end_of_a_task_tells_that_its_worker_stops() {
     let mut world = World::new(&["a"], spec(Count::Exactly(1)));
@@ -109,7 +110,7 @@ fn failures_wait_longer_each_time_and_too_many_are_final() {
     for pause in [1, 2] {
         world.end_of(0, EndKind::Failed);
         assert_eq!(world.at(0), None);
-        // It has waited a quarter more at most.
+        // Jitter adds at most a quarter.
         world.advance(seconds(pause) + seconds(pause) / 4);
         assert_eq!(world.at(0), Some(id("a")));
     }
@@ -119,13 +120,13 @@ fn failures_wait_longer_each_time_and_too_many_are_final() {
     assert_eq!((record.state, record.attempt), (InstanceState::Failed, Attempt(3)));
     assert_eq!(record.ended.len(), 3);
     assert_eq!(record.ended[0].last_lines, ["last words"]);
-    // Another version begins afresh.
+    // A new version resets the failure count.
     world.change(|spec| spec.body = Bytes::from_static(b"2"));
     assert_eq!(world.at(0), Some(id("a")));
     assert_eq!(world.record(0).failures, 0);
 }
 
-/// The worker remembers the attempts of an instance that was forgotten, and refuses them.
+/// The worker remembers the attempts of a deleted instance, and refuses their numbers.
 #[test]
 fn an_instance_whose_name_had_many_attempts_before_starts_soon() {
     let mut world = World::new(&["a"], spec(Count::Exactly(1)));
@@ -141,7 +142,7 @@ fn an_instance_whose_name_had_many_attempts_before_starts_soon() {
     assert_eq!(world.at(0), Some(id("a")), "{:?}", world.record(0));
 }
 
-/// A worker may lie, or be of another time.
+/// A worker's report may be false or stale.
 #[test]
 fn what_runs_is_not_given_up_for_what_another_worker_says() {
     let mut world = World::new(&["a"], spec(Count::Exactly(1)));
@@ -186,7 +187,7 @@ fn a_worker_that_refuses_is_avoided() {
     world.come("b");
     world.advance(seconds(5));
     assert_eq!(world.at(0), Some(id("b")));
-    assert_eq!(world.record(0).failures, 0, "a refusal is no failure of the task");
+    assert_eq!(world.record(0).failures, 0, "a refusal must not count as a task failure");
 }
 
 #[test]
@@ -212,7 +213,7 @@ fn a_start_that_nobody_answered_is_found_by_a_listing() {
     world.change(|spec| spec.count = Count::Exactly(1));
     world.advance(seconds(60));
     assert_eq!(world.record(0).state, InstanceState::Unknown);
-    assert_eq!(world.starts.len(), 1, "it is started nowhere else meanwhile");
+    assert_eq!(world.starts.len(), 1, "the task must not be started elsewhere in the meantime");
     world.set_answers_listings(true);
     world.advance(seconds(5));
     assert_eq!((world.record(0).state, world.record(0).attempt), (InstanceState::Running, Attempt(1)));
@@ -270,7 +271,7 @@ fn an_update_that_fails_pauses_until_the_next_version() {
         world.events
     );
     let old = world.records.values().filter(|record| record.task_version == 1).count();
-    assert_eq!(old, 2, "the others are left alone");
+    assert_eq!(old, 2, "the other instances must keep the old version");
     assert!(world.supervisor.job(&world.spec.name).unwrap().is_rollout_paused());
     world.change(|spec| spec.body = Bytes::from_static(b"3"));
     world.advance(seconds(60));
@@ -288,7 +289,7 @@ fn an_update_pauses_also_where_what_has_failed_is_not_started_again() {
         world.end_of(0, EndKind::Failed);
         world.advance(seconds(3_000));
         assert!(world.supervisor.job(&world.spec.name).unwrap().is_rollout_paused(), "{when:?}");
-        assert_eq!(world.running(true).len(), 2, "the others are left alone");
+        assert_eq!(world.running(true).len(), 2, "the other instances must keep running");
         world.change(|spec| spec.body = Bytes::from_static(b"3"));
         world.advance(seconds(60));
         assert!(world.records.values().all(|record| record.task_version == 3));
@@ -303,7 +304,7 @@ fn an_update_without_progress_pauses_at_its_deadline() {
     world.advance(seconds(700));
     let paused = |event: &JobEvent| matches!(event, JobEvent::RolloutPaused { .. });
     assert!(world.events.iter().any(paused), "{:?}", world.events);
-    assert_eq!(world.running(true).len(), 1, "only one was given up for it");
+    assert_eq!(world.running(true).len(), 1, "only one instance may be stopped for the update");
 }
 
 #[test]
@@ -394,7 +395,7 @@ fn leave_that_is_withdrawn_holds_up_what_was_about_to_start() {
     world.set_may_replace(false);
     world.set_holds_records(false);
     world.advance(seconds(60));
-    assert_eq!(world.starts.len(), 1, "its record became durable too late");
+    assert_eq!(world.starts.len(), 1, "the record became durable after replacement was disallowed");
     world.set_may_replace(true);
     assert_eq!(world.starts.len(), 2);
 }

@@ -16,7 +16,7 @@ fn checked(count: u32) -> JobSpec {
     job
 }
 
-/// Version 2 has replaced instance 0 and crashed once.
+/// Returns a world in which version 2 has replaced instance 0 and crashed once, pausing the update.
 fn paused(job: JobSpec) -> World {
     let mut world = World::new(&["a", "b"], job);
     apply(&mut world, "2");
@@ -140,7 +140,7 @@ fn an_update_waits_for_an_old_instance_on_a_lost_worker_without_pausing() {
     assert_eq!(world.records[&(world.spec.name.clone(), InstanceName::Node(id("a")))].task_version, 2);
 }
 
-/// The other side of a partition has numbered its own changes, and its spec has won.
+/// The other side of a network partition has numbered its own changes, and its spec has won.
 #[test]
 fn a_different_task_is_rolled_out_whatever_its_version_number() {
     for (version, task_version, fails_over) in [(3, 3, true), (2, 2, true), (4, 3, false), (4, 2, false)] {

@@ -1,4 +1,5 @@
-//! Does what the supervisor wants, as the store and the workers would, and checks that it may be wanted.
+//! Performs the supervisor's actions as the store and the workers would, and checks that each action is
+//! legal.
 
 use bytes::Bytes;
 use phalanx_base::{Generation, NodeId};
@@ -35,7 +36,10 @@ impl World {
         let name = (record.job.clone(), record.instance.clone());
         let is_its = |tag: &Tag| tag.instance == record.instance;
         let running = self.running(false);
-        assert!(!running.iter().any(|(tag, _)| is_its(tag)), "forgotten while it runs: {running:?}");
+        assert!(
+            !running.iter().any(|(tag, _)| is_its(tag)),
+            "a record was deleted while its task is running: {running:?}"
+        );
         self.started.remove(&name);
         self.pauses.remove(&name);
         self.ended.retain(|tag, _| !is_its(tag));
@@ -47,11 +51,11 @@ impl World {
         for ended in &record.ended {
             let tag = Tag { attempt: ended.attempt, ..record.tag() };
             let before = *self.ended.entry(tag.clone()).or_insert(ended.state);
-            assert_eq!(before, ended.state, "{tag} has ended otherwise before");
+            assert_eq!(before, ended.state, "the terminal state of {tag} changed");
         }
         let tag = record.tag();
         if let Some(before) = self.ended.get(&tag) {
-            assert_eq!(*before, record.state, "{tag} is over");
+            assert_eq!(*before, record.state, "{tag} changed state after it ended");
         }
         let (job, instance, revision) = (record.job.clone(), record.instance.clone(), record.revision);
         if record.end().is_some_and(|end| end.was_asked) {
@@ -68,8 +72,15 @@ impl World {
     fn start(&mut self, tag: &Tag, node: &NodeId, generation: Generation) {
         let name = (tag.job.clone(), tag.instance.clone());
         let record = &self.records[&name];
-        assert_eq!((record.tag(), record.state), (tag.clone(), InstanceState::Starting), "it is not durable");
-        assert!(self.may_replace || !record.replaces_lost, "{tag} replaces what is lost without leave");
+        assert_eq!(
+            (record.tag(), record.state),
+            (tag.clone(), InstanceState::Starting),
+            "the start was sent before its record was durable"
+        );
+        assert!(
+            self.may_replace || !record.replaces_lost,
+            "{tag} replaces a lost attempt while replacement is not allowed"
+        );
         if let Some(before) = self.started.insert(name.clone(), tag.attempt) {
             assert!(before < tag.attempt, "{tag} starts after attempt {before}");
         }
@@ -82,7 +93,7 @@ impl World {
         let task = TaskName(Bytes::from(self.tasks_made.to_be_bytes().to_vec()));
         self.tasks_made += 1;
         let reaches = |worker: &&mut Worker| worker.is_connected && worker.generation == generation.as_u64();
-        let refused = |kind| StartFailure { kind, reason: "said the test".into() };
+        let refused = |kind| StartFailure { kind, reason: "injected by the test".into() };
         let is_superseded =
             |worker: &Worker| worker.latest.get(&name).is_some_and(|latest| *latest >= tag.attempt);
         let is_earlier = |own: &Tag| own.instance == tag.instance;
@@ -93,7 +104,7 @@ impl World {
             (None, _) | (_, Outcome::Vanishes) => Err(refused(StartFailureKind::InDoubt)),
             (Some(worker), _) if is_superseded(worker) => Err(refused(StartFailureKind::Superseded)),
             (Some(worker), _) if worker.tasks.values().any(&is_earlier) => {
-                // It ends the earlier attempt first, and this one waits so long.
+                // The worker stops the earlier attempt before it starts this one.
                 let earlier: Vec<_> = worker.tasks.extract_if(.., |_, own| is_earlier(own)).collect();
                 worker.latest.insert(name.clone(), tag.attempt);
                 worker.tasks.insert(task.clone(), tag.clone());

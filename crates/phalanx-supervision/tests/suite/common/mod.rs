@@ -1,6 +1,6 @@
-//! A world in which tasks really run: workers with tasks, a store of records, and a supervisor between them.
+//! A simulated cluster: workers with tasks, a record store, and a supervisor.
 //!
-//! It does at once what the supervisor asks for, and panics where a promise is broken.
+//! The simulation performs each of the supervisor's actions at once, and panics if an invariant is violated.
 
 mod acting;
 
@@ -16,19 +16,20 @@ use phalanx_supervision::{
     Supervisor, Tag, TaskName,
 };
 
-/// How long it takes until what was not answered is asked again: a stop after its grace and a pause.
+/// How long it takes until every unanswered request has been retried. The slowest is a stop, after its grace
+/// period and repeat delay.
 const MENDED_AFTER: Duration = Duration::from_secs(60);
 
 pub(crate) type Instance = (JobName, InstanceName);
 
-/// What becomes of a start.
+/// The simulated outcome of a start request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Outcome {
     Runs,
     Refused,
-    /// It runs, and nobody hears of it.
+    /// The task runs, but the response is lost.
     RunsUnheard,
-    /// It does not run, and nobody is sure.
+    /// The request is lost, so the task does not run and its outcome is unknown.
     Vanishes,
 }
 
@@ -40,7 +41,8 @@ pub(crate) struct Worker {
     pub(crate) labels: String,
     pub(crate) cpu: f64,
     pub(crate) tasks: BTreeMap<TaskName, Tag>,
-    /// The latest attempt of each instance that this boot has had, whatever became of the instance.
+    /// The latest attempt of each instance that this boot has seen, even if the instance has since been
+    /// deleted.
     latest: BTreeMap<Instance, Attempt>,
 }
 
@@ -55,30 +57,31 @@ pub(crate) struct World {
     pub(crate) bodies: BTreeMap<Tag, Bytes>,
     pub(crate) may_replace: bool,
     pub(crate) outcomes: VecDeque<Outcome>,
-    /// How a task ends that is told to stop: workers of 0.1.0 say that it has succeeded.
+    /// The end that a task reports after a stop request. Workers of version 0.1.0 report success.
     pub(crate) stopped_as: EndKind,
-    /// How many instances must run at any time.
+    /// The minimum number of instances that must be running at all times.
     pub(crate) fewest: usize,
-    /// What tasks say of their health, and how often they were asked.
+    /// The health that all tasks report, and the number of health queries so far.
     pub(crate) health: Option<bool>,
     pub(crate) asked: usize,
-    /// Whether workers know health checks.
+    /// Whether the workers support health checks.
     pub(crate) knows_checks: bool,
     answers_listings: bool,
     holds_records: bool,
-    /// What is not durable yet.
+    /// The record writes and deletions that are not durable yet.
     held: VecDeque<Action>,
     obeys_stops: bool,
-    /// Since when both are so, or since when it is not.
+    /// The time from which the one-attempt invariant is checked. It is pushed back whenever listings or stops
+    /// are switched on or off.
     orderly_since: Instant,
     pub(crate) events: Vec<JobEvent>,
-    /// What the supervisor wanted done, and how often it has asked a worker what that runs.
+    /// The number of actions other than listings, and the number of listings.
     pub(crate) actions: usize,
     pub(crate) listings: usize,
     pub(crate) starts: Vec<(Instant, Tag, NodeId)>,
     started: BTreeMap<Instance, Attempt>,
     ended: BTreeMap<Tag, InstanceState>,
-    /// Until when an instance may not start, and for which version of its task.
+    /// The earliest time at which each instance may restart, and the task version that this applies to.
     pauses: BTreeMap<Instance, (Instant, u64)>,
     tasks_made: u64,
     seed: u64,
@@ -88,7 +91,7 @@ pub(crate) fn id(name: &str) -> NodeId {
     name.parse().unwrap()
 }
 
-/// Another task takes the place of one whose worker is lost for so many seconds.
+/// Returns a policy that replaces a task once its worker has been lost for `time` seconds.
 pub(crate) fn replace_after(time: u64) -> LostPolicy {
     LostPolicy::Replace { lost_after: seconds(time) }
 }
@@ -112,8 +115,8 @@ pub(crate) fn spec(count: Count) -> JobSpec {
 }
 
 impl World {
-    /// A world with these workers and this job.
-    #[allow(clippy::disallowed_methods, reason = "a test may begin whenever it likes")]
+    /// Creates a world with the named workers, and submits the job.
+    #[allow(clippy::disallowed_methods, reason = "a test may start at any time")]
     pub(crate) fn new(workers: &[&str], spec: JobSpec) -> Self {
         let now = Instant::now();
         let mut world = Self {
@@ -167,11 +170,12 @@ impl World {
         self.submit();
     }
 
-    /// Another control node supervises from now on, by the records and what it can see.
+    /// Fails over to a new supervisor, which gets the stored records and the reports of the connected
+    /// workers.
     pub(crate) fn take_over(&mut self) {
         self.seed += 1;
         if !self.held.is_empty() {
-            // That something failed is forgotten with its record.
+            // A failure whose record was not durable is forgotten, and so is its backoff.
             self.pauses.clear();
         }
         self.held.clear();
@@ -187,7 +191,8 @@ impl World {
         self.settle();
     }
 
-    /// As [`take_over`](Self::take_over), by a control node that saw the last boot of a worker leave, and not this one come.
+    /// Like [`take_over`](Self::take_over), but the new supervisor has seen the worker's previous boot leave
+    /// and has not seen the current one.
     pub(crate) fn take_over_behind(&mut self, name: &str) {
         self.worker(name).generation -= 1;
         self.set_answers_listings(false);
@@ -198,22 +203,22 @@ impl World {
         self.set_answers_listings(true);
     }
 
-    /// All control nodes have died before a disk had the records.
+    /// Simulates a crash of all control nodes before any record reached a disk.
     pub(crate) fn lose_records(&mut self) {
         self.records.clear();
         self.started.clear();
         self.take_over();
     }
 
-    /// For a moment another control node supervises too, and does not know yet what runs: it writes that down, and the first
-    /// one reads it.
+    /// Simulates a second supervisor that briefly has the job too. It marks the attempts as `Unknown` in
+    /// their records, which the first supervisor then reads.
     pub(crate) fn rival(&mut self) {
         if self.held.is_empty() {
             self.rival_that_read(self.records.values().cloned().collect());
         }
     }
 
-    /// The same, of one that has read these records.
+    /// Like [`second_supervisor`](Self::second_supervisor), but the second supervisor starts from `records`.
     pub(crate) fn rival_that_read(&mut self, records: Vec<InstanceRecord>) {
         let mut rival = Supervisor::new(self.now, self.seed + 1_000);
         rival.handle_job(self.now, self.spec.clone(), records).unwrap();
@@ -248,7 +253,7 @@ impl World {
         self.workers.get_mut(&id(name)).unwrap()
     }
 
-    /// Tells the supervisor how a worker is, and lets it act.
+    /// Reports a worker's state to the supervisor, and performs the resulting actions.
     pub(crate) fn report(&mut self, name: &NodeId) {
         self.tell(name);
         if self.workers[name].is_connected {
@@ -293,7 +298,7 @@ impl World {
         self.report(&id(name));
     }
 
-    /// It starts anew, and what it ran goes on: programs that outlive their worker's process.
+    /// Restarts a worker's process while its tasks keep running.
     pub(crate) fn restart(&mut self, name: &str) {
         let worker = self.worker(name);
         worker.generation += 1;
@@ -301,21 +306,22 @@ impl World {
         self.report(&id(name));
     }
 
-    /// It takes no new task, and its tasks are to go elsewhere.
+    /// Drains a worker: it accepts no new tasks, and its current ones should move.
     pub(crate) fn drain(&mut self, name: &str) {
         let worker = self.worker(name);
         (worker.status, worker.labels) = (NodeStatus::Standby, format!("fit,{}", Labels::DRAINING));
         self.report(&id(name));
     }
 
-    /// It takes tasks (again).
+    /// Makes a worker accept tasks again.
     pub(crate) fn ready(&mut self, name: &str) {
         let worker = self.worker(name);
         (worker.status, worker.labels) = (NodeStatus::Ready, "fit".into());
         self.report(&id(name));
     }
 
-    /// It stops all its tasks, which the supervisor hears or not, says that it has stopped, and goes.
+    /// Makes a worker stop its tasks and leave gracefully. `reports_ends` is whether the supervisor receives
+    /// the ends of those tasks.
     pub(crate) fn leave(&mut self, name: &str, is_heard: bool) {
         let node = id(name);
         let worker = self.worker(name);
@@ -350,7 +356,8 @@ impl World {
         (self.answers_listings, self.orderly_since) = (answers, self.now + MENDED_AFTER);
     }
 
-    /// Whether records wait to become durable. What waits is lost with its supervisor.
+    /// Sets whether record writes are held back instead of becoming durable. Held writes are lost in a
+    /// failover.
     pub(crate) fn set_holds_records(&mut self, holds: bool) {
         self.holds_records = holds;
         if !holds {
@@ -365,7 +372,7 @@ impl World {
         (self.obeys_stops, self.orderly_since) = (obeys, self.now + MENDED_AFTER);
     }
 
-    /// The tasks that really run, and where; of workers that can be reached or of all.
+    /// Returns the running tasks and their workers, optionally only those on connected workers.
     pub(crate) fn running(&self, only_connected: bool) -> Vec<(Tag, NodeId)> {
         let workers = self.workers.iter().filter(|(_, worker)| worker.is_connected || !only_connected);
         let tasks =
@@ -375,19 +382,19 @@ impl World {
         tasks
     }
 
-    /// Where an instance runs.
+    /// Returns the connected worker that runs instance `index`.
     pub(crate) fn at(&self, index: u32) -> Option<NodeId> {
         let is_it = |tag: &Tag| tag.instance == InstanceName::Index(index);
         self.running(true).into_iter().find(|(tag, _)| is_it(tag)).map(|(_, node)| node)
     }
 
-    /// The bodies of the running tasks, in the order of their instances.
+    /// Returns the concatenated bodies of the running tasks, in instance order.
     pub(crate) fn running_bodies(&self) -> String {
         let body = |(tag, _): (Tag, NodeId)| String::from_utf8(self.bodies[&tag].to_vec()).unwrap();
         self.running(false).into_iter().map(body).collect()
     }
 
-    /// The job's state, as any control node computes it from the stored records.
+    /// Returns the job's state as any control node would compute it from the stored records.
     pub(crate) fn state(&self) -> JobState {
         let update = self.job_record.as_ref().and_then(|record| record.update(&self.spec));
         JobState::of(&self.spec, self.records.values(), update.as_ref())
@@ -401,7 +408,7 @@ impl World {
         &self.records[&(self.spec.name.clone(), InstanceName::Index(index))]
     }
 
-    /// A task ends by itself; whether it is heard depends on the worker.
+    /// Ends a task on its worker. The supervisor is notified only if the worker is connected.
     pub(crate) fn end(&mut self, tag: &Tag, node: &NodeId, kind: EndKind) {
         let Some(worker) = self.workers.get_mut(node) else { return };
         worker.tasks.retain(|_, own| own != tag);
@@ -435,7 +442,7 @@ impl World {
     pub(crate) fn advance(&mut self, time: Duration) {
         let until = self.now + time;
         while let Some(at) = self.supervisor.poll_timeout().filter(|at| *at <= until) {
-            assert!(at > self.now || self.now == until, "time stands still");
+            assert!(at > self.now || self.now == until, "the supervisor's timeout does not advance");
             self.now = at.max(self.now);
             self.supervisor.handle_timeout(self.now);
             self.settle();
@@ -445,18 +452,18 @@ impl World {
         self.settle();
     }
 
-    /// Does everything that is to be done, and checks what must hold when nothing more is.
+    /// Performs all pending actions, and then checks the invariants.
     pub(crate) fn settle(&mut self) {
         let mut steps = 0;
         while let Some(action) = self.supervisor.poll_action() {
             steps += 1;
-            assert!(steps < 5_000, "it never comes to rest: {action:?}");
+            assert!(steps < 5_000, "the supervisor never stops producing actions: {action:?}");
             match action {
                 Action::List { .. } => self.listings += 1,
                 _ => self.actions += 1,
             }
             self.perform(action);
-            // Also between a stop and the start that follows.
+            // The minimum must also hold between a stop and the start that follows it.
             self.check_fewest();
         }
         if let Some(record) = self.supervisor.poll_job_record() {
@@ -476,7 +483,7 @@ impl World {
         }
     }
 
-    /// Tasks that run say how they are. Whether one was asked.
+    /// Responds to all pending health queries. Returns whether there were any.
     fn answer_health(&mut self) -> bool {
         let before = self.asked;
         while let Some(HealthQuestion { tag, node, task, .. }) = self.supervisor.poll_health() {
@@ -487,7 +494,8 @@ impl World {
         self.asked > before
     }
 
-    /// Of each instance one attempt runs, and beside it, while it moves, the one that was set aside.
+    /// Asserts that each instance has at most one running attempt, not counting one that is set aside during
+    /// a move.
     fn check_one_attempt(&self) {
         let may_overlap = !matches!(self.spec.on_lost, LostPolicy::StopAfter(_))
             && self.spec.restart.when != RestartWhen::Never;
@@ -501,20 +509,23 @@ impl World {
         let running = self.running(true);
         let mut counted = running.iter().filter(|(tag, _)| !set_aside.contains(tag));
         let mut instances = BTreeSet::new();
-        assert!(counted.all(|(tag, _)| instances.insert(&tag.instance)), "two attempts run: {running:?}");
+        assert!(
+            counted.all(|(tag, _)| instances.insert(&tag.instance)),
+            "two attempts of one instance are running: {running:?}"
+        );
     }
 
     fn check_fewest(&self) {
         let running = self.instances_running();
         assert!(
             running >= self.fewest,
-            "{running} run, and there must be {}: {:#?}",
+            "{running} instances are running, but the minimum is {}: {:#?}",
             self.fewest,
             self.records
         );
     }
 
-    /// How many instances run, wherever that is.
+    /// Counts the instances that have a running task on any worker.
     pub(crate) fn instances_running(&self) -> usize {
         let running = self.running(false);
         running.iter().map(|(tag, _)| &tag.instance).collect::<BTreeSet<_>>().len()
