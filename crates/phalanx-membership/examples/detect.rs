@@ -1,4 +1,5 @@
-//! Five control nodes on an in-memory network with manual time. One of them is killed: who notices when?
+//! Runs five control nodes on an in-memory network with virtual time, kills one, and prints when the others
+//! detect it.
 //!
 //! `cargo run -p phalanx-membership --example detect [SEED]`
 
@@ -10,14 +11,14 @@ use phalanx_membership::{Channel, Config, LocalMember, MemberEvent, Membership, 
 
 const NAMES: [&str; 5] = ["anna", "bela", "cleo", "dora", "emil"];
 const VICTIM: &str = "cleo";
-/// How long every message takes.
+/// The latency of every message.
 const LATENCY: Duration = Duration::from_millis(2);
 
 struct Network {
     start: Instant,
     now: Instant,
     nodes: BTreeMap<NodeId, Membership>,
-    /// Messages on their way, with sender and time of arrival.
+    /// The messages in flight, each with its arrival time and sender.
     in_flight: VecDeque<(Instant, NodeId, Transmit)>,
 }
 
@@ -40,7 +41,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         let roster = core.roster();
         let entries: Vec<String> =
             roster.entries().iter().map(|entry| format!("{} {:?}", entry.node, entry.state)).collect();
-        println!("{node:>5} knows roster version {:>2}: {}", roster.version().0, entries.join(", "));
+        println!("{node:>5} has roster version {:>2}: {}", roster.version().0, entries.join(", "));
     }
     Ok(())
 }
@@ -106,7 +107,7 @@ impl Network {
             }
         };
         if let Some(refused) = refused {
-            println!("{} {} refuses a message of {from}: {refused}", self.clock(), message.to);
+            println!("{} {} rejects a message from {from}: {refused}", self.clock(), message.to);
         }
         self.take_outputs(&message.to);
     }
@@ -119,7 +120,7 @@ impl Network {
         let events: Vec<MemberEvent> = std::iter::from_fn(|| core.poll_event()).collect();
         for event in events {
             self.tell(node, &event);
-            // A new member is dialled, as a node would do.
+            // Connect to each new member, as a real node would.
             if let MemberEvent::Joined(member) = event {
                 self.link(node, &member.boot.node);
             }
@@ -128,16 +129,16 @@ impl Network {
 
     fn tell(&self, node: &NodeId, event: &MemberEvent) {
         let news = match event {
-            MemberEvent::Joined(member) => format!("meets {}", member.boot.node),
+            MemberEvent::Joined(member) => format!("sees {} join", member.boot.node),
             MemberEvent::Up(boot) => format!("sees that {} is up", boot.node),
             MemberEvent::Suspect(boot) => format!("suspects {}", boot.node),
-            MemberEvent::Down(boot) => format!("holds {} for down", boot.node),
+            MemberEvent::Down(boot) => format!("marks {} as down", boot.node),
             MemberEvent::Left(boot) => format!("sees {} leave", boot.node),
             MemberEvent::Removed(boot) => format!("forgets {}", boot.node),
             MemberEvent::Expelled => "was removed".to_string(),
-            MemberEvent::PartitionOccurred => "sees no majority any more".to_string(),
-            MemberEvent::PartitionHealed => "sees a majority again".to_string(),
-            MemberEvent::Updated(version) => format!("knows roster version {}", version.0),
+            MemberEvent::PartitionOccurred => "has lost the majority".to_string(),
+            MemberEvent::PartitionHealed => "has regained the majority".to_string(),
+            MemberEvent::Updated(version) => format!("has roster version {}", version.0),
             MemberEvent::Missed(count) => format!("missed {count} events"),
         };
         println!("{} {node:>5} {news}", self.clock());

@@ -1,5 +1,6 @@
-//! Seven control nodes on an in-memory network with manual time. The network splits into four and three, and heals:
-//! who sees whom, who keeps the majority, and when do all agree again?
+//! Runs seven control nodes on an in-memory network with virtual time. The network splits into four and three
+//! nodes, and then heals. The output shows each node's view, which side keeps the majority, and when the
+//! views converge.
 //!
 //! `cargo run -p phalanx-membership --example partition [SEED]`
 
@@ -14,29 +15,30 @@ use phalanx_membership::{
 type Failure = Box<dyn std::error::Error>;
 
 const NAMES: [&str; 7] = ["anna", "bela", "cleo", "dora", "emil", "fred", "gina"];
-/// How many of them are on the larger side.
+/// The number of nodes on the larger side of the partition.
 const LARGER: usize = 4;
-/// How long every message takes.
+/// The latency of every message.
 const LATENCY: Duration = Duration::from_millis(2);
-/// How often the picture is looked at.
+/// The interval at which the views are sampled.
 const LOOK: Duration = Duration::from_millis(100);
 
 struct Network {
     start: Instant,
     now: Instant,
     nodes: BTreeMap<NodeId, Membership>,
-    /// Messages on their way by time of arrival, with their sender.
+    /// The messages in flight and their senders, keyed by arrival time.
     in_flight: BTreeMap<(Instant, u64), (NodeId, Transmit)>,
     sent: u64,
     split: bool,
-    /// What was printed last.
+    /// The last line of views that was printed.
     picture: String,
 }
 
 fn main() -> Result<(), Failure> {
     let seed = std::env::args().nth(1).map_or(Ok(1), |text| text.parse())?;
     println!(
-        "Each row: one node, whom it sees (capital: alive, small: suspect, dot: not), * has the majority\n"
+        "Each column is one node's view (uppercase: alive, lowercase: suspect, dot: down); * marks a \
+         majority\n"
     );
     let mut network = Network::new(seed)?;
     network.run_for(Duration::from_secs(8));
@@ -98,7 +100,7 @@ impl Network {
         self.split && larger(a) != larger(b)
     }
 
-    /// Pairs of nodes with the network between them.
+    /// Returns the pairs of nodes on opposite sides of the partition.
     fn pairs_across(&self) -> Vec<(NodeId, NodeId)> {
         let nodes: Vec<&NodeId> = self.nodes.keys().collect();
         let pairs =
@@ -106,7 +108,7 @@ impl Network {
         pairs.filter(|(a, b)| a < b && self.is_cut(a, b)).collect()
     }
 
-    /// Nothing passes any more, and each end of a link across learns that it is lost.
+    /// Splits the network, and notifies both ends of each link that is cut.
     fn cut(&mut self) {
         self.split = true;
         for (a, b) in self.pairs_across() {
@@ -144,7 +146,7 @@ impl Network {
         }
     }
 
-    /// Goes to the next thing that happens, if that is not after `end`.
+    /// Advances to the next message or timeout. Returns `false` if there is none until `end`.
     fn step(&mut self, end: Instant) -> bool {
         let arrival = self.in_flight.keys().next().map(|(at, _)| *at);
         let timeouts =
@@ -178,7 +180,7 @@ impl Network {
             Channel::Sync => core.handle_sync(self.now, &from, &message.payload).err().map(Failure::from),
         };
         if let Some(refused) = refused {
-            self.say(&format!("{} refuses a message of {from}: {refused}", message.to));
+            self.say(&format!("{} rejects a message from {from}: {refused}", message.to));
         }
         self.take_outputs(&message.to);
     }
@@ -197,7 +199,7 @@ impl Network {
             match event {
                 MemberEvent::PartitionOccurred => self.say(&format!("{node} has lost the majority")),
                 MemberEvent::PartitionHealed => self.say(&format!("{node} has the majority again")),
-                // A new member is dialled, as a node would do.
+                // Connect to each new member, as a real node would.
                 MemberEvent::Joined(member) if !self.is_cut(node, &member.boot.node) => {
                     self.link(node, &member.boot.node);
                 }
@@ -213,7 +215,7 @@ impl Network {
         rosters.len() == 1 && self.nodes.values().all(all_alive)
     }
 
-    /// Prints who sees whom, where that has changed.
+    /// Prints every node's view, if any has changed.
     fn show(&mut self) {
         let letter = |core: &Membership, node: &NodeId| {
             let initial = node.as_str().chars().next().unwrap_or('?');

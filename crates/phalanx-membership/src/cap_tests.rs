@@ -1,4 +1,4 @@
-//! What a peer that talks too much can do to a node: nothing that outgrows a cap, and nothing that cannot be mended.
+//! A peer that floods a node cannot make its tables or queues exceed their limits, or do permanent damage.
 
 use std::time::{Duration, Instant};
 
@@ -33,13 +33,13 @@ fn started() -> (Membership, Instant) {
     let now = Cluster::new(Config::lan(), 1).now();
     let mut core =
         Membership::new(Config::lan(), LocalMember::new(boot("me"), AddressList::default()), 1, now)
-            .expect("nothing is out of range");
+            .expect("the configuration is valid");
     core.handle_peer_reachable(now, boot("x"), None);
     while core.poll_transmit().is_some() {}
     (core, now)
 }
 
-/// What the peer `x` says, or asks.
+/// Delivers an exchange from the peer `x` to `core`.
 fn hear(
     core: &mut Membership,
     now: Instant,
@@ -65,7 +65,7 @@ fn who_is_down_makes_room_and_who_is_alive_does_not() {
     let alive: Vec<Member> =
         names("live", MEMBERS_MAX - 1).iter().map(|name| member(name, State::Alive)).collect();
     hear(&mut core, later, false, alive, vec![]).unwrap();
-    assert_eq!(core.members().len(), MEMBERS_MAX + 1, "and the local one");
+    assert_eq!(core.members().len(), MEMBERS_MAX + 1, "the local member is listed too");
     assert!(core.members().iter().all(|member| member.liveness == Liveness::Alive));
     let removed =
         std::iter::from_fn(|| core.poll_event()).filter(|e| matches!(e, MemberEvent::Removed(_))).count();
@@ -144,7 +144,7 @@ fn questions_are_answered_once_in_a_second() {
     for message in Exchange::encode_all(&sender, 0, true, vec![], []) {
         core.handle_sync(later, &id("stranger"), &message).unwrap();
     }
-    assert_eq!(syncs(&mut core), 0, "who has no link gets no answer");
+    assert_eq!(syncs(&mut core), 0, "a peer without a link must get no reply");
 }
 
 #[test]
@@ -189,10 +189,10 @@ fn the_dead_are_forgotten_and_nobody_reminds_the_others() {
     let mut cluster = Cluster::new(Config { forget_down_after, ..Config::lan() }, 3);
     ["a", "b", "c", "d"].iter().for_each(|name| cluster.start(name, 1));
     ["b", "c", "d"].iter().for_each(|name| cluster.link("a", name));
-    cluster.run_until(Duration::from_secs(5), Cluster::agrees).expect("they meet");
+    cluster.run_until(Duration::from_secs(5), Cluster::agrees).expect("the nodes did not converge");
     cluster.kill("d");
     cluster.run_for(Duration::from_secs(120));
-    // One that comes late remembers longer: it has heard of the death only now.
+    // A node that joins late remembers the dead member for longer, because it learns of it only now.
     cluster.start("e", 1);
     cluster.link("a", "e");
     cluster.run_for(Duration::from_secs(900));
@@ -203,5 +203,5 @@ fn the_dead_are_forgotten_and_nobody_reminds_the_others() {
     for observer in ["a", "b", "c", "e"] {
         assert_eq!(removals(id(observer)), 1, "{observer}");
     }
-    assert_eq!(cluster.core("a").liveness(&id("d")), Liveness::Down, "the roster still knows it");
+    assert_eq!(cluster.core("a").liveness(&id("d")), Liveness::Down, "the node must still be in the roster");
 }

@@ -1,90 +1,93 @@
-//! How fast a cluster notices, and how much it talks: the knobs of the detector and of the roster, with presets.
+//! Timing and fan-out settings of the failure detector and the roster, with presets.
 //!
-//! Every control node of a cluster should use the same values; a node that is told another suspicion time declares
-//! its peers down at another pace than they expect.
+//! All control nodes of a cluster should use the same values. A node with a different suspicion timeout
+//! declares its peers down sooner or later than they expect.
 
 use std::num::{NonZeroU8, NonZeroUsize};
 use std::time::Duration;
 
 use crate::wire::{DATAGRAM_BYTES_MAX, DATAGRAM_ENVELOPE_BYTES};
 
-/// How fast a cluster notices, and how much it talks. Start from a preset and change what you must.
+/// Membership settings, which trade failure detection time against network traffic. Start from a preset.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Config {
-    /// One random member is probed in each period.
+    /// The SWIM protocol period. One member is probed in each period.
     pub probe_period: Duration,
-    /// A probe that is not answered within this time is tried again through others; less than half of
-    /// [`Config::probe_period`], so that the detour ends before the period does.
+    /// How long a direct probe waits for its ack before indirect probes are sent. It must be less than half
+    /// of [`Config::probe_period`], so that the indirect probes finish within the period.
     pub probe_rtt: Duration,
-    /// How many others are asked to probe a member that did not answer.
+    /// The number of members that are asked to probe a member indirectly.
     pub indirect_probes: usize,
-    /// How long a suspect may take to refute, in a cluster of up to ten. A node in bad health gives others up to eight
-    /// times as long (Lifeguard).
+    /// The suspicion timeout: how long a suspect has to refute, in a cluster of up to ten nodes. A node with
+    /// poor local health multiplies it by up to eight (Lifeguard).
     pub suspicion: Duration,
-    /// Whether [`Config::suspicion`] grows with the cluster: by one [`Config::gossip_period`] for each doubling beyond
-    /// ten, since that is how much longer a rumour and its denial take to reach everybody.
+    /// Whether [`Config::suspicion`] grows with the cluster, by one [`Config::gossip_period`] for each
+    /// doubling beyond ten nodes. A suspicion and its refutation take that much longer to reach every member.
     pub suspicion_grows: bool,
-    /// How long a suspect may take to refute where the loss of its link was evidence that its process is gone. Several
-    /// gossip periods, because evidence can be forged; never longer than [`Config::suspicion`].
+    /// The suspicion timeout when a lost link is evidence that the member's process has exited. It should
+    /// span several gossip periods, because the evidence can be forged. It is capped at
+    /// [`Config::suspicion`].
     pub suspicion_with_evidence: Duration,
-    /// News are gossiped once in each period.
+    /// The interval between two rounds of gossip.
     pub gossip_period: Duration,
-    /// To how many random members news are gossiped at once.
+    /// The number of random members that each round of gossip is sent to.
     pub gossip_fanout: usize,
-    /// How often members that are down are called again, so that the halves of a cluster find each other.
+    /// The interval between announcements to down members, which let the sides of a network partition find
+    /// each other again.
     pub announce_down_period: Duration,
-    /// How many of them are called at once.
+    /// The number of down members that each round of announcements is sent to.
     pub announce_down_fanout: usize,
-    /// A peer that was called and has not answered is called again after this time, then after twice this time, up to
-    /// [`Config::ANNOUNCE_BACKOFF_MAX`] times it.
+    /// The initial delay before an unanswered announcement is retried. It doubles with each retry, up to
+    /// [`Config::ANNOUNCE_BACKOFF_MAX`] times this value.
     pub announce_retry: Duration,
-    /// How often all that is known is compared with one random peer, and with one that is down, and exchanged where it
-    /// differs.
+    /// The interval of anti-entropy. Each time, the node sends a digest to one random alive peer and one down
+    /// peer, and exchanges its full state with those that differ.
     pub exchange_period: Duration,
     /// How long a member is down before its roster record becomes `Gone`, which changes the ring.
     pub gone_after: Duration,
-    /// How long a member is down before its roster record becomes a tombstone that majorities count no more.
+    /// How long a member is down before its roster record becomes a tombstone, which no longer counts towards
+    /// majorities.
     pub autoclean_after: Duration,
-    /// How long the detector remembers a member that is down.
+    /// How long the failure detector remembers a member that is down.
     pub forget_down_after: Duration,
 }
 
-/// Why a [`Config`] cannot work. Nothing was started.
+/// The error returned when a membership [`Config`] is invalid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigError {
     /// A duration is zero.
-    #[error("{field} is zero: give it a duration above zero")]
+    #[error("{field} must be greater than zero")]
     ZeroDuration {
-        /// The name of the field.
+        /// The name of the `Config` field that is zero.
         field: &'static str,
     },
     /// A fan-out is not between 1 and [`Config::FANOUT_MAX`].
     #[error("{field} must be between 1 and {}", Config::FANOUT_MAX)]
     Fanout {
-        /// The name of the field.
+        /// The name of the `Config` field that is out of range.
         field: &'static str,
     },
     /// A duration is longer than [`Config::DURATION_MAX`].
-    #[error("{field} is longer than a year: give it a shorter duration")]
+    #[error("{field} must not be longer than a year")]
     TooLong {
-        /// The name of the field.
+        /// The name of the `Config` field that is too long.
         field: &'static str,
     },
-    /// The round trip leaves an indirect probe no time.
-    #[error("probe_rtt must be less than half of probe_period, or no indirect probe ends in time")]
+    /// `probe_rtt` is at least half of `probe_period`, which leaves no time for an indirect probe.
+    #[error("probe_rtt must be less than half of probe_period, so that indirect probes can finish in time")]
     RoundTrip,
 }
 
 impl Config {
-    /// The greatest fan-out: more than this is a flood.
+    /// The maximum fan-out. Higher values would flood the network.
     pub const FANOUT_MAX: usize = 16;
-    /// The longest duration: far beyond use, and far below where adding it to an instant could overflow.
+    /// The maximum of any configured duration. It keeps `Instant` arithmetic from overflowing.
     pub const DURATION_MAX: Duration = Duration::from_secs(365 * 24 * 3_600);
-    /// By how much the pause between two calls to a silent peer grows at most.
+    /// The maximum backoff between announcements to a peer, as a multiple of [`Config::announce_retry`].
     pub const ANNOUNCE_BACKOFF_MAX: u32 = 8;
 
-    /// For nodes in one network, with round trips far below 300 ms: a death is seen after 5 to 7 seconds, or after 2
-    /// with evidence from the links.
+    /// Returns the preset for a local network, with round trips well below 300 ms. A failure is detected in 5
+    /// to 7 seconds, or in 2 with link evidence.
     #[must_use]
     pub fn lan() -> Self {
         Self {
@@ -106,8 +109,8 @@ impl Config {
         }
     }
 
-    /// For nodes across the internet, with round trips below a second: a death is seen after 25 to 30 seconds, or after
-    /// 6 with evidence from the links, and bursts of loss are sat out.
+    /// Returns the preset for the internet, with round trips below a second. A failure is detected in 25 to
+    /// 30 seconds, or in 6 with link evidence. Bursts of packet loss are tolerated.
     #[must_use]
     pub fn wan() -> Self {
         Self {
@@ -123,8 +126,8 @@ impl Config {
         }
     }
 
-    /// For nodes on one machine: everything that waits for a network waits less, and `Gone` comes sooner. Too hasty for
-    /// machines that sleep or are overloaded.
+    /// Returns the preset for nodes on one machine, with shorter timeouts and an earlier `Gone`. It is too
+    /// aggressive for machines that are suspended or overloaded.
     #[must_use]
     pub fn local() -> Self {
         Self {
@@ -141,10 +144,10 @@ impl Config {
         }
     }
 
-    /// Checks that the values can work together.
+    /// Checks that all values are in range and consistent with each other.
     ///
     /// # Errors
-    /// [`ConfigError`] names the field.
+    /// Returns a [`ConfigError`] that names the invalid field.
     pub fn check(&self) -> Result<(), ConfigError> {
         for (field, duration) in [
             ("probe_period", self.probe_period),
@@ -181,11 +184,11 @@ impl Config {
         Ok(())
     }
 
-    /// How long a suspect may take to refute in a cluster of this size.
+    /// Returns the suspicion timeout for a cluster of `size` nodes.
     ///
-    /// hashicorp/memberlist multiplies by log10 of the size, since its suspects hear of the suspicion by gossip alone.
-    /// Here everybody who has heard of it tells the suspect over its own link and is answered there, so that only the
-    /// rounds of gossip are to be added.
+    /// hashicorp/memberlist multiplies the timeout by log10 of the size, because its suspects learn of a
+    /// suspicion only by gossip. Here, every member that learns of it notifies the suspect directly and gets
+    /// the refutation on the same link, so only the extra gossip rounds are added.
     #[must_use]
     pub fn suspicion_at(&self, size: usize) -> Duration {
         const FLAT_UP_TO: f64 = 10.0;
@@ -196,13 +199,14 @@ impl Config {
         self.suspicion + self.gossip_period.mul_f64((size / FLAT_UP_TO).log2().max(0.0))
     }
 
-    /// How much too late a timer may fire before the node takes itself for one that was paused, and judges no member by
-    /// what it missed: a probe that is overdue by more may have been answered long ago.
+    /// Returns how late a timer may fire before the node assumes that it was suspended. It then draws no
+    /// conclusions from overdue probes, whose acks may be waiting unread.
     pub(crate) fn pause_min(&self) -> Duration {
         self.probe_period
     }
 
-    /// The detector's own configuration in a cluster of this size, where suspects get so many times the usual time.
+    /// Returns foca's configuration for a cluster of `size` nodes, with the suspicion timeout scaled by
+    /// `multiplier`.
     pub(crate) fn for_detector(&self, size: usize, patience: u32) -> foca::Config {
         let periodic =
             |frequency, count| Some(foca::PeriodicParams { frequency, num_members: at_least_one(count) });
@@ -232,8 +236,8 @@ fn at_least_one(count: usize) -> NonZeroUsize {
     NonZeroUsize::new(count).unwrap_or(NonZeroUsize::MIN)
 }
 
-/// How often each piece of news is sent: 4 × the number of decimal digits of the size, the factor and the shape that
-/// hashicorp/memberlist found to reach everybody.
+/// Returns the retransmit limit for gossip updates: 4 × the number of decimal digits of `size`. This is the
+/// formula that hashicorp/memberlist uses to reach every member.
 fn transmissions(size: usize) -> NonZeroU8 {
     let digits = size.max(1).ilog10() + 1;
     u8::try_from(4 * digits).ok().and_then(NonZeroU8::new).unwrap_or(NonZeroU8::MAX)

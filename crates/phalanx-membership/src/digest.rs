@@ -1,7 +1,8 @@
-//! A short sum of everything that a node would tell another, so that two that know the same need not tell it.
+//! A digest of a node's membership state, which lets two nodes with equal state skip the full exchange.
 //!
-//! Two numbers: one over who is alive and who is down, one over the roster. Incarnations and doubts are left out: they
-//! come and go with the gossip, and would make nodes exchange everything that agree on all that lasts.
+//! The digest has two hashes: one of the members and whether each is down, and one of the roster.
+//! Incarnations and suspicions are excluded. They change constantly with gossip, and would trigger full
+//! exchanges between nodes that otherwise agree.
 
 use std::hash::Hasher as _;
 
@@ -13,10 +14,11 @@ use crate::identity::Identity;
 use crate::record::Record;
 use crate::wire::Member;
 
-/// The key of the hash. It is no secret: a peer that wants two views to look the same can just as well lie about them.
+/// The hash key. It need not be secret, because a peer that could forge a collision could just as well lie
+/// about its state.
 const KEY: &[u8; 16] = b"phalanx-digest-1";
 
-/// A short sum of everything that a node would tell another.
+/// A digest of the members and roster records that a node would send in a full exchange.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Digest {
     members: u64,
@@ -24,7 +26,8 @@ pub(crate) struct Digest {
 }
 
 impl Digest {
-    /// The sum over the own identity, the other members and all records, whatever their order.
+    /// Computes the digest of the local identity, the other members and all records, independent of their
+    /// order.
     pub(crate) fn of<'a>(
         own: &'a Identity,
         members: impl Iterator<Item = &'a Member>,
@@ -36,7 +39,7 @@ impl Digest {
         let mut bytes = Vec::new();
         for (identity, down) in members {
             bytes.extend(identity.node().as_str().bytes());
-            // No byte of a node id is zero, so this ends it.
+            // A node ID never contains a zero byte, so zero terminates it.
             bytes.push(0);
             bytes.extend(identity.boot().generation.as_u64().to_be_bytes());
             bytes.extend(identity.gossip_epoch().to_be_bytes());
@@ -49,7 +52,8 @@ impl Digest {
     }
 }
 
-/// SipHash-1-3 (Aumasson, Bernstein: SipHash, INDOCRYPT 2012) in a single write, the same on every machine.
+/// Hashes `bytes` with SipHash-1-3 (Aumasson, Bernstein: SipHash, INDOCRYPT 2012). A single write keeps the
+/// result the same on every platform.
 fn hash(bytes: &[u8]) -> u64 {
     let mut hasher = SipHasher13::new_with_key(KEY);
     hasher.write(bytes);
@@ -84,7 +88,7 @@ mod tests {
         let records = [record("a", 3), record("b", 4)];
         let of_a = Digest::of(&a, [&Member::new(b.clone(), 7, State::Suspect)].into_iter(), records.iter());
         let of_b = Digest::of(&b, [&Member::alive(a.clone())].into_iter(), records.iter().rev());
-        assert_eq!(of_a, of_b, "neither order, incarnation nor doubt counts");
+        assert_eq!(of_a, of_b, "order, incarnation and suspicion must not affect the digest");
         let down = Digest::of(&b, [&Member::down(a)].into_iter(), records.iter());
         assert_ne!(of_b.members, down.members);
         assert_eq!(of_b.roster, down.roster);

@@ -1,4 +1,4 @@
-//! What happens to the members, as news for subscribers that react to it.
+//! Membership and roster events for subscribers.
 
 use std::collections::VecDeque;
 
@@ -6,43 +6,44 @@ use phalanx_base::{Boot, RosterVersion};
 
 use crate::view::MemberView;
 
-/// How many events wait to be polled before the oldest are dropped: a change of everything in the largest cluster,
-/// several times over.
+/// The maximum number of unpolled events. Beyond it, the oldest are dropped. It holds several changes of
+/// every member of the largest cluster.
 pub const EVENTS_MAX: usize = 1_024;
 
-/// Something that happened to a member, or to the roster.
+/// A change in a member's state or in the roster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum MemberEvent {
-    /// A boot that was not known before is alive: a new node, or one that restarted.
+    /// A previously unknown boot is alive: a new node has joined, or a known one has restarted.
     Joined(MemberView),
-    /// A boot that was suspect or down is alive.
+    /// A boot that was suspect or down is alive again.
     Up(Boot),
-    /// A boot did not answer. It still counts as alive.
+    /// A boot missed a probe and is suspected of failure. It still counts as alive.
     Suspect(Boot),
-    /// A boot did not answer for too long.
+    /// A boot was declared down, because it did not refute a suspicion in time.
     Down(Boot),
-    /// A boot said that it leaves.
+    /// A boot left the cluster gracefully.
     Left(Boot),
-    /// A boot that was down or has left was forgotten, or a member was removed.
+    /// A boot was dropped from the member list, because it was removed or has long been down or gone.
     Removed(Boot),
-    /// This very boot was removed by an operator. It leaves; only a new boot of the node is welcome again.
+    /// An operator removed the local boot, which now leaves. The node can rejoin only after a restart.
     Expelled,
-    /// This node sees no more than half of the roster: it is cut off, or too many are down. Told once that has lasted
-    /// for a probe period, and only to who saw more than half before. Never among two.
+    /// This node has lost the majority: it is cut off, or too many nodes are down. Emitted once that has
+    /// lasted for a probe period, and only if the node had a majority before. It never occurs in a cluster of
+    /// two.
     PartitionOccurred,
-    /// After [`MemberEvent::PartitionOccurred`]: this node sees more than half of the roster again.
+    /// This node has regained the majority after [`MemberEvent::PartitionOccurred`].
     PartitionHealed,
-    /// The roster changed.
+    /// The roster changed to this version.
     Updated(RosterVersion),
-    /// So many events were dropped here, because the caller did not poll; look at the view instead.
+    /// This many events were dropped because the caller did not poll in time. Read the current view instead.
     Missed(u64),
 }
 
-/// Events that wait to be polled, bounded.
+/// The bounded queue of events that have not been polled.
 #[derive(Debug, Default)]
 pub(crate) struct EventQueue {
     waiting: VecDeque<MemberEvent>,
-    /// Dropped since the last poll; they were older than all that wait.
+    /// The number of events dropped since the last poll. They were older than all queued events.
     missed: u64,
 }
 

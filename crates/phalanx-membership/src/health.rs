@@ -1,23 +1,27 @@
-//! How far a node may trust its own judgement of others (Dadgar, Phillips, Currey: Lifeguard, DSN 2018).
+//! Local health, as in Lifeguard (Dadgar, Phillips, Currey: Lifeguard, DSN 2018).
 //!
-//! A node that is overloaded or badly linked misses the answers of healthy members and would declare them down. So it
-//! counts the probes that it missed and gives suspects more time, the worse it is itself. Lifeguard asks the helpers of
-//! a probe whether they were reached, so as not to count the dead. Here a missed probe counts once its member has denied
-//! the doubt: then the fault was not the member's, and a partition or a rack that dies is noticed at full speed.
+//! A node that is overloaded or badly connected misses acks from healthy members, and would declare them
+//! down. It therefore counts its missed probes, and lengthens the suspicion timeout as its health gets worse.
+//!
+//! Lifeguard uses nacks from the helpers of an indirect probe to avoid counting members that are really dead.
+//! Here, a missed probe counts only once its target has refuted the suspicion, which shows that the target
+//! was not at fault. A network partition or a rack failure is thus detected at full speed.
 
-/// By how much a node in the worst health multiplies the time that it gives to suspects: memberlist's measure.
+/// The multiplier of the suspicion timeout at the worst local health, the same as in memberlist.
 const MULTIPLIER_MAX: u32 = 8;
-/// So many probes missed in a row mean that the node is cut off: it need not declare each member down to know that.
+/// The number of consecutive missed probes at which the node considers itself isolated, without having to
+/// declare each member down first.
 const MISSES_OF_THE_ISOLATED: u32 = 5;
-/// So many missed in a row are rare at any loss that one can work with, and leave three periods to find out more.
+/// The number of consecutive missed probes at which the node starts to check for isolation. This is rare at
+/// any tolerable loss rate, and leaves three probe periods for the check.
 const MISSES_OF_THE_UNCERTAIN: u32 = 2;
 
-/// How far a node may trust its own judgement of others.
+/// The node's local health: an estimate of how reliable its own probe results are.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct LocalHealth {
-    /// 0 is perfect health.
+    /// The health score. 0 is healthy, and higher is worse.
     score: u32,
-    /// Probes missed since the last one that was answered.
+    /// The number of probes missed since the last reply.
     misses: u32,
 }
 
@@ -27,12 +31,12 @@ impl LocalHealth {
         self.score = self.score.saturating_sub(1);
     }
 
-    /// A member has answered something else: so this node is heard.
+    /// Records a reply other than a probe ack, which also shows that this node's messages get through.
     pub(crate) fn was_heard(&mut self) {
         self.misses = 0;
     }
 
-    /// Whether enough was missed that this node should make sure that it is heard at all.
+    /// Returns whether enough probes were missed that the node should check whether it is isolated.
     pub(crate) fn is_uncertain(self) -> bool {
         self.misses >= MISSES_OF_THE_UNCERTAIN
     }
@@ -41,26 +45,27 @@ impl LocalHealth {
         self.misses = self.misses.saturating_add(1);
     }
 
-    /// A member whose probe was missed has denied the doubt.
+    /// Records that a member refuted a suspicion that this node raised.
     pub(crate) fn was_wrong(&mut self) {
         self.score = (self.score + 1).min(MULTIPLIER_MAX - 1);
-        // The doubt was heard. Who is isolated waits for a better proof: it then forgets its other doubts.
+        // The refutation shows that this node's messages get through. An isolated node waits for a direct
+        // reply instead, which also resets its other suspicions.
         if !self.is_isolated() {
             self.misses = 0;
         }
     }
 
-    /// Nothing is held against others any more; what was missed was missed.
+    /// Returns the health after a detector restart: the score is reset, and the missed probes are kept.
     pub(crate) fn begun_anew(self) -> Self {
         Self { score: 0, ..self }
     }
 
-    /// By how much to multiply the time that a suspect gets: 1 to 8.
+    /// Returns the multiplier of the suspicion timeout, from 1 to 8.
     pub(crate) fn multiplier(self) -> u32 {
         1 + self.score
     }
 
-    /// Whether no member seems to hear this node.
+    /// Returns whether this node's messages seem to reach no member.
     pub(crate) fn is_isolated(self) -> bool {
         self.misses >= MISSES_OF_THE_ISOLATED
     }

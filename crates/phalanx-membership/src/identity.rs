@@ -1,16 +1,19 @@
-//! Who a member is in gossip: one boot of a node, and how often that boot had to come back.
+//! A member's identity in gossip: one boot of a node, and the number of times that boot has rejoined.
 //!
-//! It travels in every packet, so it holds no more than a peer needs to call the member; the rest is in the roster.
-//! A restart is a new [`Generation`](phalanx_base::Generation); a member that was declared down by mistake keeps its
-//! generation and raises its *gossip epoch*, because nothing but the failure detector has to forget about it.
+//! The identity is part of every packet, so it holds only what a peer needs to contact the member. The rest
+//! is in the roster. A restart gives a node a new [`Generation`](phalanx_base::Generation). A member that was
+//! wrongly declared down keeps its generation and raises its *gossip epoch*, because only the failure
+//! detector needs to treat it as new.
 
 use phalanx_base::{Address, Boot, NodeId, Role};
 use serde::{Deserialize, Serialize};
 
-/// Addresses whose text is longer stay out of the identity: three identities and a record share one datagram.
+/// The maximum length in bytes of an address in an identity. Longer ones are omitted, because three
+/// identities and a record must fit into one datagram.
 pub(crate) const IDENTITY_ADDRESS_BYTES_MAX: usize = 96;
 
-/// A member as gossip names it. Two are equal when boot and gossip epoch are: address and role are luggage.
+/// A member's identity in gossip. Equality compares only the boot and the gossip epoch, not the address or
+/// role.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Identity {
     boot: Boot,
@@ -20,13 +23,13 @@ pub(crate) struct Identity {
 }
 
 impl Identity {
-    /// The first identity of a boot.
+    /// Creates the first identity of a boot, with gossip epoch 0.
     pub(crate) fn new(boot: Boot, address: Option<Address>) -> Self {
         let address = address.filter(|address| address.to_string().len() <= IDENTITY_ADDRESS_BYTES_MAX);
         Self { boot, gossip_epoch: 0, address, role: Role::Control }
     }
 
-    /// The same without its luggage, where only the name counts.
+    /// Returns this identity without its address.
     pub(crate) fn bare(&self) -> Self {
         Self { address: None, ..self.clone() }
     }

@@ -1,6 +1,6 @@
 #![doc = include_str!("../README.md")]
 
-// The in-memory cluster of the integration tests, for the one test that has to open a gate inside.
+// The in-memory cluster of the integration tests, for the unit tests that need access to private items.
 #[cfg(test)]
 #[path = "../tests/suite/common/mod.rs"]
 mod common;
@@ -40,7 +40,7 @@ mod timer_gate_tests;
 mod wire_vectors;
 
 pub use config::{Config, ConfigError};
-/// The former name.
+/// Deprecated alias of [`MemberEvent`].
 #[deprecated(since = "0.1.3", note = "it is called `MemberEvent`")]
 pub use event::MemberEvent as Event;
 pub use event::{EVENTS_MAX, MemberEvent};

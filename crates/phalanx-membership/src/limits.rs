@@ -1,9 +1,9 @@
-//! How many nodes this crate remembers.
+//! Limits on the number of nodes that this crate tracks.
 
-/// How many records a roster holds: twice the 128 control nodes of the largest cluster, so that as many again may be
-/// remembered as gone.
+/// The maximum number of records in a roster: twice the 128 control nodes of the largest cluster, which
+/// leaves space for as many departed nodes.
 pub const ROSTER_NODES_MAX: usize = 256;
 
-/// How many members the detector remembers, down ones included: as many as the roster. When it is full, the one that
-/// has been down for the longest time is forgotten first.
+/// The maximum number of members in the failure detector, including down ones. When the table is full, the
+/// member that has been down the longest is evicted first.
 pub const MEMBERS_MAX: usize = ROSTER_NODES_MAX;

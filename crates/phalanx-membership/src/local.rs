@@ -1,33 +1,35 @@
-//! What a node says about itself when it starts.
+//! The description of the local node at startup.
 
 use phalanx_base::{AddressList, Boot};
 
 use crate::record::{Record, RecordError, Standing};
 use crate::snapshot::RosterSnapshot;
 
-/// What the local node says about itself when it starts.
+/// The local node's identity, addresses and stored roster, with which a membership starts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LocalMember {
-    /// Which node, and which start of it.
+    /// The name and generation of the local node.
     pub boot: Boot,
-    /// Where it is reached, best first; the first also travels in gossip.
+    /// The node's advertised addresses, preferred first. The first one is also included in gossip.
     pub addresses: AddressList,
-    /// How many shares of the partitions it takes: 1 to [`RosterEntry::WEIGHT_MAX`](phalanx_base::RosterEntry::WEIGHT_MAX).
+    /// The node's relative share of the ring partitions, from 1 to
+    /// [`RosterEntry::WEIGHT_MAX`](phalanx_base::RosterEntry::WEIGHT_MAX).
     pub weight: u16,
-    /// The failure zone; empty when not given. At most [`ZONE_BYTES_MAX`](crate::ZONE_BYTES_MAX) bytes.
+    /// The node's failure zone, or empty if it has none. At most [`ZONE_BYTES_MAX`](crate::ZONE_BYTES_MAX)
+    /// bytes.
     pub zone: String,
-    /// What was known before the restart; empty at the first start.
+    /// The roster that was stored before the restart. It is empty at the first start.
     pub stored: RosterSnapshot,
 }
 
 impl LocalMember {
-    /// A member with weight 1, no zone and nothing stored.
+    /// Creates a member with weight 1, no zone and an empty stored roster.
     #[must_use]
     pub fn new(boot: Boot, addresses: AddressList) -> Self {
         Self { boot, addresses, weight: 1, zone: String::new(), stored: RosterSnapshot::default() }
     }
 
-    /// The first record of this boot, before it is lifted above what was stored.
+    /// Returns the first roster record of this boot, before its version is raised above the stored one.
     pub(crate) fn record(&self) -> Result<Record, RecordError> {
         let record = Record {
             boot: self.boot.clone(),

@@ -1,16 +1,17 @@
-//! Whether this node sees more than half of the roster, and when that is worth an event.
+//! Tracks whether this node sees a majority of the roster, and emits events when that changes.
 
 use std::time::{Duration, Instant};
 
 use crate::event::MemberEvent;
 
-/// Whether this node sees more than half of the roster, and what was told of it.
+/// Tracks whether this node has a majority, and whether a loss has been reported.
 #[derive(Debug, Default)]
 pub(crate) struct MajorityWatch {
     holds: bool,
-    /// Whether it ever held with others: a node that has just started is not cut off, it has not met them.
+    /// Whether this node has ever had a majority together with other nodes. A node that has just started is
+    /// not partitioned, but has yet to meet its peers.
     seen: bool,
-    /// Since when it does not hold, as long as that is not told.
+    /// When the majority was lost, until the loss is reported.
     lost_at: Option<Instant>,
     told: bool,
 }
@@ -20,8 +21,9 @@ impl MajorityWatch {
         self.holds
     }
 
-    /// Takes in how it is now. A loss is told once it has lasted for `patience`, since a node that learns the names of
-    /// a cluster before it meets the members lacks a majority for a moment.
+    /// Records the current state, and returns the event to emit. A loss is reported only after it has lasted
+    /// for `delay`, because a node that learns the roster before it meets the members briefly lacks a
+    /// majority.
     pub(crate) fn observe(
         &mut self,
         now: Instant,
@@ -47,7 +49,7 @@ impl MajorityWatch {
         Some(MemberEvent::PartitionOccurred)
     }
 
-    /// When to look again although nothing happens.
+    /// Returns when a pending loss must be reported if nothing else happens.
     pub(crate) fn next_deadline(&self, patience: Duration) -> Option<Instant> {
         self.lost_at.map(|at| at + patience)
     }
@@ -71,7 +73,7 @@ mod tests {
         assert_eq!(watch.observe(start, true, false, PATIENCE), None);
         assert_eq!(watch.observe(start, false, false, PATIENCE), None);
         assert_eq!(watch.next_deadline(PATIENCE), Some(start + PATIENCE));
-        assert_eq!(watch.observe(start, true, false, PATIENCE), None, "it was a moment only");
+        assert_eq!(watch.observe(start, true, false, PATIENCE), None, "a brief loss must not be reported");
         assert_eq!(watch.observe(start, false, false, PATIENCE), None);
         let later = start + PATIENCE;
         assert_eq!(watch.observe(later, false, false, PATIENCE), Some(MemberEvent::PartitionOccurred));

@@ -1,7 +1,8 @@
-//! What was last reported of each member, so that a change can be told as an event, and since when who is missing.
+//! Tracks the last reported state of each member, to turn changes into events, and how long each node has
+//! been missing.
 //!
-//! foca tells of some changes and not of others (a suspicion, for one), so its table is compared with what was last
-//! seen of it after each input. Nothing is copied as long as nothing changed.
+//! foca does not notify of all changes (for example, not of suspicions), so its member table is compared with
+//! a copy after each input. The copy is refreshed only when something has changed.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -16,33 +17,36 @@ use crate::roster::Roster;
 use crate::view::{Liveness, MemberView};
 use crate::wire::Member;
 
-/// What was last reported of a member, and since when it is so.
+/// The last reported state of a member, and when it began.
 #[derive(Debug)]
 struct Observation {
     view: MemberView,
     since: Instant,
-    /// Until when this is kept although the detector has forgotten the member, because it began anew.
+    /// Until when this entry is kept although a detector reset has dropped the member.
     kept_until: Option<Instant>,
 }
 
-/// How long a member that was down when the detector began anew may take to be heard of: several exchanges.
+/// How long a down member is remembered after a detector reset. This allows several exchanges in which to
+/// learn of it again.
 const KEEP: Duration = Duration::from_secs(60);
 
-/// What was last reported of each member.
+/// The last reported state of each member.
 #[derive(Debug, Default)]
 pub(crate) struct Observations {
-    /// Every member in the detector's table but the local one.
+    /// Every member in the detector's table, except the local one.
     seen: BTreeMap<NodeId, Observation>,
-    /// The detector's table as it was compared last. Most inputs leave it as it is, and a glance shows that.
+    /// A copy of the detector's table from the last comparison. Most inputs leave the table unchanged, which
+    /// is cheap to check.
     table: Vec<Member>,
-    /// Whether to compare even if the table is the same: the roster changed, or a member is kept for a while.
+    /// Whether to compare even if the table is unchanged, because the roster changed or an entry is being
+    /// kept after a reset.
     stale: bool,
-    /// Every node of the roster that counts in majorities and is not alive, with the time since which it is missing.
+    /// When each roster node went missing, for those that count towards majorities and are not alive.
     missing_since: BTreeMap<NodeId, Instant>,
 }
 
 impl Observations {
-    /// How a member is, if the detector knows it.
+    /// Returns a member's liveness, if the detector knows the member.
     pub(crate) fn liveness(&self, node: &NodeId) -> Option<Liveness> {
         self.seen.get(node).map(|seen| seen.view.liveness)
     }
@@ -51,22 +55,22 @@ impl Observations {
         self.liveness(node).is_some_and(Liveness::is_alive)
     }
 
-    /// Whether this boot is alive beyond doubt.
+    /// Returns whether this boot is alive and not suspected.
     pub(crate) fn answers(&self, boot: &Boot) -> bool {
         self.seen
             .get(&boot.node)
             .is_some_and(|seen| seen.view.boot == *boot && seen.view.liveness == Liveness::Alive)
     }
 
-    /// Whether a member has been down or gone for longer than `age`.
+    /// Returns whether a member has been down or gone for longer than `age`.
     pub(crate) fn is_long_down(&self, node: &NodeId, now: Instant, age: Duration) -> bool {
         self.seen.get(node).is_some_and(|seen| {
             !seen.view.liveness.is_alive() && now.saturating_duration_since(seen.since) > age
         })
     }
 
-    /// Compares the detector's table with what was last seen of it and tells the difference. Returns whether there
-    /// was one.
+    /// Compares the detector's table with the last reported state, and emits an event for each difference.
+    /// Returns whether there was any.
     pub(crate) fn refresh_members(
         &mut self,
         now: Instant,
@@ -86,7 +90,7 @@ impl Observations {
             .inspect(|_| count += 1)
             .filter_map(|member| self.difference(member, roster))
             .collect();
-        // The table's order is random; that of the events is not.
+        // The table's order is random, so sort to make the order of events deterministic.
         changed.sort_unstable_by(|a, b| a.boot.cmp(&b.boot));
         let mut differs = !changed.is_empty();
         for view in changed {
@@ -110,12 +114,13 @@ impl Observations {
         differs
     }
 
-    /// The roster changed, and with it perhaps who counts.
+    /// Forces the next comparison, because a roster change can affect which members count.
     pub(crate) fn look_again(&mut self) {
         self.stale = true;
     }
 
-    /// The detector begins anew and forgets who is down. A member that is heard of again soon has come up, and is not new.
+    /// Keeps the down members for a while when the detector is reset. One that returns soon is then reported
+    /// as `Up`, not as `Joined`.
     pub(crate) fn keep_the_down(&mut self, now: Instant) {
         for seen in self.seen.values_mut().filter(|seen| !seen.view.liveness.is_alive()) {
             seen.kept_until = Some(now + KEEP);
@@ -123,12 +128,12 @@ impl Observations {
         }
     }
 
-    /// This node slept: no member was missing in a time in which it heard none.
+    /// Excludes the time for which this node was suspended from how long each node has been missing.
     pub(crate) fn resume(&mut self, paused: Duration) {
         self.missing_since.values_mut().for_each(|since| *since += paused);
     }
 
-    /// Notes since when each node of the roster is missing.
+    /// Updates the time since which each roster node has been missing.
     pub(crate) fn refresh_missing(&mut self, now: Instant, roster: &Roster) {
         let mut before = std::mem::take(&mut self.missing_since);
         for record in roster.others() {
@@ -139,19 +144,19 @@ impl Observations {
         }
     }
 
-    /// Who has been missing for at least this time.
+    /// Returns the nodes that have been missing for at least `time`.
     pub(crate) fn overdue(&self, now: Instant, time: Duration) -> Vec<NodeId> {
         let overdue = self.missing_since.iter().filter(|(_, since)| **since + time <= now);
         overdue.map(|(node, _)| node.clone()).collect()
     }
 
-    /// When the next one will have been missing for one of these times.
+    /// Returns the next instant at which a node will have been missing for one of `times`.
     pub(crate) fn next_overdue(&self, now: Instant, times: [Duration; 2]) -> Option<Instant> {
         let deadlines = self.missing_since.values().flat_map(|since| times.map(|time| *since + time));
         deadlines.filter(|at| *at > now).min()
     }
 
-    /// Everybody whom the detector or the roster knows, but the local node, sorted by node.
+    /// Returns all members in the detector or the roster, except the local node.
     pub(crate) fn members(&self, roster: &Roster) -> BTreeMap<NodeId, MemberView> {
         let mut members: BTreeMap<NodeId, MemberView> = roster
             .others()
@@ -184,7 +189,7 @@ impl Observations {
     }
 }
 
-/// Whether the roster keeps this boot out. The detector may remember it for longer.
+/// Returns whether the roster has a tombstone for this boot. The detector may still remember the member.
 pub(crate) fn is_removed(member: &Member, roster: &Roster) -> bool {
     roster.record(member.id().node()).is_some_and(|record| {
         record.standing.is_tombstone() && record.generation() >= member.id().boot().generation
@@ -203,7 +208,7 @@ fn liveness(member: &Member, roster: &Roster) -> Liveness {
     }
 }
 
-/// A node that is in the roster and was never met by the detector.
+/// Returns the view of a roster node that the detector has never seen.
 fn unseen(record: &Record) -> MemberView {
     MemberView {
         boot: record.boot.clone(),
@@ -230,7 +235,7 @@ fn report(before: Option<&MemberView>, after: &MemberView, events: &mut EventQue
     match after.liveness {
         Liveness::Alive => {}
         Liveness::Suspect => events.push(MemberEvent::Suspect(after.boot.clone())),
-        // Who was not known alive before is old news from before this node's time.
+        // A member that was never seen alive went down before this node joined, so it gets no event.
         Liveness::Down if was_alive => events.push(MemberEvent::Down(after.boot.clone())),
         Liveness::Left if was_alive || same_boot => events.push(MemberEvent::Left(after.boot.clone())),
         Liveness::Down | Liveness::Left => {}

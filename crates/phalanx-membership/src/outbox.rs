@@ -1,37 +1,40 @@
-//! What waits to be sent, bounded: a caller that does not send must not make the node run out of memory.
+//! Bounded queues of outgoing messages, so that a caller that stops polling cannot exhaust the node's memory.
 
 use std::collections::VecDeque;
 
 use bytes::Bytes;
 use phalanx_base::NodeId;
 
-/// How many datagrams wait. One input makes some dozens at most; beyond this they are stale, and the oldest go.
+/// The maximum number of queued datagrams. One input produces a few dozen at most, so beyond this limit the
+/// oldest are stale and are dropped.
 pub const DATAGRAMS_QUEUED_MAX: usize = 1_024;
-/// How many bytes of sync messages wait: four of the largest, or one each of the usual size to 128 peers. Beyond this
-/// the oldest go, and the next exchange makes up for them.
+/// The maximum total size of queued sync messages: four of the largest, or a typical one for each of 128
+/// peers. Beyond it, the oldest are dropped, and the next exchange repairs the loss.
 pub const SYNC_BYTES_QUEUED_MAX: usize = 4 * crate::SYNC_BYTES_MAX;
 
-/// On which of the two ways between control nodes a message travels.
+/// The channel on which a message is sent between control nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Channel {
-    /// Small, quick, may be lost, repeated or overtaken. At most [`DATAGRAM_BYTES_MAX`](crate::DATAGRAM_BYTES_MAX).
+    /// The unreliable channel for small messages, which may be lost, duplicated or reordered. At most
+    /// [`DATAGRAM_BYTES_MAX`](crate::DATAGRAM_BYTES_MAX) each.
     Datagram,
-    /// Large, in order, whole or not at all. At most [`SYNC_BYTES_MAX`](crate::SYNC_BYTES_MAX).
+    /// The reliable channel for large messages, which arrive in order and complete or not at all. At most
+    /// [`SYNC_BYTES_MAX`](crate::SYNC_BYTES_MAX) each.
     Sync,
 }
 
-/// A message to send. It is fine to drop it where there is no link.
+/// An outgoing message. The caller may drop it if there is no link to the recipient.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Transmit {
-    /// To whom.
+    /// The node to send the message to.
     pub to: NodeId,
-    /// On which way.
+    /// The channel to send the message on.
     pub channel: Channel,
-    /// What.
+    /// The encoded message.
     pub payload: Bytes,
 }
 
-/// What waits to be sent.
+/// The bounded queues of outgoing messages.
 #[derive(Debug, Default)]
 pub(crate) struct Outbox {
     datagrams: VecDeque<(NodeId, Bytes)>,
@@ -65,7 +68,7 @@ impl Outbox {
         self.pop_sync().map(|(to, payload)| Transmit { to, channel: Channel::Sync, payload })
     }
 
-    /// How many messages were dropped because the caller did not poll.
+    /// Returns the number of messages dropped because the caller did not poll.
     pub(crate) fn dropped(&self) -> u64 {
         self.dropped
     }

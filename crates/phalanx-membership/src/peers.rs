@@ -1,7 +1,7 @@
-//! The peers to which there is a link, and how far we have come in being let in by each.
+//! The peers that this node has a link to, and the state of its announcement to each.
 //!
-//! foca calls a peer once and forgets about it; when that one packet is lost, the node stays alone. So a peer is
-//! called until it has fed us.
+//! foca announces to a peer only once, and the node stays alone if that packet is lost. The announcement is
+//! therefore repeated until the peer replies with a feed.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -12,33 +12,34 @@ use crate::config::Config;
 use crate::limits::MEMBERS_MAX;
 use crate::random::Random;
 
-/// How many peers are remembered: as many as there may be members.
+/// The maximum number of linked peers, the same as the maximum number of members.
 pub(crate) const PEERS_MAX: usize = MEMBERS_MAX;
-/// How many peers are called when the node must make itself known again: one that answers is enough, and an answer is
+/// The number of peers that the node announces to when it must rejoin. One reply is enough, and each reply is
 /// a full packet.
 const ANNOUNCE_AGAIN_MAX: usize = 3;
-/// A peer gets no more than one full answer in this time, however often it asks.
+/// The minimum interval between two full-state replies to the same peer.
 const REPLY_PERIOD_MIN: Duration = Duration::from_secs(1);
 
-/// What is known of why a link was lost.
+/// The cause of a lost link, as far as the transport knows it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub enum LinkLoss {
-    /// Nothing: it was closed, replaced or silent. The failure detector finds out what that means.
+    /// The link was closed, was replaced or timed out. The failure detector decides whether the peer has
+    /// failed.
     #[default]
     Unknown,
-    /// The host answered that no process listens there any more, and the peer was silent as well. A hint: such an
-    /// answer can be forged.
+    /// The peer's host reported that the port is closed, and the peer stopped responding. This is only a
+    /// hint, because such a report can be forged.
     ProcessGone,
 }
 
-/// A peer that is called until it answers.
+/// The retry state of an announcement that the peer has not answered.
 #[derive(Debug, Clone, Copy)]
 struct Calling {
     next_at: Instant,
     pause: Duration,
 }
 
-/// A peer to which there is a link.
+/// A peer that this node has a link to.
 #[derive(Debug)]
 struct Peer {
     boot: Boot,
@@ -47,14 +48,14 @@ struct Peer {
     replied_at: Option<Instant>,
 }
 
-/// The peers to which there is a link.
+/// The peers that this node has a link to.
 #[derive(Debug, Default)]
 pub(crate) struct Peers {
     linked: BTreeMap<NodeId, Peer>,
 }
 
 impl Peers {
-    /// A link exists: call the peer from now on. `false` where there are too many.
+    /// Adds a linked peer, and starts to announce to it. Returns `false` if the table is full.
     pub(crate) fn insert(&mut self, now: Instant, boot: Boot, address: Option<Address>) -> bool {
         if self.linked.len() >= PEERS_MAX && !self.linked.contains_key(&boot.node) {
             return false;
@@ -64,7 +65,7 @@ impl Peers {
         true
     }
 
-    /// The link is lost. Returns to which boot it was.
+    /// Removes a peer whose link was lost, and returns its boot.
     pub(crate) fn remove(&mut self, node: &NodeId) -> Option<Boot> {
         self.linked.remove(node).map(|peer| peer.boot)
     }
@@ -73,14 +74,15 @@ impl Peers {
         self.linked.keys()
     }
 
-    /// The peer has let us in.
+    /// Stops announcing to a peer that has replied with a feed.
     pub(crate) fn fed(&mut self, node: &NodeId) {
         if let Some(peer) = self.linked.get_mut(node) {
             peer.calling = None;
         }
     }
 
-    /// Calls a few random peers again, because no member knows this node (any more).
+    /// Restarts the announcements to a few random peers, because no member knows this node's current
+    /// identity.
     pub(crate) fn call_again(&mut self, now: Instant, random: &mut Random) {
         let mut silent: Vec<&mut Peer> =
             self.linked.values_mut().filter(|peer| peer.calling.is_none()).collect();
@@ -98,7 +100,7 @@ impl Peers {
         self.linked.values().filter_map(|peer| peer.calling).map(|calling| calling.next_at).min()
     }
 
-    /// Whom to call now; each is due again after a growing pause.
+    /// Returns a peer whose announcement is due, and schedules the retry with exponential backoff.
     pub(crate) fn pop_due(&mut self, now: Instant, config: &Config) -> Option<(Boot, Option<Address>)> {
         let due = |peer: &&mut Peer| peer.calling.is_some_and(|calling| calling.next_at <= now);
         let peer = self.linked.values_mut().find(due)?;
@@ -109,14 +111,14 @@ impl Peers {
         Some((peer.boot.clone(), peer.address.clone()))
     }
 
-    /// A random one of the peers that are fit.
+    /// Returns a random peer among those that pass the filter.
     pub(crate) fn choose(&self, random: &mut Random, fit: impl Fn(&NodeId) -> bool) -> Option<NodeId> {
         let fit: Vec<&NodeId> = self.linked.keys().filter(|node| fit(node)).collect();
         let at = random.below(fit.len() as u64);
         fit.get(at as usize).map(|node| NodeId::clone(node))
     }
 
-    /// Whether a full answer to this peer is in order; if so, it is noted.
+    /// Returns whether the rate limit allows a full-state reply to this peer, and if so, counts one.
     pub(crate) fn may_reply(&mut self, now: Instant, node: &NodeId) -> bool {
         let Some(peer) = self.linked.get_mut(node) else { return false };
         let recent = |at: Instant| now.saturating_duration_since(at) < REPLY_PERIOD_MIN;

@@ -1,10 +1,11 @@
-//! Whom to probe, and what came of it: the probe of SWIM (Das, Gupta, Motivala: SWIM, DSN 2002) with another choice.
+//! SWIM probes (Das, Gupta, Motivala: SWIM, DSN 2002), with a different choice of target.
 //!
-//! foca goes round all members in random order, and so chance decides how long one that has just died stays unprobed:
-//! a second on average, whatever the size of the cluster, but five seconds and more for one death in a hundred. Here
-//! every other probe goes to the *neighbour*, the next member by id that is not suspected, so that some node probes
-//! each member in every second period. The others go round as before: they find what a neighbour misses, because its
-//! own link or its health is bad. There are as many probes as before.
+//! foca probes members round-robin in random order, so the time until a failed member is probed is random. It
+//! is one second on average at any cluster size, but five seconds or more for one failure in a hundred.
+//!
+//! Here, every other probe goes to the *neighbour*: the next unsuspected member by ID. Each member is thus
+//! probed at least once in two periods. The remaining probes are round-robin as in SWIM, and catch what a
+//! neighbour with a bad link or poor health misses. The probe rate is unchanged.
 
 use foca::{Header, Incarnation, Message, ProbeNumber, State};
 use phalanx_base::NodeId;
@@ -13,29 +14,29 @@ use crate::identity::Identity;
 use crate::random::Random;
 use crate::wire::Member;
 
-/// What came of a probe.
+/// The outcome of a probe.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Outcome {
-    /// The member answered, by itself or through another one.
+    /// The target acknowledged the probe, directly or through a helper.
     Answered,
-    /// It did not, and had this incarnation when it was asked.
+    /// No ack arrived from this target, which had this incarnation when the probe began.
     Missed(Identity, Incarnation),
 }
 
-/// A probe that is under way.
+/// A probe in flight.
 #[derive(Debug)]
 struct Probe {
     target: Identity,
     incarnation: Incarnation,
-    /// Who was asked to probe as well.
+    /// The members that were asked to probe the target indirectly.
     helpers: Vec<Identity>,
     answered: bool,
 }
 
-/// Whom to probe, and what came of it: at most one probe at a time.
+/// Chooses probe targets, and tracks the one probe in flight.
 pub(crate) struct Prober {
     random: Random,
-    /// Who is still to be probed in this round; at most as many as there are members.
+    /// The members that have yet to be probed in this round.
     round: Vec<NodeId>,
     neighbour_is_next: bool,
     number: ProbeNumber,
@@ -48,12 +49,12 @@ impl Prober {
         Self { random, round: Vec::new(), neighbour_is_next: true, number: 0, under_way: None }
     }
 
-    /// Forgets the probe that is under way: this node has another identity now, or no member is left.
+    /// Cancels the probe in flight, because this node has a new identity or no member is left.
     pub(crate) fn cancel(&mut self) {
         self.under_way = None;
     }
 
-    /// Begins the next probe; returns to whom a ping of which number is to be sent.
+    /// Starts the next probe. Returns the target and the sequence number for the ping.
     pub(crate) fn start<'a>(
         &mut self,
         own: &NodeId,
@@ -71,7 +72,8 @@ impl Prober {
         Some((target, self.number))
     }
 
-    /// If this member is being probed and has not answered: who is to be asked to probe it as well, and the number.
+    /// Chooses up to `count` helpers for an indirect probe of `probed`, and returns them with the probe's
+    /// number. Returns `None` if that probe is not waiting for an ack.
     pub(crate) fn ask_others<'a>(
         &mut self,
         probed: &Identity,
@@ -89,7 +91,7 @@ impl Prober {
         Some((probe.helpers.clone(), self.number))
     }
 
-    /// A message to this node, which the detector took.
+    /// Checks whether a message that the detector has accepted acknowledges the probe in flight.
     pub(crate) fn hear(&mut self, header: &Header<Identity>) {
         let Some(probe) = &mut self.under_way else { return };
         probe.answered |= match &header.message {
@@ -101,7 +103,7 @@ impl Prober {
         };
     }
 
-    /// The period is over: what came of its probe, if there was one.
+    /// Ends the protocol period, and returns the outcome of its probe if there was one.
     pub(crate) fn finish(&mut self) -> Option<Outcome> {
         let probe = self.under_way.take()?;
         Some(if probe.answered {
@@ -116,7 +118,7 @@ impl Prober {
             let at = active.binary_search_by_key(&&node, |member| member.id().node()).ok()?;
             active.get(at).copied()
         };
-        // Who is in the round may be down by now.
+        // A member in the round may have gone down since the round began.
         while let Some(node) = self.round.pop() {
             if let Some(member) = find(node) {
                 return Some(member);
@@ -130,7 +132,8 @@ impl Prober {
     }
 }
 
-/// The next member by id that is not suspected, of these that are sorted by it. What a suspect is will turn out anyhow.
+/// Returns the next unsuspected member after `own` in `active`, which must be sorted by ID. Suspects are
+/// skipped, because their timeout resolves them anyway.
 fn neighbour<'a>(own: &NodeId, active: &[&'a Member]) -> Option<&'a Member> {
     let (before, after) = active.split_at(active.partition_point(|member| member.id().node() < own));
     after.iter().chain(before).find(|member| member.state() == State::Alive).copied()
@@ -151,7 +154,7 @@ mod tests {
         states.iter().map(|(name, state)| Member::new(identity(name), 7, *state)).collect()
     }
 
-    /// Whom the next probes go to.
+    /// Returns the targets of the next `count` probes.
     fn targets(prober: &mut Prober, own: &str, members: &[Member], count: usize) -> Vec<String> {
         let own = NodeId::new(own).unwrap();
         let next = |_| prober.start(&own, members.iter()).unwrap().0.node().to_string();
@@ -167,7 +170,11 @@ mod tests {
             let targets = targets(&mut prober, own, &members, 8);
             assert!(targets.iter().step_by(2).all(|target| target == neighbour), "{targets:?}");
             let round: BTreeSet<&str> = targets.iter().skip(1).step_by(2).map(String::as_str).collect();
-            assert_eq!(round, ["a", "b", "e", "f"].into(), "everybody who is not down, once in a round");
+            assert_eq!(
+                round,
+                ["a", "b", "e", "f"].into(),
+                "each round must probe every member that is not down"
+            );
         }
     }
 

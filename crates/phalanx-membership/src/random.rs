@@ -1,7 +1,7 @@
-//! The core's own random numbers, all from the one seed that the caller gives.
+//! The core's random number generator, seeded by the caller.
 //!
-//! Gossip needs numbers that are spread well, not ones that no attacker can guess, and a seeded run must replay on
-//! every platform and with every version of a library. So the generator is written out here.
+//! Gossip needs well-distributed numbers, not unpredictable ones. A seeded run must replay identically on
+//! every platform and with every dependency version, so the generator is implemented here.
 
 use std::convert::Infallible;
 
@@ -23,7 +23,7 @@ impl Random {
         z ^ (z >> 31)
     }
 
-    /// A number below `bound`; 0 where the bound is 0. The bias of the modulus is far below what gossip could notice.
+    /// Returns a random number below `bound`, or 0 if `bound` is 0. The modulo bias is negligible for gossip.
     pub(crate) fn below(&mut self, bound: u64) -> u64 {
         self.next() % bound.max(1)
     }

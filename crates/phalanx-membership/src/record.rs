@@ -1,36 +1,38 @@
-//! What the cluster knows about one control node, in the form in which it is merged and stored.
+//! The roster record of one control node, as it is merged and stored.
 //!
-//! A record wraps the [`RosterEntry`] that the other layers see, and says one thing more: whether a node that is gone
-//! *left*, was *given up* or was *removed*. Majorities count a node that was given up, because it may be alive on the
-//! other side of a partition, and count none that left or was removed. For each node the records form one total order
-//! (version, then standing, then bytes), and merging takes the greatest, so that any order of arrival ends in the same
-//! roster.
+//! A record extends the [`RosterEntry`] that other layers see with the reason why a node is gone: it *left*,
+//! was *evicted* after a failure, or was *removed*. An evicted node still counts towards majorities, because
+//! it may be alive on the other side of a network partition. A node that left or was removed does not.
+//!
+//! The records of one node are totally ordered by version, then standing, then encoded bytes. Merging keeps
+//! the greatest, so the roster converges for any order of arrival.
 
 use std::cmp::Ordering;
 
 use phalanx_base::{AddressList, Boot, Generation, NodeId, RosterEntry, RosterState};
 use serde::{Deserialize, Serialize};
 
-/// The longest zone name in bytes: it is a short name, and travels in every record.
+/// The maximum length of a zone name in bytes. The name is part of every roster record.
 pub const ZONE_BYTES_MAX: usize = 64;
-/// The largest record in bytes, encoded: room for sixteen addresses of the usual length.
+/// The maximum size of an encoded roster record in bytes: enough for sixteen typical addresses.
 pub const RECORD_BYTES_MAX: usize = 2_048;
-/// The greatest version: so far away that no honest node reaches it, and 256 of them still sum up without overflow.
+/// The maximum record version. No correct node reaches it, and the sum of 256 versions does not overflow.
 pub(crate) const RECORD_VERSION_MAX: u64 = 1 << 53;
 
-/// How far a node is in its life. [`RosterState`] with its end told apart; the order is that of the merge.
+/// A node's lifecycle state: a [`RosterState`] with `Gone` split by cause. Later variants win a merge.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) enum Standing {
     Joining,
     Active,
     Draining,
-    /// Gone, because a majority saw it down for too long.
+    /// The node was evicted, because a majority saw it down for `gone_after`.
     GivenUp,
-    /// Removed, because a majority saw it down for very much longer. It comes back by saying that it lives.
+    /// The record is a tombstone, because a majority saw the node down for `autoclean_after`. The node can
+    /// rejoin by refuting it.
     Cleaned,
-    /// Gone, because it said so.
+    /// The node left gracefully.
     Left,
-    /// Removed, because an operator wished it. This boot never comes back; a later one does.
+    /// An operator removed the node. This boot cannot rejoin, but a later one can.
     Removed,
 }
 
@@ -48,18 +50,19 @@ impl Standing {
         self.state() == RosterState::Gone
     }
 
-    /// Whether majorities count such a node no more. One that was given up may be alive beyond a partition and counts.
+    /// Returns whether a node in this state no longer counts towards majorities. An evicted node still
+    /// counts, because it may be alive across a partition.
     pub(crate) fn is_out(self) -> bool {
         matches!(self, Self::Cleaned | Self::Left | Self::Removed)
     }
 
-    /// Whether all that is left of such a node is the record that keeps it out.
+    /// Returns whether the record is only a tombstone that keeps the node out of the member list.
     pub(crate) fn is_tombstone(self) -> bool {
         matches!(self, Self::Cleaned | Self::Removed)
     }
 }
 
-/// What the cluster knows about one control node.
+/// The replicated roster record of one control node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Record {
     pub(crate) boot: Boot,
@@ -70,44 +73,45 @@ pub(crate) struct Record {
     pub(crate) version: u64,
 }
 
-/// Why a record is refused. Nothing was changed.
+/// The error returned when a roster record is invalid. Nothing was changed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RecordError {
-    /// The bytes are not a record.
-    #[error("the bytes are not a roster record of this wire version")]
+    /// The bytes do not decode as a roster record.
+    #[error("cannot decode the roster record: it is malformed or has another wire version")]
     Malformed,
-    /// It is larger than [`RECORD_BYTES_MAX`].
+    /// The encoded record is larger than [`RECORD_BYTES_MAX`].
     #[error(
-        "the roster record of {node} takes {bytes} bytes, more than {RECORD_BYTES_MAX}: give it fewer addresses"
+        "the roster record of {node} is {bytes} bytes long, but the limit is {RECORD_BYTES_MAX}; \
+         advertise fewer addresses"
     )]
     TooLarge {
-        /// Whose record.
+        /// The node that the record describes.
         node: NodeId,
-        /// Its size.
+        /// The size of the encoded record in bytes.
         bytes: usize,
     },
-    /// The weight is out of range.
-    #[error("the weight of {node} is {weight}, not between 1 and {}", RosterEntry::WEIGHT_MAX)]
+    /// The node's weight is out of range.
+    #[error("the weight of {node} is {weight}, but must be between 1 and {}", RosterEntry::WEIGHT_MAX)]
     Weight {
-        /// Whose record.
+        /// The node that the record describes.
         node: NodeId,
-        /// Its weight.
+        /// The invalid weight.
         weight: u16,
     },
-    /// The zone is longer than [`ZONE_BYTES_MAX`].
-    #[error("the zone of {node} takes {bytes} bytes, more than {ZONE_BYTES_MAX}: shorten it")]
+    /// The zone name is longer than [`ZONE_BYTES_MAX`].
+    #[error("the zone name of {node} is {bytes} bytes long, but the limit is {ZONE_BYTES_MAX}")]
     Zone {
-        /// Whose record.
+        /// The node that the record describes.
         node: NodeId,
-        /// Its length.
+        /// The length of the zone name in bytes.
         bytes: usize,
     },
-    /// The version is beyond what any number of honest changes reaches.
-    #[error("version {version} of the record of {node} is out of range")]
+    /// The record's version is higher than any correct node can reach.
+    #[error("version {version} in the roster record of {node} is out of range")]
     Version {
-        /// Whose record.
+        /// The node that the record describes.
         node: NodeId,
-        /// Its version.
+        /// The invalid record version.
         version: u64,
     },
 }
@@ -121,7 +125,8 @@ impl Record {
         self.boot.generation
     }
 
-    /// Whether merging this one into `known` changes anything. A total order on the records of one node.
+    /// Returns whether this record wins a merge with `known`. This is a total order on the records of one
+    /// node.
     pub(crate) fn supersedes(&self, known: &Record) -> bool {
         let order = (self.version, self.standing).cmp(&(known.version, known.standing));
         let order = order
@@ -129,13 +134,12 @@ impl Record {
         order == Ordering::Greater
     }
 
-    /// The canonical bytes.
+    /// Returns the record's canonical encoding.
     pub(crate) fn encode(&self) -> Vec<u8> {
-        postcard::to_stdvec(self)
-            .expect("a record has no map, no float and no length that is not known before")
+        postcard::to_stdvec(self).expect("postcard can encode every field of a record")
     }
 
-    /// The record in these bytes, all of which it must take.
+    /// Decodes and validates a record. Trailing bytes are an error.
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, RecordError> {
         let (record, rest) = postcard::take_from_bytes::<Self>(bytes).map_err(|_| RecordError::Malformed)?;
         if !rest.is_empty() {
@@ -145,7 +149,8 @@ impl Record {
         Ok(record)
     }
 
-    /// Checks what the types do not say. A record that passes can be merged, stored and sent on.
+    /// Checks the limits that the field types do not enforce. A record that passes can be merged, stored and
+    /// forwarded.
     pub(crate) fn check(&self) -> Result<(), RecordError> {
         let node = || self.node().clone();
         if !(1..=RosterEntry::WEIGHT_MAX).contains(&self.weight) {
@@ -164,7 +169,7 @@ impl Record {
         Ok(())
     }
 
-    /// As the other layers see it.
+    /// Converts the record to the public [`RosterEntry`].
     pub(crate) fn entry(&self) -> RosterEntry {
         RosterEntry {
             node: self.boot.node.clone(),

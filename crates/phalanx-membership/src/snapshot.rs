@@ -1,4 +1,5 @@
-//! The roster as bytes that outlive the process, so that a total restart finds its members without discovery.
+//! The persistent form of the roster, which lets nodes find each other without discovery after the whole
+//! cluster restarts.
 
 use phalanx_base::RosterView;
 use serde::{Deserialize, Serialize};
@@ -6,36 +7,38 @@ use serde::{Deserialize, Serialize};
 use crate::limits::ROSTER_NODES_MAX;
 use crate::record::{RECORD_BYTES_MAX, Record, RecordError};
 
-/// The first byte of a stored roster.
+/// The format version, stored as the first byte of a snapshot.
 const SNAPSHOT_VERSION: u8 = 1;
-/// The largest stored roster in bytes; more is not read.
+/// The maximum size of a stored roster in bytes. Anything larger is rejected.
 const SNAPSHOT_BYTES_MAX: usize = ROSTER_NODES_MAX * RECORD_BYTES_MAX + 16;
 
-/// The whole roster at one moment, with what [`RosterView`] leaves out: who left, and who was given up.
+/// A snapshot of the complete roster. Unlike [`RosterView`], it distinguishes nodes that left from those that
+/// were evicted.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct RosterSnapshot {
     records: Vec<Record>,
 }
 
-/// Why stored bytes are not a [`RosterSnapshot`].
+/// The error returned when stored bytes are not a valid [`RosterSnapshot`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SnapshotError {
-    /// There are more bytes than the fullest roster takes.
-    #[error("a stored roster of {bytes} bytes is larger than any this version writes: remove it")]
+    /// The data is larger than the largest possible roster.
+    #[error("the stored roster is too large ({bytes} bytes); delete it")]
     TooLarge {
-        /// How many.
+        /// The size of the stored data in bytes.
         bytes: usize,
     },
-    /// Another version of this library wrote it, or it is something else.
+    /// The data is empty, or has an unknown format version.
     #[error(
-        "the stored roster is empty or of a version that is not known: remove it, discovery finds the peers again"
+        "the stored roster is empty or has an unknown format version; delete it, and discovery will \
+         find the peers again"
     )]
     Version,
-    /// The bytes are damaged.
-    #[error("the stored roster is damaged: remove it, discovery finds the peers again")]
+    /// The data is corrupt.
+    #[error("the stored roster is corrupt; delete it, and discovery will find the peers again")]
     Damaged,
-    /// One record of it is out of range.
-    #[error("a record of the stored roster is refused")]
+    /// A record in the snapshot has a value that is out of range.
+    #[error("the stored roster contains an invalid record")]
     Record(#[from] RecordError),
 }
 
@@ -48,17 +51,17 @@ impl RosterSnapshot {
         self.records
     }
 
-    /// The bytes to store.
+    /// Encodes the snapshot for storage.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let start = vec![SNAPSHOT_VERSION];
-        postcard::to_extend(self, start).expect("records have no map, no float and no length unknown before")
+        postcard::to_extend(self, start).expect("postcard can encode every field of a record")
     }
 
-    /// The snapshot in stored bytes.
+    /// Decodes and validates a stored snapshot.
     ///
     /// # Errors
-    /// [`SnapshotError`]; the caller goes on with an empty snapshot.
+    /// Returns [`SnapshotError`] if the bytes are invalid. The caller can continue with an empty snapshot.
     pub fn decode(bytes: &[u8]) -> Result<Self, SnapshotError> {
         if bytes.len() > SNAPSHOT_BYTES_MAX {
             return Err(SnapshotError::TooLarge { bytes: bytes.len() });
@@ -74,7 +77,7 @@ impl RosterSnapshot {
         Ok(snapshot)
     }
 
-    /// As the other layers see it: whom to call after a restart, for example.
+    /// Returns the snapshot as a [`RosterView`], for example to find the peers to connect to after a restart.
     #[must_use]
     pub fn view(&self) -> RosterView {
         RosterView::new(self.records.iter().map(Record::entry).collect())

@@ -1,8 +1,8 @@
-//! Sync messages: everything that a node knows, in one piece, on a channel that keeps order and loses nothing.
+//! Sync messages, which carry a node's full membership state on a reliable, ordered channel.
 //!
-//! Gossip is quick, but a node that was cut off misses what was said meanwhile. So two nodes that meet tell each other
-//! all they know, and one random pair after another compares a digest of it and tells it where that differs, which
-//! mends any gap however it came about.
+//! Gossip is fast, but a node misses the updates that are sent while it is cut off. Two nodes therefore
+//! exchange their full state when they connect. Random pairs also compare digests periodically, and exchange
+//! their state if they differ. This anti-entropy repairs any gap, whatever its cause.
 
 use bytes::Bytes;
 use foca::State;
@@ -15,73 +15,78 @@ use crate::limits::{MEMBERS_MAX, ROSTER_NODES_MAX};
 use crate::record::{RECORD_BYTES_MAX, Record, RecordError};
 use crate::wire::{Member, WIRE_VERSION};
 
-/// The largest sync message in bytes: 128 nodes with the largest records. Who knows more sends several messages.
+/// The maximum size of a sync message in bytes: 128 records of the maximum size. A larger state is split into
+/// several messages.
 pub const SYNC_BYTES_MAX: usize = 128 * RECORD_BYTES_MAX;
-/// What a message takes besides its items: version, sender, flag and lengths.
+/// The space reserved in a sync message for its version, sender, flag and lengths.
 const SYNC_ENVELOPE_BYTES: usize = 1_024;
 
-/// Why a sync message was dropped. Nothing was changed.
+/// The reason why a sync message was dropped. Nothing was changed, except possibly after
+/// [`Refused`](Self::Refused).
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SyncError {
-    /// It is larger than [`SYNC_BYTES_MAX`].
-    #[error("a sync message of {bytes} bytes is larger than {SYNC_BYTES_MAX}")]
+    /// The message is larger than [`SYNC_BYTES_MAX`].
+    #[error("a sync message of {bytes} bytes exceeds the limit of {SYNC_BYTES_MAX}")]
     TooLarge {
-        /// Its size.
+        /// The size of the message in bytes.
         bytes: usize,
     },
-    /// It is empty or of another wire version.
-    #[error("a sync message of a wire version that is not known: upgrade the older of the two nodes")]
+    /// The message is empty, or has an unknown wire version.
+    #[error("a sync message has an unknown wire version; upgrade the older of the two nodes")]
     Version,
-    /// It does not decode.
-    #[error("a malformed sync message")]
+    /// The message cannot be decoded.
+    #[error("a sync message is malformed")]
     Malformed,
-    /// Its sender claims to be another node than the one that the link authenticated.
-    #[error("a sync message of {from} claims to come from {claimed}: {from} is faulty or hostile")]
+    /// The message names a sender other than the node that the link authenticated.
+    #[error("a sync message from {from} claims to come from {claimed}; {from} is faulty or hostile")]
     Spoofed {
-        /// Who sent it.
+        /// The sender, as authenticated by the link.
         from: NodeId,
-        /// Who it says it is.
+        /// The sender that the message names.
         claimed: NodeId,
     },
-    /// It has more items than any node may know.
+    /// The message has more members or records than a node can hold.
     #[error("a sync message names more than {MEMBERS_MAX} members or {ROSTER_NODES_MAX} records")]
     TooMany,
-    /// A record in it is refused.
-    #[error("a sync message with a record that is refused")]
+    /// The message contains an invalid roster record.
+    #[error("a sync message contains an invalid roster record")]
     Record(#[from] RecordError),
-    /// It names more members than fit beside those that are known and not down.
-    #[error("a sync message names more members than fit: more than {MEMBERS_MAX} are alive")]
+    /// The message's new members do not fit into the member table, even after down members are evicted.
+    #[error(
+        "the members in a sync message do not fit into the member table: more than {MEMBERS_MAX} would \
+         be alive"
+    )]
     Crowded,
-    /// The failure detector refused it after it may have taken a part of it.
-    #[error("the failure detector refused a sync message: {reason}")]
+    /// The failure detector rejected the message, possibly after applying part of it.
+    #[error("the failure detector rejected a sync message: {reason}")]
     Refused {
-        /// What it said.
+        /// The failure detector's error message.
         reason: String,
     },
 }
 
-/// What travels on the sync channel.
+/// A message on the sync channel.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum SyncMessage {
-    /// What one node knows, or a part of it.
+    /// The sender's membership state, or a part of it.
     Exchange(Exchange),
-    /// The sum of what a node knows. Who knows something else answers with an exchange.
+    /// A digest of the sender's state. A receiver whose digest differs replies with an exchange.
     Digest {
-        /// Without its address, which no member learns from here.
+        /// The sender's identity without its address, which the receiver does not use.
         sender: Identity,
         digest: Digest,
     },
 }
 
-/// What one node tells another, or a part of it.
+/// A node's members and roster records, or a part of them, as sent in a push-pull exchange.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Exchange {
     pub(crate) sender: Identity,
-    /// Of the sender. Who is told that it is suspected answers with a higher one.
+    /// The sender's incarnation. A suspect refutes by replying with a higher one.
     pub(crate) incarnation: u16,
-    /// Whether the receiver shall answer with all that it knows.
+    /// Whether the receiver should reply with its full state.
     pub(crate) reply_wanted: bool,
-    /// The detector's members, down ones included, without the sender.
+    /// The members in the sender's failure detector, including down ones but not the sender.
     pub(crate) members: Vec<Member>,
     pub(crate) records: Vec<Record>,
 }
@@ -94,7 +99,7 @@ impl SyncMessage {
         }
     }
 
-    /// Whether the sender says that it holds this member for alive.
+    /// Returns whether the message lists `identity` as alive.
     pub(crate) fn knows(&self, identity: &Identity) -> bool {
         let is_known = |member: &Member| member.id() == identity && member.state() == State::Alive;
         matches!(self, Self::Exchange(exchange) if exchange.members.iter().any(is_known))
@@ -119,7 +124,7 @@ impl SyncMessage {
 
     pub(crate) fn encode(&self) -> Bytes {
         let bytes = postcard::to_extend(self, vec![WIRE_VERSION]);
-        bytes.expect("a sync message has no map, no float and no length unknown before").into()
+        bytes.expect("postcard can encode every field of a sync message").into()
     }
 }
 
@@ -139,8 +144,8 @@ impl Exchange {
         SyncMessage::Exchange(self).encode()
     }
 
-    /// As few messages as it takes, each within [`SYNC_BYTES_MAX`]. Only the last one asks for a reply, so that the
-    /// answer already knows it all.
+    /// Encodes the state into as few messages as possible, each within [`SYNC_BYTES_MAX`]. Only the last one
+    /// requests a reply, so that the peer has merged everything before it replies.
     pub(crate) fn encode_all(
         sender: &Identity,
         incarnation: u16,
@@ -148,7 +153,7 @@ impl Exchange {
         members: Vec<Member>,
         records: impl IntoIterator<Item = Record>,
     ) -> Vec<Bytes> {
-        // All members fit in the first message: MEMBERS_MAX identities are far below the cap.
+        // All members fit into the first message: `MEMBERS_MAX` identities are far below the limit.
         let mut room = SYNC_BYTES_MAX - SYNC_ENVELOPE_BYTES - MEMBERS_MAX * MEMBER_BYTES_MAX;
         let mut part = Self::new(sender, incarnation, members);
         let mut messages = Vec::new();
@@ -168,7 +173,7 @@ impl Exchange {
     }
 }
 
-/// The largest member in bytes: its node id, an address of the greatest length and a few numbers.
+/// The maximum size of an encoded member in bytes: its node ID, the longest address and a few integers.
 const MEMBER_BYTES_MAX: usize = NodeId::LENGTH_MAX + phalanx_base::Address::LENGTH_MAX + 32;
 
 const _: () =

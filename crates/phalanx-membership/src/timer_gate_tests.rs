@@ -1,12 +1,13 @@
-//! The regression test of the timer gate: a member that was suspected and has refuted must not be told that it is
-//! down. Each scenario runs twice, with the gate and without, so that it is known to be one that needs the gate.
+//! Regression tests for the timer gate: a suspect that has refuted must not be notified that it is down. Each
+//! scenario runs with and without the gate, to show that it needs the gate.
 
 use std::time::Duration;
 
 use crate::Config;
 use crate::common::{Cluster, Faults, id};
 
-/// Two nodes; for a while nothing passes from `a` to `b`, so that `a` suspects `b`, and then everything does.
+/// Runs two nodes, and drops everything from `a` to `b` for a while, so that `a` suspects `b`. Returns the
+/// number of renewals.
 fn deaf_for_a_while(gate: bool) -> u64 {
     let mut cluster = started(&["a", "b"], gate);
     let deaf_until = cluster.elapsed() + Duration::from_millis(2_500);
@@ -15,7 +16,7 @@ fn deaf_for_a_while(gate: bool) -> u64 {
     settle_and_count(&mut cluster)
 }
 
-/// Three nodes; for a while `b` hears neither of the others.
+/// Runs three nodes, and drops everything sent to `b` for a while. Returns the number of renewals.
 fn deaf_among_three(gate: bool) -> u64 {
     let mut cluster = started(&["a", "b", "c"], gate);
     let deaf_until = cluster.elapsed() + Duration::from_millis(3_500);
@@ -23,7 +24,7 @@ fn deaf_among_three(gate: bool) -> u64 {
     settle_and_count(&mut cluster)
 }
 
-/// Three nodes and ten minutes of a network that loses every fifth datagram.
+/// Runs three nodes for ten minutes with 20% datagram loss. Returns the number of renewals.
 fn lossy_among_three(gate: bool) -> u64 {
     let mut cluster = started(&["a", "b", "c"], gate);
     cluster.faults = Faults { loss_percent: 20, repeat_percent: 0, latency_ms_max: 5 };
@@ -39,7 +40,7 @@ fn started(names: &[&str], gate: bool) -> Cluster {
     if !gate {
         names.iter().for_each(|name| cluster.with(name, |core, _| core.open_timer_gate()));
     }
-    cluster.run_until(Duration::from_secs(5), Cluster::agrees).expect("they meet");
+    cluster.run_until(Duration::from_secs(5), Cluster::agrees).expect("the nodes did not converge");
     cluster
 }
 
@@ -48,18 +49,18 @@ fn settle_and_count(cluster: &mut Cluster) -> u64 {
     assert!(cluster.agrees());
     assert!(
         cluster.log.iter().any(|(_, _, event)| matches!(event, crate::MemberEvent::Suspect(_))),
-        "nobody was suspected: the scenario shows nothing"
+        "no node was suspected, so the scenario tests nothing"
     );
     assert!(
         !cluster.log.iter().any(|(_, _, event)| matches!(event, crate::MemberEvent::Down(_))),
-        "somebody was really held for down: a renewal would be needed"
+        "a node was really declared down, so a renewal would be justified"
     );
     cluster.renewals()
 }
 
 #[test]
 fn without_the_gate_healthy_nodes_renew_their_identity() {
-    // Where this fails because foca has been mended, the gate has become needless and can go.
+    // If this fails because foca has been fixed, the gate is no longer needed and can be removed.
     assert!(deaf_for_a_while(false) > 0);
     assert!(deaf_among_three(false) > 0);
     assert!(lossy_among_three(false) > 10);

@@ -1,8 +1,8 @@
-//! The timers that the failure detector asked for, at most one for each thing that it waits for.
+//! The failure detector's timers, with at most one for each purpose and member.
 //!
-//! foca asks for a timer and never takes it back; it ignores those that came to nothing. Kept in a list they would
-//! pile up for days (each member that flaps leaves one that fires in 72 hours), so each has a slot, and a newer timer
-//! takes the slot of the one that it makes pointless.
+//! foca schedules timers but never cancels them, and ignores those that have become obsolete. In a plain list
+//! they would pile up for days: each flapping member leaves one that fires after 72 hours. Each timer
+//! therefore has a slot, and replaces the one that it makes obsolete.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -15,7 +15,7 @@ use crate::identity::Identity;
 /// A timer of the failure detector.
 pub(crate) type Timer = foca::Timer<Identity>;
 
-/// What the detector waits for; in the order in which timers that are due at once must fire.
+/// The purpose of a timer. Timers with the same deadline fire in the order of these variants.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum Slot {
     IndirectProbe,
@@ -41,14 +41,14 @@ impl Slot {
     }
 }
 
-/// The timers that are set: at most five and two for each member, however long the node runs.
+/// The pending timers: at most five, plus two for each member.
 #[derive(Debug, Default)]
 pub(crate) struct Timers {
     set: BTreeMap<Slot, (Instant, Timer)>,
 }
 
 impl Timers {
-    /// Sets a timer, unless the one in its slot is worth more.
+    /// Sets a timer, unless the one in its slot takes precedence.
     pub(crate) fn insert(&mut self, deadline: Instant, timer: Timer) {
         let slot = Slot::of(&timer);
         match self.set.get(&slot) {
@@ -59,7 +59,7 @@ impl Timers {
         }
     }
 
-    /// Sets the timer of a suspicion, or brings the one that is set forward; it never puts it off.
+    /// Sets a suspicion timer, or moves the existing one earlier. It never delays the timer.
     pub(crate) fn hasten(&mut self, deadline: Instant, timer: Timer) {
         match self.set.get_mut(&Slot::of(&timer)) {
             Some((known_deadline, known)) if outlasts(known, &timer) => {
@@ -69,14 +69,15 @@ impl Timers {
         }
     }
 
-    /// Lets a suspicion that runs end no sooner than this.
+    /// Delays the suspicion timer of `node`, if it has one, until at least `until`.
     pub(crate) fn put_off_suspicion(&mut self, node: &NodeId, until: Instant) {
         if let Some((deadline, _)) = self.set.get_mut(&Slot::SuspectToDown(node.clone())) {
             *deadline = until.max(*deadline);
         }
     }
 
-    /// Time has passed in which nothing was heard: every timer keeps what it had left, and every suspicion begins anew.
+    /// Adjusts the timers after the node was suspended. Suspicion timers start over, and all others keep
+    /// their remaining time.
     pub(crate) fn resume(&mut self, now: Instant, paused: Duration, suspicion: Duration) {
         for (slot, (deadline, _)) in &mut self.set {
             *deadline = match slot {
@@ -86,7 +87,7 @@ impl Timers {
         }
     }
 
-    /// The token of the timers that count now; `None` while the detector has no member to watch.
+    /// Returns foca's current timer token, or `None` while the detector has no member to probe.
     pub(crate) fn token(&self) -> Option<TimerToken> {
         match self.set.get(&Slot::Probe) {
             Some((_, Timer::ProbeRandomMember(token))) => Some(*token),
@@ -94,18 +95,18 @@ impl Timers {
         }
     }
 
-    /// Drops the timers of the probe: no member is to be probed until the detector asks for it anew.
+    /// Cancels the probe timers. No member is probed until foca schedules them again.
     pub(crate) fn stop_probing(&mut self) {
         self.set.remove(&Slot::Probe);
         self.set.remove(&Slot::IndirectProbe);
     }
 
-    /// When the next one is due.
+    /// Returns the earliest deadline.
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
         self.set.values().map(|(deadline, _)| *deadline).min()
     }
 
-    /// Takes the first one that is due.
+    /// Removes and returns the earliest timer that is due.
     pub(crate) fn pop_due(&mut self, now: Instant) -> Option<Timer> {
         let due = self.set.iter().filter(|(_, (deadline, _))| *deadline <= now);
         let (_, slot) = due.map(|(slot, (deadline, _))| (*deadline, slot)).min()?;
@@ -113,7 +114,7 @@ impl Timers {
         self.set.remove(&slot).map(|(_, timer)| timer)
     }
 
-    /// Takes the timer that would forget the member that has been down for the longest time.
+    /// Removes and returns the timer that forgets the member that has been down the longest.
     pub(crate) fn pop_oldest_down(&mut self) -> Option<Timer> {
         let down = self.set.iter().filter(|(slot, _)| matches!(slot, Slot::RemoveDown(_)));
         let (_, slot) = down.map(|(slot, (deadline, _))| (*deadline, slot)).min()?;
@@ -122,8 +123,8 @@ impl Timers {
     }
 }
 
-/// Whether the suspicion that is `known` makes a new timer pointless: a suspicion runs from when it was raised, and a
-/// timer of an older incarnation or identity cannot bring the member down any more.
+/// Returns whether the `known` timer makes the `new` one redundant. A suspicion timeout counts from when the
+/// suspicion was first raised, and a timer for an older incarnation or identity has no effect.
 fn outlasts(known: &Timer, new: &Timer) -> bool {
     match (known, new) {
         (
@@ -189,7 +190,11 @@ mod tests {
         timers.insert(start + after(5), suspicion("a", 2, 3));
         timers.insert(start + after(6), suspicion("a", 2, 2));
         timers.insert(start + after(7), suspicion("a", 1, 9));
-        assert_eq!(timers.next_deadline(), Some(start), "a second failed probe does not prolong it");
+        assert_eq!(
+            timers.next_deadline(),
+            Some(start),
+            "a second failed probe must not extend the suspicion"
+        );
         timers.insert(start + after(8), suspicion("a", 2, 4));
         assert_eq!(timers.next_deadline(), Some(start + after(8)));
         assert_eq!(timers.pop_due(start + after(8)), Some(suspicion("a", 2, 4)));

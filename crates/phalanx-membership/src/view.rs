@@ -1,24 +1,24 @@
-//! The cluster as one node sees it, as a value that can be handed out and kept.
+//! An immutable snapshot of the cluster as one node sees it.
 
 use phalanx_base::{Address, Boot, NodeId, Role, RosterView};
 
 use crate::snapshot::RosterSnapshot;
 
-/// How a member is, in the eyes of this node.
+/// The state of a member, as seen by the local failure detector.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Liveness {
-    /// It answers.
+    /// The member is responding.
     Alive,
-    /// It did not answer lately, and may still say that it is alive. Counts as alive.
+    /// The member missed a probe, and can still refute the suspicion. It counts as alive.
     Suspect,
-    /// It did not answer for too long, or was never met.
+    /// The member was declared down, or has never been seen.
     Down,
-    /// It said that it leaves.
+    /// The member left the cluster gracefully.
     Left,
 }
 
 impl Liveness {
-    /// Whether the member counts as alive: a suspect does.
+    /// Returns whether the member counts as alive, which includes suspects.
     #[must_use]
     pub fn is_alive(self) -> bool {
         matches!(self, Self::Alive | Self::Suspect)
@@ -28,41 +28,41 @@ impl Liveness {
 /// One control node, as this node sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemberView {
-    /// Which node, and the newest boot of it that is known.
+    /// The member's name and newest known generation.
     pub boot: Boot,
-    /// Where to call it, where one is known.
+    /// The member's address, if known.
     pub address: Option<Address>,
-    /// What it is for.
+    /// The member's role in the cluster.
     pub role: Role,
-    /// How it is.
+    /// Whether the member is alive, suspect, down or has left.
     pub liveness: Liveness,
 }
 
 /// The cluster as one node sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClusterView {
-    /// Whose view it is.
+    /// The node that this view belongs to.
     pub local: Boot,
-    /// What the control nodes agree on.
+    /// The roster: the replicated list of control nodes.
     pub roster: RosterView,
-    /// Every control node that the roster or the detector knows, the local one included, sorted by node id.
+    /// Every control node in the roster or the failure detector, including the local one, sorted by node ID.
     pub members: Vec<MemberView>,
-    /// Whether the local node sees more than half of the roster alive (of two: either is enough). Counted are all
-    /// that did not leave.
+    /// Whether the local node sees more than half of the roster alive, not counting nodes that left or were
+    /// removed. In a cluster of two, one is enough.
     pub majority: bool,
-    /// The roster with all that has to be stored.
+    /// The complete roster, in the form to persist.
     pub snapshot: RosterSnapshot,
 }
 
 impl ClusterView {
-    /// The control node of this name, if it is known.
+    /// Returns the named control node, if it is known.
     #[must_use]
     pub fn member(&self, node: &NodeId) -> Option<&MemberView> {
         let at = self.members.binary_search_by(|member| member.boot.node.cmp(node)).ok()?;
         self.members.get(at)
     }
 
-    /// Whether this control node counts as alive: a suspect does, and so does the local one.
+    /// Returns whether a control node counts as alive, which includes suspects and the local node.
     #[must_use]
     pub fn is_alive(&self, node: &NodeId) -> bool {
         self.member(node).is_some_and(|member| member.liveness.is_alive())

@@ -1,8 +1,9 @@
-//! Datagrams: the form of the packets that the failure detector exchanges, checked before the detector sees them.
+//! The datagram format of the failure detector, and its validation.
 //!
-//! A datagram is one byte of wire version, then the detector's packet: a header, the news of members behind their
-//! count, and roster records behind their lengths. foca would take each of these at its word, so it gets only the
-//! header and the news, after all of it was decoded once, and the records are merged by ourselves.
+//! A datagram is one byte of wire version followed by foca's packet: a header, a count-prefixed list of
+//! member updates, and length-prefixed roster records. foca trusts its input, so the whole datagram is
+//! decoded and validated first. foca then gets only the header and the updates, and this crate merges the
+//! records.
 
 use foca::{Codec as _, Header, Message, PostcardCodec};
 use phalanx_base::NodeId;
@@ -11,66 +12,70 @@ use crate::identity::Identity;
 use crate::limits::MEMBERS_MAX;
 use crate::record::{Record, RecordError};
 
-/// The largest datagram in bytes. QUIC carries 1,162 until it has discovered what the path takes.
+/// The maximum size of a datagram in bytes. QUIC carries 1,162 bytes until it has discovered the path MTU.
 pub const DATAGRAM_BYTES_MAX: usize = 1_100;
-/// What stands before the detector's packet: the wire version.
+/// The size of the wire version that precedes foca's packet.
 pub(crate) const DATAGRAM_ENVELOPE_BYTES: usize = 1;
-/// The first byte of every message of this crate.
+/// The wire version, which is the first byte of every membership message.
 pub(crate) const WIRE_VERSION: u8 = 1;
-/// The largest record that travels in datagrams: what surely remains of one behind the longest header. A larger one is
-/// sent on the sync channel, because the detector would keep it in its queue and never send it.
+/// The maximum size of a record that is piggybacked on datagrams: the space left after the longest header.
+/// Larger records use the sync channel, because foca would keep them in its queue and never send them.
 pub(crate) const RECORD_BROADCAST_BYTES_MAX: usize = 600;
 
-/// A member as the detector knows it.
+/// A member's identity, incarnation and state in the failure detector.
 pub(crate) type Member = foca::Member<Identity>;
 
-/// Why a datagram was dropped.
+/// The reason why a datagram was dropped.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum DatagramError {
-    /// It is larger than [`DATAGRAM_BYTES_MAX`]. Nothing was changed.
-    #[error("a datagram of {bytes} bytes is larger than {DATAGRAM_BYTES_MAX}")]
+    /// The datagram is larger than [`DATAGRAM_BYTES_MAX`]. Nothing was changed.
+    #[error("a datagram of {bytes} bytes exceeds the limit of {DATAGRAM_BYTES_MAX}")]
     TooLarge {
-        /// Its size.
+        /// The size of the datagram in bytes.
         bytes: usize,
     },
-    /// It is empty or of another wire version. Nothing was changed.
-    #[error("a datagram of a wire version that is not known: upgrade the older of the two nodes")]
+    /// The datagram is empty, or has an unknown wire version. Nothing was changed.
+    #[error("a datagram has an unknown wire version; upgrade the older of the two nodes")]
     Version,
-    /// It ends too early, too late or says what no packet can say. Nothing was changed.
-    #[error("a malformed datagram: {reason}")]
+    /// The datagram is truncated, has trailing bytes or has invalid content. Nothing was changed.
+    #[error("a datagram is malformed: {reason}")]
     Malformed {
-        /// What is wrong.
+        /// A description of the defect in the datagram.
         reason: &'static str,
     },
-    /// Its sender claims to be another node than the one that the link authenticated. Nothing was changed.
-    #[error("a datagram of {from} claims to come from {claimed}: {from} is faulty or hostile")]
+    /// The datagram names a sender other than the node that the link authenticated. Nothing was changed.
+    #[error("a datagram from {from} claims to come from {claimed}; {from} is faulty or hostile")]
     Spoofed {
-        /// Who sent it.
+        /// The sender, as authenticated by the link.
         from: NodeId,
-        /// Who it says it is.
+        /// The sender that the datagram names.
         claimed: NodeId,
     },
-    /// A record in it is refused. Nothing was changed.
-    #[error("a datagram with a record that is refused")]
+    /// The datagram contains an invalid roster record. Nothing was changed.
+    #[error("a datagram contains an invalid roster record")]
     Record(#[from] RecordError),
-    /// It names more members than fit beside those that are known and not down. Nothing was changed.
-    #[error("a datagram names more members than fit: more than {} are alive", MEMBERS_MAX)]
+    /// The datagram's new members do not fit into the member table, even after down members are evicted.
+    /// Nothing was changed.
+    #[error(
+        "the members in a datagram do not fit into the member table: more than {} would be alive",
+        MEMBERS_MAX
+    )]
     Crowded,
-    /// The detector refused it after it may have taken a part of it.
-    #[error("the failure detector refused a datagram: {reason}")]
+    /// The failure detector rejected the datagram, possibly after applying part of it.
+    #[error("the failure detector rejected a datagram: {reason}")]
     Refused {
-        /// What it said.
+        /// The failure detector's error message.
         reason: String,
     },
 }
 
-/// A datagram, decoded and checked.
+/// A decoded and validated datagram.
 #[derive(Debug)]
 pub(crate) struct Packet<'a> {
     pub(crate) header: Header<Identity>,
     pub(crate) updates: Vec<Member>,
     pub(crate) records: Vec<Record>,
-    /// Header and updates, as the detector wants them.
+    /// The encoded header and member updates, to be passed to foca.
     pub(crate) body: &'a [u8],
 }
 
@@ -84,13 +89,14 @@ impl<'a> Packet<'a> {
         };
         let mut rest = packet;
         let header =
-            PostcardCodec.decode_header(&mut rest).map_err(|_| malformed("the header does not decode"))?;
+            PostcardCodec.decode_header(&mut rest).map_err(|_| malformed("cannot decode the header"))?;
         if !rest.is_empty() && matches!(header.message, Message::Announce | Message::TurnUndead) {
-            return Err(malformed("data behind a message that has none"));
+            return Err(malformed("unexpected data after the header"));
         }
         let updates = match header.message {
-            // A kind that this crate never sends: it has records only, and would slip past the detector's accounting.
-            Message::Broadcast => return Err(malformed("a kind that is not used")),
+            // This crate never sends `Broadcast`. It carries only records, and would bypass the detector's
+            // accounting.
+            Message::Broadcast => return Err(malformed("unsupported message kind")),
             _ if rest.is_empty() => Vec::new(),
             _ => decode_updates(&mut rest)?,
         };
@@ -99,13 +105,14 @@ impl<'a> Packet<'a> {
         Ok(Self { header, updates, records, body })
     }
 
-    /// Whether this answers something that the receiver sent, and so proves that it was heard.
+    /// Returns whether the packet replies to one from the receiver, which shows that the receiver's messages
+    /// get through.
     pub(crate) fn is_reply(&self) -> bool {
-        // Who is held for down is told so unasked, too.
+        // `TurnUndead` does not count, because it is also sent to down members unsolicited.
         matches!(self.header.message, Message::Ack(_) | Message::ForwardedAck { .. } | Message::Feed)
     }
 
-    /// Whether this is the answer to an announcement.
+    /// Returns whether the packet is a feed: the reply to an announcement.
     pub(crate) fn is_feed(&self) -> bool {
         self.header.message == Message::Feed
     }
@@ -122,20 +129,22 @@ fn take_u16(rest: &mut &[u8]) -> Option<u16> {
 }
 
 fn decode_updates(rest: &mut &[u8]) -> Result<Vec<Member>, DatagramError> {
-    let count = take_u16(rest).ok_or_else(|| malformed("a single byte behind the header"))?;
-    // No capacity from the claimed count: each update takes bytes of the datagram, which is small.
+    let count = take_u16(rest).ok_or_else(|| malformed("the update count is truncated"))?;
+    // Do not preallocate from the untrusted count. Each update consumes bytes of the small datagram, which
+    // bounds the allocation.
     (0..count)
-        .map(|_| PostcardCodec.decode_member(&mut *rest).map_err(|_| malformed("a member does not decode")))
+        .map(|_| {
+            PostcardCodec.decode_member(&mut *rest).map_err(|_| malformed("cannot decode a member update"))
+        })
         .collect()
 }
 
 fn decode_records(mut rest: &[u8]) -> Result<Vec<Record>, DatagramError> {
     let mut records = Vec::new();
     while !rest.is_empty() {
-        let length = take_u16(&mut rest).ok_or_else(|| malformed("a single byte before a record"))?;
-        let (record, tail) = rest
-            .split_at_checked(usize::from(length))
-            .ok_or_else(|| malformed("a record ends behind the datagram"))?;
+        let length = take_u16(&mut rest).ok_or_else(|| malformed("a record length is truncated"))?;
+        let (record, tail) =
+            rest.split_at_checked(usize::from(length)).ok_or_else(|| malformed("a record is truncated"))?;
         records.push(Record::decode(record)?);
         rest = tail;
     }
@@ -202,18 +211,18 @@ mod tests {
         };
         assert_eq!(
             reason(&datagram(Message::Announce, |b| b.put_u16(0))),
-            "data behind a message that has none"
+            "unexpected data after the header"
         );
-        assert_eq!(reason(&datagram(Message::Broadcast, put_record)), "a kind that is not used");
-        assert_eq!(reason(&datagram(Message::Gossip, |b| b.put_u8(0))), "a single byte behind the header");
-        assert_eq!(reason(&datagram(Message::Gossip, |b| b.put_u16(1))), "a member does not decode");
+        assert_eq!(reason(&datagram(Message::Broadcast, put_record)), "unsupported message kind");
+        assert_eq!(reason(&datagram(Message::Gossip, |b| b.put_u8(0))), "the update count is truncated");
+        assert_eq!(reason(&datagram(Message::Gossip, |b| b.put_u16(1))), "cannot decode a member update");
         assert_eq!(
             reason(&datagram(Message::Gossip, |b| b.put_slice(&[0, 0, 0, 9, 1]))),
-            "a record ends behind the datagram"
+            "a record is truncated"
         );
         assert_eq!(
             reason(&datagram(Message::Gossip, |b| b.put_slice(&[0, 0, 7]))),
-            "a single byte before a record"
+            "a record length is truncated"
         );
         let empty_record = datagram(Message::Gossip, |b| b.put_slice(&[0, 0, 0, 0]));
         assert_eq!(Packet::decode(&empty_record).unwrap_err(), RecordError::Malformed.into());

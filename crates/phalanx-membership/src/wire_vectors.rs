@@ -1,5 +1,5 @@
-//! Recorded messages of wire version 1. They are what a node of another version of this library sends and expects: a
-//! change that breaks one of them needs a new wire version, and the old one must go on being understood.
+//! Test vectors for wire version 1, which other versions of this library send and expect. A change that
+//! breaks one needs a new wire version, and the old one must remain supported.
 
 use bytes::BufMut;
 use foca::{Codec as _, Header, Message, PostcardCodec, State};

@@ -1,6 +1,8 @@
-//! The failure detector: foca's SWIM (Das, Gupta, Motivala: SWIM, DSN 2002), with what it needs around it to be relied
-//! on: a gate before one of its timers, slots for all of them, a cap on its table, our wire version on its packets, and
-//! the node's own health as a measure of how far to trust it.
+//! The failure detector: a wrapper around foca's implementation of SWIM (Das, Gupta, Motivala: SWIM, DSN
+//! 2002).
+//!
+//! The wrapper filters stale suspicion timers, bounds the timers and the member table, adds the wire version
+//! to packets, and scales the suspicion timeout by the node's local health.
 
 mod probing;
 mod record_queue;
@@ -27,42 +29,46 @@ use crate::record::Record;
 use crate::timers::Timers;
 use crate::wire::{DATAGRAM_ENVELOPE_BYTES, Member, RECORD_BROADCAST_BYTES_MAX, WIRE_VERSION};
 
-/// What the detector refuses.
+/// The reason why the failure detector rejected an input.
 #[derive(Debug)]
 pub(crate) enum Refusal {
-    /// More members than fit. Nothing was changed.
+    /// The input names more members than the table can hold. Nothing was changed.
     Crowded,
-    /// What foca said; it may have taken a part.
+    /// foca returned this error. It may have applied part of the input.
     Other(String),
 }
 
-/// Something that concerns the node's own place in the cluster.
+/// A state change after which the local node must announce itself to its peers again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Standstill {
-    /// The cluster held this node for down, and it came back under a new gossip epoch, which no member knows yet.
+    /// The cluster declared this node down, and it rejoined under a new gossip epoch that no member knows
+    /// yet.
     Renewed,
-    /// No member is left that is not down.
+    /// All other members are down.
     Idle,
 }
 
-/// foca and what it needs around it.
+/// The SWIM failure detector: foca with its timers, probes and local health.
 pub(crate) struct Detector {
     foca: Foca<Identity, PostcardCodec, Random, RecordQueue>,
     runtime: AccumulatingRuntime<Identity>,
     timers: Timers,
     config: Config,
-    /// The size of the cluster and the patience that foca is configured for.
+    /// The cluster size and suspicion multiplier that foca is currently configured for.
     tuned_for: (usize, u32),
-    /// The last packet that foca made: it says the own incarnation, which foca tells in no other way.
+    /// The last packet that foca produced. Its header holds the local incarnation, which foca does not expose
+    /// otherwise.
     last_packet: Option<Bytes>,
     health: LocalHealth,
-    /// Who did not answer a probe of this node, with the incarnation that it doubted, until that is decided.
+    /// The members that missed a probe from this node, each with the suspected incarnation, until the
+    /// suspicion is resolved.
     doubted: BTreeMap<NodeId, (Identity, Incarnation)>,
     prober: Prober,
-    /// Whom this node itself has declared down since that was asked last; at most every member once.
+    /// The members that this node itself has declared down since the last `take_declared_down`, each at most
+    /// once.
     verdicts: Vec<Member>,
     standstill: Option<Standstill>,
-    /// How often foca complained about something that only a defect can cause.
+    /// The number of foca errors that only a bug can cause.
     complaints: u64,
     #[cfg(test)]
     pub(crate) gate_open: bool,
@@ -88,13 +94,13 @@ impl Detector {
         }
     }
 
-    // What it knows.
+    // Accessors.
 
     pub(crate) fn identity(&self) -> &Identity {
         self.foca.identity()
     }
 
-    /// Every member but the local one, down ones included, in no order.
+    /// Returns all members except the local one, including down members, in no particular order.
     pub(crate) fn members(&self) -> impl Iterator<Item = &Member> {
         let own = self.identity().node();
         self.foca.iter_membership_state().filter(move |member| member.id().node() != own)
@@ -104,18 +110,18 @@ impl Detector {
         self.members().find(|member| member.id().node() == node)
     }
 
-    /// Whether this very identity is alive or suspect.
+    /// Returns whether this exact identity is alive or suspect.
     pub(crate) fn has_active(&self, identity: &Identity) -> bool {
         self.foca.iter_members().any(|member| member.id() == identity)
     }
 
-    /// Whether this very identity is held for down.
+    /// Returns whether this exact identity is marked as down.
     pub(crate) fn holds_down(&self, identity: &Identity) -> bool {
         self.member(identity.node())
             .is_some_and(|member| member.id() == identity && member.state() == State::Down)
     }
 
-    /// What the last packet said of the own incarnation: a doubt about an older one is refuted by it.
+    /// Returns the local incarnation as of the last packet. It refutes any suspicion of an older incarnation.
     pub(crate) fn incarnation(&self) -> Incarnation {
         let header = self.last_packet.as_ref().and_then(|packet| {
             let header: Result<Header<Identity>, _> = PostcardCodec.decode_header(&packet[..]);
@@ -124,22 +130,22 @@ impl Detector {
         header.map_or(0, |header| header.src_incarnation)
     }
 
-    /// Whether it holds any member for suspect or down.
+    /// Returns whether any member is suspect or down.
     pub(crate) fn doubts_others(&self) -> bool {
         self.members().any(|member| member.state() != State::Alive)
     }
 
-    /// Whether no member answers this node any more.
+    /// Returns whether this node's recent probes have all gone unanswered.
     pub(crate) fn is_isolated(&self) -> bool {
         self.health.is_isolated()
     }
 
-    /// How far this node doubts its own judgement of others.
+    /// Returns the Lifeguard local health score, from 0 (healthy) to 7.
     pub(crate) fn self_doubt(&self) -> u32 {
         self.health.multiplier() - 1
     }
 
-    /// How many members are alive or suspect, without the local one.
+    /// Returns the number of alive or suspect members, excluding the local one.
     pub(crate) fn active(&self) -> usize {
         self.foca.num_members()
     }
@@ -148,9 +154,9 @@ impl Detector {
         self.complaints
     }
 
-    // What it is told.
+    // Inputs.
 
-    /// A checked packet.
+    /// Handles a packet that has been decoded and validated.
     pub(crate) fn handle_packet(
         &mut self,
         now: Instant,
@@ -166,7 +172,7 @@ impl Detector {
         result.map_err(|error| Refusal::Other(error.to_string()))
     }
 
-    /// Members as another node knows them.
+    /// Merges the member states that another node has sent.
     pub(crate) fn handle_members(&mut self, now: Instant, members: Vec<Member>) -> Result<(), Refusal> {
         self.make_room(now, members.iter().map(|member| member.id().node().clone()).collect())?;
         let result = self.foca.apply_many(members.into_iter(), true, &mut self.runtime);
@@ -174,7 +180,7 @@ impl Detector {
         result.map_err(|error| Refusal::Other(error.to_string()))
     }
 
-    /// A member said that it leaves: no need to probe it, to suspect it and to wait.
+    /// Marks a member that announced its leave as down at once, without probing or suspicion.
     pub(crate) fn handle_left(&mut self, now: Instant, node: &NodeId, generation: Generation) {
         let member = self
             .member(node)
@@ -185,13 +191,14 @@ impl Detector {
         self.note(now, result);
     }
 
-    /// The node slept: nothing is concluded from what it did not hear meanwhile.
+    /// Shifts the timers after the node was suspended, so that no member is declared down for messages missed
+    /// in the meantime.
     pub(crate) fn resume(&mut self, now: Instant, paused: Duration) {
         self.timers.resume(now, paused, self.suspicion());
     }
 
-    /// Begins anew under the next gossip epoch: who is alive is kept, every doubt and every verdict is forgotten. Whether any member hears
-    /// this node is known no better than before, unless one has `answered`.
+    /// Restarts the detector under the next gossip epoch. Suspects become alive, and down members are
+    /// forgotten. The count of missed probes is kept, unless a member has just `answered`.
     pub(crate) fn restart(&mut self, now: Instant, seed: u64, answered: bool) {
         let Some(identity) = self.identity().renew() else { return };
         let pardoned = |member: &Member| Member::new(member.id().clone(), member.incarnation(), State::Alive);
@@ -211,18 +218,19 @@ impl Detector {
         self.standstill = Some(Standstill::Renewed);
     }
 
-    /// A member has answered this node.
+    /// Records that a member has replied to this node.
     pub(crate) fn was_heard(&mut self) {
         self.health.was_heard();
     }
 
-    /// Calls a peer; the answer is a feed of members.
+    /// Sends an announcement to a peer, which replies with a feed of its members.
     pub(crate) fn announce(&mut self, now: Instant, to: Identity) {
         let result = self.foca.announce(to, &mut self.runtime);
         self.note(now, result);
     }
 
-    /// Queues a record to go with the packets to come. `false` where it is too large for them.
+    /// Queues a record to be piggybacked on future packets. Returns `false` if the record is too large for
+    /// that.
     pub(crate) fn broadcast(&mut self, now: Instant, record: &Record) -> bool {
         let bytes = record.encode();
         if bytes.len() > RECORD_BROADCAST_BYTES_MAX {
@@ -233,20 +241,21 @@ impl Detector {
         true
     }
 
-    /// Tells news to a few members at once instead of with the next gossip.
+    /// Gossips pending updates to a few members now, instead of in the next round.
     pub(crate) fn gossip(&mut self, now: Instant) {
         let result = self.foca.gossip(&mut self.runtime);
         self.note(now, result);
     }
 
-    /// Declares the local node down and says so; after this nothing may be handed in any more, or foca rejoins.
+    /// Declares the local node down and gossips that. Pass no further input afterwards, or foca rejoins the
+    /// cluster.
     pub(crate) fn leave(&mut self, now: Instant) {
         let result = self.foca.leave_cluster(&mut self.runtime);
         self.note(now, result);
         self.timers = Timers::default();
     }
 
-    // What it wants.
+    // Outputs.
 
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
         self.timers.next_deadline()
@@ -256,17 +265,19 @@ impl Detector {
         self.standstill.take()
     }
 
-    /// Whom this node itself has declared down since the last call.
+    /// Returns the members that this node itself has declared down since the last call.
     pub(crate) fn take_verdicts(&mut self) -> Vec<Member> {
         std::mem::take(&mut self.verdicts)
     }
 
-    /// The next datagram to send; without `news`, it says no more than who this node is and what it asks or answers.
+    /// Returns the next datagram to send. Without `with_updates`, the piggybacked updates are stripped and
+    /// only the header is sent.
     pub(crate) fn poll_send(&mut self, news: bool) -> Option<(NodeId, Bytes)> {
         loop {
             let (to, packet) = self.runtime.to_send()?;
             self.last_packet = Some(packet.clone());
-            // foca keeps former identities of its own node as members that are down, and calls them now and then.
+            // foca keeps the local node's former identities as down members, and periodically announces to
+            // them.
             if to.node() == self.identity().node() {
                 continue;
             }
@@ -277,7 +288,7 @@ impl Detector {
         }
     }
 
-    /// Forgets members that are down until all of these fit into the table.
+    /// Evicts down members until all `named` nodes fit into the member table.
     fn make_room(&mut self, now: Instant, mut named: Vec<NodeId>) -> Result<(), Refusal> {
         if self.foca.iter_membership_state().len() + named.len() <= MEMBERS_MAX {
             return Ok(());
@@ -300,12 +311,12 @@ impl Detector {
     fn note(&mut self, now: Instant, result: Result<(), foca::Error>) {
         if let Err(error) = result {
             self.complaints += 1;
-            tracing::debug!(%error, "the failure detector complained");
+            tracing::debug!(%error, "the failure detector returned an error");
         }
         self.settle(now);
     }
 
-    /// Takes over what foca left in its runtime, except what it sends.
+    /// Processes the timers and notifications in foca's runtime. Outgoing packets stay there for `poll_send`.
     fn settle(&mut self, now: Instant) {
         while let Some((after, timer)) = self.runtime.to_schedule() {
             let after = after.min(Duration::from_secs(u64::from(u32::MAX)));
@@ -324,9 +335,9 @@ impl Detector {
                     self.standstill = Some(Standstill::Idle);
                     true
                 }
-                // It has asked for its timers anew.
+                // foca has scheduled its timers again.
                 OwnedNotification::Active => false,
-                // Everything about others is read off the table, where a suspect can be seen too.
+                // Changes of other members are read from the member table, which also shows suspects.
                 _ => continue,
             };
             self.prober.cancel();
@@ -335,14 +346,15 @@ impl Detector {
             self.timers.stop_probing();
         }
         if renewed {
-            // It looks whom it knows with the next input only, and where none hears this node there may be none.
+            // foca re-examines its members only on the next input, which may never come if no member can
+            // receive from this node.
             let result = self.foca.apply_many(std::iter::empty(), false, &mut self.runtime);
             self.note(now, result);
         }
     }
 }
 
-/// The part of a packet before its news.
+/// Returns the header of a packet, without the piggybacked updates.
 fn header_of(packet: &[u8]) -> &[u8] {
     let mut rest = packet;
     let header: Result<Header<Identity>, _> = PostcardCodec.decode_header(&mut rest);

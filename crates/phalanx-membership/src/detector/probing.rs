@@ -1,4 +1,4 @@
-//! The timers, and with them the probes: the detector judges the last one, and begins the next.
+//! Fires the detector's timers and runs the SWIM probe cycle.
 
 use std::time::Instant;
 
@@ -15,7 +15,7 @@ impl Detector {
     pub(crate) fn handle_timeout(&mut self, now: Instant) {
         while let Some(timer) = self.timers.pop_due(now) {
             match timer {
-                // The probes are this crate's own; of foca's they have the timers and the messages.
+                // This crate runs the probes itself, and reuses only foca's timer and message types.
                 Timer::ProbeRandomMember(token) => self.probe(now, token),
                 Timer::SendIndirectProbe { probed_id, .. } => self.probe_through_others(&probed_id),
                 timer if self.may_fire(&timer) => self.fire(now, timer),
@@ -35,7 +35,7 @@ impl Detector {
         self.verdicts.extend(verdict.filter(|member| member.state() == State::Down));
     }
 
-    /// Judges the probe of the period that ends, and begins the next one.
+    /// Evaluates the probe of the period that has just ended, and starts the next one.
     fn probe(&mut self, now: Instant, token: TimerToken) {
         match self.prober.finish() {
             None => {}
@@ -46,7 +46,7 @@ impl Detector {
         }
         let own = self.foca.identity();
         let others = self.foca.iter_membership_state().filter(|member| member.id().node() != own.node());
-        // Where no member is left, foca asks for the timer again once there is one.
+        // If no member is left, foca schedules the timer again when one joins.
         let Some((target, number)) = self.prober.start(own.node(), others) else { return };
         self.send(&target, Message::Ping(number));
         self.timers
@@ -54,8 +54,8 @@ impl Detector {
         self.timers.insert(now + self.config.probe_period, Timer::ProbeRandomMember(token));
     }
 
-    /// A member did not answer: it is suspected from now on. One that is down or replaced by now says nothing about this
-    /// node's health, for it was no longer there to answer.
+    /// Starts to suspect a member that missed a probe. A member that has since been declared down or replaced
+    /// does not count against the local health, because it could not have answered.
     fn miss(&mut self, now: Instant, member_id: Identity, incarnation: Incarnation, token: TimerToken) {
         let same = |member: &&Member| *member.id() == member_id && member.state() != State::Down;
         let Some(member) = self.member(member_id.node()).filter(same).cloned() else { return };
@@ -75,15 +75,15 @@ impl Detector {
         let Some((helpers, probe_number)) = asked else { return };
         for helper in helpers {
             self.send(&helper, Message::PingReq { target: probed.clone(), probe_number });
-            // A helper says nothing where it does not reach the member either. Where half of the cluster is away, misses
-            // would then look like isolation.
+            // A helper sends nothing if it cannot reach the target either. Ping it directly too, or losing
+            // half of the cluster would look like isolation.
             if self.health.is_uncertain() {
                 self.send(&helper, Message::Ping(probe_number));
             }
         }
     }
 
-    /// Sends a message without news: the answer brings some, and gossip many more.
+    /// Sends a message without piggybacked updates. The reply and regular gossip carry those.
     fn send(&mut self, to: &Identity, message: Message<Identity>) {
         let src = self.identity().clone();
         let header = Header { src, src_incarnation: self.incarnation(), dst: to.clone(), message };

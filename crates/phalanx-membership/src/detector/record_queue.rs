@@ -1,4 +1,4 @@
-//! How foca tells the records apart that go with its packets.
+//! Lets foca identify the roster records that are piggybacked on its packets.
 
 use foca::{BroadcastHandler, Invalidates};
 use phalanx_base::NodeId;
@@ -6,7 +6,7 @@ use phalanx_base::NodeId;
 use crate::identity::Identity;
 use crate::record::{Record, RecordError};
 
-/// Names the roster record in the bytes of a broadcast. All else about records happens outside of foca.
+/// A foca broadcast handler that keys each roster record by its node. Records are merged outside of foca.
 pub(super) struct RecordQueue;
 
 pub(super) struct RecordKey(NodeId);

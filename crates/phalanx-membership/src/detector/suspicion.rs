@@ -1,4 +1,4 @@
-//! Suspicion: whom this node doubts, how long a suspect may take to refute, and what refuted doubts say of this node.
+//! SWIM suspicion: raising it, timing it, and lowering the local health when it is refuted.
 
 use std::time::{Duration, Instant};
 
@@ -15,8 +15,9 @@ impl Detector {
         suspects.filter(|member| member.id().node() != self.identity().node())
     }
 
-    /// There is evidence that the process of this boot is gone. It becomes suspect at once, everybody is told, so that
-    /// it can refute, and where it does not, it is down after a shorter time. Returns whether there was such a member.
+    /// Handles evidence that the process of `boot` has exited. The member becomes suspect at once, which is
+    /// gossiped so that it can refute, and is declared down after a shorter timeout. Returns whether there
+    /// was such a member.
     pub(crate) fn suspect(&mut self, now: Instant, boot: &Boot) -> bool {
         let member = self.member(&boot.node);
         let member =
@@ -32,12 +33,13 @@ impl Detector {
         true
     }
 
-    /// There is a new link to this node: if it is suspected, it gets the full time to refute.
+    /// Gives `node` the full suspicion timeout again, if it is a suspect. Called when a new link to it comes
+    /// up.
     pub(crate) fn reprieve(&mut self, now: Instant, node: &NodeId) {
         self.timers.put_off_suspicion(node, now + self.suspicion());
     }
 
-    /// Makes a member suspect that is not yet, and tells.
+    /// Marks an alive member as suspect, and queues that for gossip.
     pub(super) fn raise_suspicion(&mut self, now: Instant, member: &Member) {
         if member.state() == State::Alive {
             let suspect = Member::new(member.id().clone(), member.incarnation(), State::Suspect);
@@ -46,7 +48,8 @@ impl Detector {
         }
     }
 
-    /// Looks which doubts of this node were denied, and which came true.
+    /// Drops this node's own suspicions that have been resolved, and lowers the local health for each one
+    /// that was refuted.
     fn judge_own_doubts(&mut self) {
         if self.doubted.is_empty() {
             return;
@@ -65,7 +68,7 @@ impl Detector {
         self.doubted = doubted;
     }
 
-    /// Adapts suspicion and dissemination to the size of the cluster and to the own health.
+    /// Adapts the suspicion timeout and the retransmit limit to the cluster size and the local health.
     pub(crate) fn tune(&mut self, now: Instant) {
         self.judge_own_doubts();
         let (size, patience) = (self.active() + 1, self.health.multiplier());
@@ -76,13 +79,14 @@ impl Detector {
         }
     }
 
-    /// How long a suspect may take to refute now.
+    /// Returns the current suspicion timeout.
     pub(super) fn suspicion(&self) -> Duration {
         self.config.suspicion_at(self.tuned_for.0) * self.health.multiplier()
     }
 
-    /// The timer gate. foca answers a suspicion timer of a member that has refuted meanwhile by telling the member
-    /// that it is down, and a healthy node renews its identity. So such a timer only passes while the suspicion stands.
+    /// The timer gate: returns `false` for a suspicion timer whose member is no longer suspect in that
+    /// incarnation. foca would otherwise notify the member that it is down despite its refutation, and a
+    /// healthy node would renew its identity.
     pub(super) fn may_fire(&self, timer: &Timer) -> bool {
         #[cfg(test)]
         if self.gate_open {

@@ -1,4 +1,4 @@
-//! What a program holds of a running membership.
+//! The application's handle to a running membership driver.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -9,22 +9,22 @@ use phalanx_base::{AddressList, NodeId};
 
 use crate::{ClusterView, MemberEvent, RemoveError};
 
-/// What a handle asks of the driver.
+/// A command from a handle to the driver.
 #[derive(Debug)]
 pub(super) enum Wish {
     Activate,
     Drain,
     MoveTo(AddressList),
-    /// Answered when the node has left.
+    /// Leave the cluster. The reply is sent once the node has left.
     Leave(oneshot::Sender<()>),
-    /// Answered at once.
+    /// Remove another node. The reply is sent at once.
     Remove(NodeId, oneshot::Sender<Result<(), RemoveError>>),
 }
 
-/// A running membership. Cheap to clone.
+/// A handle to a running membership driver. Cheap to clone.
 ///
-/// Dropping it, even the last clone, stops nothing: a node does not vanish from the cluster because no caller asks. The
-/// membership ends with [`leave`](Self::leave) or with its socket.
+/// Dropping the last handle does not stop the driver, so the node stays in the cluster. The driver ends after
+/// [`leave`](Self::leave), or when its socket is closed.
 #[derive(Debug, Clone)]
 pub struct MembershipHandle {
     pub(super) wishes: mpsc::Sender<Wish>,
@@ -33,92 +33,96 @@ pub struct MembershipHandle {
     pub(super) self_doubt: Arc<AtomicU32>,
 }
 
-/// The driver has ended, or was dropped. Nothing was changed.
+/// The error returned when the membership driver has ended or was dropped. Nothing was changed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("the membership has stopped: start a new one to be a member again")]
+#[error("the membership driver has stopped; start a new one to rejoin the cluster")]
 pub struct Stopped;
 
-/// Why [`MembershipHandle::remove`] did not remove a node.
+/// The error returned by [`MembershipHandle::remove`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RemoveFailed {
-    /// There is no membership any more. Nothing was changed, unless it ended just after it had removed the node.
+    /// The driver has stopped. Nothing was changed, unless it stopped just after removing the node.
     #[error(transparent)]
     Stopped(#[from] Stopped),
-    /// The membership refused. Nothing was changed.
+    /// The membership state machine rejected the removal. Nothing was changed.
     #[error(transparent)]
     Refused(#[from] RemoveError),
 }
 
 impl MembershipHandle {
-    /// The cluster as it is now, with notice of every change. Intermediate states may be skipped.
+    /// Returns a receiver that holds the current cluster view and is notified of changes. Intermediate views
+    /// may be skipped.
     #[must_use]
     pub fn view(&self) -> watch::Receiver<Arc<ClusterView>> {
         self.view.clone()
     }
 
-    /// How far this node doubts its own judgement of others: 0 while it is well, 7 at most. It grows when members answer that the node has
-    /// taken for dead, as where it has too much to do or its network loses packets.
+    /// Returns the node's Lifeguard local health score, from 0 (healthy) to 7. It rises when members refute
+    /// this node's suspicions, for example because the node is overloaded or its network drops packets.
     #[must_use]
     pub fn self_doubt(&self) -> u32 {
         self.self_doubt.load(Ordering::Relaxed)
     }
 
-    /// Every event from now on; a reader that is too slow is told how many it [missed](MemberEvent::Missed).
+    /// Subscribes to future membership events. A subscriber that falls behind receives the number of events
+    /// that it [missed](MemberEvent::Missed).
     #[must_use]
     pub fn subscribe(&self) -> Events {
         Events { receiver: self.events.upgrade().map(|events| events.subscribe()) }
     }
 
-    /// The node is ready to own partitions: its roster state goes from `Joining` to `Active`.
+    /// Marks the node as ready to own ring partitions: its roster state changes from `Joining` to `Active`.
     ///
-    /// Cancellation safe: once polled to the end the wish is queued, before that it is not.
+    /// Cancellation safe: the command is queued if and only if the future completes.
     ///
     /// # Errors
-    /// [`Stopped`] where there is no membership any more.
+    /// Returns [`Stopped`] if the driver has stopped.
     pub async fn activate(&self) -> Result<(), Stopped> {
         self.wishes.send(Wish::Activate).await.map_err(|_| Stopped)
     }
 
-    /// The node wants to hand over what it owns: its roster state becomes `Draining`.
+    /// Starts to drain the node: its roster state becomes `Draining`, so that it hands over its ring
+    /// partitions.
     ///
-    /// Cancellation safe, as [`activate`](Self::activate).
+    /// Cancellation safe, like [`activate`](Self::activate).
     ///
     /// # Errors
-    /// [`Stopped`] where there is no membership any more.
+    /// Returns [`Stopped`] if the driver has stopped.
     pub async fn drain(&self) -> Result<(), Stopped> {
         self.wishes.send(Wish::Drain).await.map_err(|_| Stopped)
     }
 
-    /// The node is reached elsewhere from now on, as after its network has changed.
+    /// Changes the node's advertised addresses, for example after its network has changed.
     ///
-    /// Cancellation safe, as [`activate`](Self::activate).
+    /// Cancellation safe, like [`activate`](Self::activate).
     ///
     /// # Errors
-    /// [`Stopped`] where there is no membership any more.
+    /// Returns [`Stopped`] if the driver has stopped.
     pub async fn move_to(&self, addresses: AddressList) -> Result<(), Stopped> {
         self.wishes.send(Wish::MoveTo(addresses)).await.map_err(|_| Stopped)
     }
 
-    /// Removes another control node for good: majorities count it no more, and this boot of it never comes back. Should
-    /// it run, it leaves; started anew it is welcome. Returns when this node has written that, before all know it.
+    /// Removes another control node permanently. It no longer counts towards majorities, and leaves the
+    /// cluster if it is running. Its current boot cannot rejoin, but a restarted one can. Returns once the
+    /// removal is in the local roster, before it has spread.
     ///
-    /// Where the future is dropped the node may be removed all the same.
+    /// If the future is dropped, the node may still be removed.
     ///
     /// # Errors
-    /// [`RemoveFailed`] where this node cannot remove it, or there is no membership any more.
+    /// Returns [`RemoveFailed`] if this node cannot remove it, or the driver has stopped.
     pub async fn remove(&self, node: NodeId) -> Result<(), RemoveFailed> {
         let (answer, answered) = oneshot::channel();
         self.wishes.send(Wish::Remove(node, answer)).await.map_err(|_| Stopped)?;
         Ok(answered.await.map_err(|_| Stopped)??)
     }
 
-    /// Leaves the cluster; returns when it was told a few times, after four gossip periods at most. The driver then
-    /// ends.
+    /// Leaves the cluster gracefully. Returns once the leave has been gossiped a few times, after at most
+    /// four gossip periods. The driver then ends.
     ///
-    /// Where the future is dropped the node may leave all the same.
+    /// If the future is dropped, the node may still leave.
     ///
     /// # Errors
-    /// [`Stopped`] where there was no membership any more.
+    /// Returns [`Stopped`] if the driver stopped before the node had left.
     pub async fn leave(&self) -> Result<(), Stopped> {
         let (left, has_left) = oneshot::channel();
         self.wishes.send(Wish::Leave(left)).await.map_err(|_| Stopped)?;
@@ -126,16 +130,16 @@ impl MembershipHandle {
     }
 }
 
-/// The events of a running membership.
+/// A subscription to the events of a membership driver.
 #[derive(Debug)]
 pub struct Events {
     receiver: Option<broadcast::Receiver<MemberEvent>>,
 }
 
 impl Events {
-    /// The next event; `None` once the membership has stopped.
+    /// Waits for the next event. Returns `None` once the driver has stopped.
     ///
-    /// Cancellation safe: no event is lost where the future is dropped.
+    /// Cancellation safe: no event is lost if the future is dropped.
     pub async fn next(&mut self) -> Option<MemberEvent> {
         match self.receiver.as_mut()?.recv().await {
             Ok(event) => Some(event),

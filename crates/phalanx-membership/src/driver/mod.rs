@@ -1,6 +1,6 @@
 //! Runs a [`Membership`](crate::Membership) over a [`DatagramSocket`]: one task owns the core, callers hold a [`MembershipHandle`].
 //!
-//! [`drive`] spawns nothing: it returns the future that the owner of the program's tasks has to run.
+//! [`drive`] spawns no task. It returns a future that the application must run.
 
 mod handle;
 mod shell;

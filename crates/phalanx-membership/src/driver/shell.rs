@@ -1,5 +1,5 @@
-//! The task that owns the core: it hands in what comes from the links, the clock and the handles, and sends what the
-//! core wants to send.
+//! The task that owns the membership core. It feeds in messages, timeouts and commands, and sends the core's
+//! output.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -12,15 +12,15 @@ use super::handle::{MembershipHandle, Wish};
 use super::socket::{DatagramSocket, Incoming};
 use crate::{ClusterView, EVENTS_MAX, MemberEvent, Membership};
 
-/// How many wishes of handles wait. They are rare and quick to fulfil; more than this and callers wait.
+/// The capacity of the command queue. Commands are rare and quick, and callers wait when the queue is full.
 const WISHES_QUEUED_MAX: usize = 16;
 
-/// How many messages are taken in before a timer that is due fires: the answers to some probes and a gossip of each of
-/// 128 peers, but not so many that a peer that talks without end holds up time.
+/// The maximum number of messages that are handled before a due timer fires. It covers some probe acks and
+/// one gossip message from each of 128 peers, but a flooding peer cannot delay timers indefinitely.
 const INCOMING_BEFORE_TIMERS_MAX: usize = 256;
 
-/// A handle to this membership, and the future that runs it. Nothing happens until the future is polled; it ends when
-/// the node has left or the socket is closed.
+/// Returns a handle to `core`, and the future that runs it. Nothing happens until the future is polled. It
+/// completes when the node has left or the socket is closed.
 pub fn drive<S: DatagramSocket>(
     core: Membership,
     socket: S,
@@ -44,13 +44,13 @@ pub fn drive<S: DatagramSocket>(
 struct Shell<S> {
     core: Membership,
     socket: S,
-    /// `None` once there is no handle any more.
+    /// The command queue, or `None` once all handles have been dropped.
     inbox: Option<mpsc::Receiver<Wish>>,
     view: watch::Sender<Arc<ClusterView>>,
-    /// Of the view that was published last.
+    /// The revision of the last published view.
     revision: u64,
     events: broadcast::Sender<MemberEvent>,
-    /// Who waits until the node has left: one for each caller of `leave`, which takes four gossip periods.
+    /// The callers of `leave` that are waiting for it to finish, which takes four gossip periods.
     leavers: Vec<oneshot::Sender<()>>,
     self_doubt: Arc<AtomicU32>,
 }
@@ -75,13 +75,14 @@ impl<S: DatagramSocket> Shell<S> {
         }
         if self.core.has_left() {
             for leaver in self.leavers.drain(..) {
-                // A caller that no longer waits need not be told.
+                // The caller may have stopped waiting.
                 let _ = leaver.send(());
             }
         }
     }
 
-    /// What lies in the inbox when a timer fires has come before it: a probe whose answer lies there was not missed.
+    /// Handles queued messages before it fires the timers, so that a probe whose ack has already arrived does
+    /// not count as missed.
     async fn handle_timeout(&mut self) {
         for _ in 0..INCOMING_BEFORE_TIMERS_MAX {
             tokio::select! {
@@ -105,7 +106,7 @@ impl<S: DatagramSocket> Shell<S> {
                 self.core.leave(now);
             }
             Some(Wish::Remove(node, answer)) => {
-                // A caller that no longer waits need not be told.
+                // The caller may have stopped waiting.
                 let _ = answer.send(self.core.remove(now, &node));
             }
             None => self.inbox = None,
@@ -130,8 +131,8 @@ impl<S: DatagramSocket> Shell<S> {
         }
     }
 
-    /// Sends what waits, publishes a new view where there is one, and then tells the events: a subscriber that reacts
-    /// to one finds it in the view.
+    /// Sends queued messages, publishes the view if it has changed, and then emits events. A subscriber that
+    /// reacts to an event thus finds the change in the view.
     fn publish(&mut self) {
         while let Some(transmit) = self.core.poll_transmit() {
             self.socket.send(&transmit.to, transmit.channel, transmit.payload);
@@ -142,7 +143,7 @@ impl<S: DatagramSocket> Shell<S> {
             self.view.send_replace(Arc::new(self.core.view()));
         }
         while let Some(event) = self.core.poll_event() {
-            // It is no error that there is no subscriber.
+            // Having no subscribers is not an error.
             let _ = self.events.send(event);
         }
     }

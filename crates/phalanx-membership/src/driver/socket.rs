@@ -1,4 +1,4 @@
-//! The seam between membership and whatever carries its messages.
+//! The transport interface of the membership driver.
 
 use std::future::Future;
 
@@ -7,48 +7,49 @@ use phalanx_base::{Address, Boot, NodeId};
 
 use crate::{Channel, LinkLoss};
 
-/// Carries messages between control nodes over links that know who the peer is.
+/// A transport that carries membership messages between control nodes over authenticated links.
 pub trait DatagramSocket: Send + Sync + 'static {
-    /// Sends without waiting, as well as it can: a message to a node without a link, or for which there is no room, is
-    /// dropped. A [`Channel::Datagram`] may be lost on its way; on [`Channel::Sync`] messages arrive whole and in
-    /// order, or the link is lost.
+    /// Sends a message without blocking. It is dropped if there is no link to the node or the send queue is
+    /// full. A [`Channel::Datagram`] message may be lost in transit. [`Channel::Sync`] messages arrive
+    /// complete and in order, unless the link is lost.
     fn send(&self, to: &NodeId, channel: Channel, payload: Bytes);
 
-    /// The next thing that comes in; `None` once the socket is closed, which ends the driver.
+    /// Waits for the next message or link event. Returns `None` once the socket is closed, which ends the
+    /// driver.
     ///
-    /// Must be cancellation safe: the driver drops the future whenever something else happens first.
+    /// Must be cancellation safe: the driver drops the future whenever another event happens first.
     fn recv(&self) -> impl Future<Output = Option<Incoming>> + Send;
 }
 
-/// What comes in from the links.
+/// A message or link event from the transport.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Incoming {
     /// A message on [`Channel::Datagram`].
     Datagram {
-        /// Whom the link has authenticated as the sender.
+        /// The sender, as authenticated by the link.
         from: NodeId,
-        /// The message.
+        /// The encoded datagram.
         bytes: Bytes,
     },
     /// A message on [`Channel::Sync`].
     Sync {
-        /// Whom the link has authenticated as the sender.
+        /// The sender, as authenticated by the link.
         from: NodeId,
-        /// The message.
+        /// The encoded sync message.
         bytes: Bytes,
     },
-    /// A link to a control node exists now.
+    /// A link to a control node has been established.
     Reachable {
-        /// Which node, and which boot of it.
+        /// The name and generation of the peer.
         peer: Boot,
-        /// Where it is reached, if that is known.
+        /// The peer's address, if known.
         address: Option<Address>,
     },
-    /// The link to a node is lost.
+    /// The link to a node has been lost.
     Unreachable {
-        /// Which node.
+        /// The node at the other end of the lost link.
         node: NodeId,
-        /// What is known of the reason.
+        /// The cause of the loss, as far as the transport knows it.
         cause: LinkLoss,
     },
 }

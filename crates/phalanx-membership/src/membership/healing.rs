@@ -1,4 +1,4 @@
-//! How a node that was cut off, or slept, finds back without doing harm to those who were not.
+//! Lets a node rejoin after a network partition or a suspension without disturbing the other members.
 
 use std::time::Instant;
 
@@ -9,16 +9,16 @@ use crate::identity::Identity;
 use crate::view::Liveness;
 
 impl Membership {
-    /// A node that slept, or got no processor, finds all its timers overdue at once, and would judge others by answers
-    /// that lie unread. So a node that wakes up too late goes on as if no time had passed, gives suspects their full
-    /// time, and asks at once what has happened.
+    /// Detects that the node was suspended or starved of CPU time. All its timers are then overdue, and it
+    /// would suspect members whose acks are waiting unread. It continues as if no time had passed instead,
+    /// restarts the suspicion timeouts, and starts an exchange at once.
     pub(super) fn notice_pause(&mut self, now: Instant) {
         let Some(due) = self.poll_timeout() else { return };
         let paused = now.saturating_duration_since(due);
         if paused <= self.config.pause_min() {
             return;
         }
-        tracing::debug!(?paused, "timers fired far too late");
+        tracing::debug!(?paused, "timers fired far too late; the process was suspended or overloaded");
         self.counters.pauses += 1;
         self.detector.resume(now, paused);
         self.observations.resume(paused);
@@ -27,11 +27,13 @@ impl Membership {
         self.peers.call_again(now, &mut self.random);
     }
 
-    /// A message of this member is about to be handled; `answered` where it proves that this node is heard as well.
+    /// Resets the detector, if needed, before a message from `sender` is handled. `answered` is whether the
+    /// message shows that the sender also receives from this node.
     ///
-    /// When the two sides of a partition meet, each holds the other for down, and each of their members would have to
-    /// come back under a new gossip epoch, again and again while old verdicts go round. So the smaller side forgets its
-    /// verdicts before it can pass them on, and comes back to a larger side that need not change at all.
+    /// When a network partition heals, each side has the other marked as down. Every member would have to
+    /// rejoin under a new gossip epoch, repeatedly, while old down declarations circulate. The smaller side
+    /// therefore forgets its declarations before it can spread them, and rejoins a larger side that does not
+    /// have to change.
     pub(super) fn notice_contact(&mut self, now: Instant, sender: &Identity, answered: bool) {
         let across = self.detector.holds_down(sender) && self.is_smaller_side();
         let isolated = answered && self.is_isolated() && self.detector.doubts_others();
@@ -45,13 +47,14 @@ impl Membership {
         self.observations.keep_the_down(now);
         let seed = self.random.next();
         self.detector.restart(now, seed, answered);
-        // With the detector's queue went whatever was not told yet.
+        // The restart dropped the updates in the detector's gossip queue.
         if self.peers.may_reply(now, sender.node()) {
             self.tell_everything(now, sender.node(), true);
         }
     }
 
-    /// Tells when the majority is lost or regained. It is counted only where something has `changed`.
+    /// Emits an event when the majority is lost or regained. The majority is recomputed only if something has
+    /// `changed`.
     pub(super) fn watch_majority(&mut self, now: Instant, changed: bool) {
         let isolated = self.is_isolated();
         let changed = changed || isolated != std::mem::replace(&mut self.was_isolated, isolated);
@@ -62,14 +65,15 @@ impl Membership {
         event.into_iter().for_each(|event| self.events.push(event));
     }
 
-    /// Whether this node gives way to those whom it holds for down. Whom it only suspects may be beyond the partition as
-    /// well, and are counted there: to give way needlessly is cheap.
+    /// Returns whether this node is on the side of a partition that must reset and rejoin. Suspects count as
+    /// being on the other side, because an unnecessary reset is cheap.
     pub(super) fn is_smaller_side(&self) -> bool {
         let answers = |node: &NodeId| self.observations.liveness(node) == Some(Liveness::Alive);
         self.is_isolated() || self.roster.is_smaller_side(answers)
     }
 
-    /// Whether no member answers this node. Of two members neither can say whose fault that is.
+    /// Returns whether no member replies to this node. This is never true in a cluster of two, where neither
+    /// can know which one is at fault.
     pub(super) fn is_isolated(&self) -> bool {
         self.detector.is_isolated() && self.roster.electorate() > 2
     }

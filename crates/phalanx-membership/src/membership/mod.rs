@@ -1,6 +1,7 @@
-//! The state machine that decides who is alive among the control nodes and what the roster says.
+//! The state machine that tracks which control nodes are alive and maintains the roster.
 //!
-//! It only routes: the detector watches, the roster merges, the peers are called, the observations become events.
+//! It only connects the components: the failure detector, the roster, the announcements to peers, and the
+//! observations that produce events.
 
 mod healing;
 mod reading;
@@ -29,25 +30,25 @@ use crate::roster::Roster;
 use crate::sync::{SyncError, SyncMessage};
 use crate::wire::{DatagramError, Packet};
 
-/// How often a node that leaves tells it before it is gone.
+/// The number of gossip rounds in which a node announces its leave.
 const LEAVE_ROUNDS: u32 = 4;
 
-/// Why a [`Membership`] cannot start. Nothing was started.
+/// The error returned when a [`Membership`] cannot be created.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum StartError {
-    /// The configuration cannot work.
-    #[error("the membership configuration cannot work")]
+    /// The [`Config`] is invalid.
+    #[error("the membership configuration is invalid")]
     Config(#[from] ConfigError),
-    /// What the node says about itself is out of range.
-    #[error("what this node says about itself is out of range")]
+    /// The local node's weight, zone or addresses are out of range.
+    #[error("this node's weight, zone or addresses are invalid")]
     Local(#[from] RecordError),
 }
 
-/// How far the local node is in its own life.
+/// The local node's lifecycle phase.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Phase {
     Present,
-    /// It tells that it leaves, and hears nothing any more.
+    /// The node is gossiping its leave, and ignores all incoming messages.
     Leaving {
         rounds_left: u32,
         next_at: Instant,
@@ -55,17 +56,19 @@ enum Phase {
     Left,
 }
 
-/// Who is alive among the control nodes, and what they agree on: a state machine without I/O.
+/// A sans-I/O state machine that tracks which control nodes are alive and replicates the roster.
 ///
 /// *Inputs*: [`handle_datagram`](Self::handle_datagram), [`handle_sync`](Self::handle_sync),
 /// [`handle_peer_reachable`](Self::handle_peer_reachable),
-/// [`handle_peer_unreachable`](Self::handle_peer_unreachable), [`handle_timeout`](Self::handle_timeout), and the
-/// wishes [`activate`](Self::activate), [`drain`](Self::drain), [`leave`](Self::leave), [`remove`](Self::remove).
+/// [`handle_peer_unreachable`](Self::handle_peer_unreachable), [`handle_timeout`](Self::handle_timeout), and
+/// the commands [`activate`](Self::activate), [`drain`](Self::drain), [`leave`](Self::leave) and
+/// [`remove`](Self::remove).
 ///
-/// *Outputs*, to be polled until `None` after each input: [`poll_transmit`](Self::poll_transmit),
-/// [`poll_event`](Self::poll_event); then [`poll_timeout`](Self::poll_timeout) says when to call `handle_timeout`.
+/// *Outputs*: after each input, call [`poll_transmit`](Self::poll_transmit) and
+/// [`poll_event`](Self::poll_event) until they return `None`. Then [`poll_timeout`](Self::poll_timeout)
+/// returns when to call `handle_timeout`.
 ///
-/// The caller owns the clock: `now` must never go back.
+/// The caller supplies the time, and `now` must never decrease.
 pub struct Membership {
     config: Config,
     boot: Boot,
@@ -75,27 +78,28 @@ pub struct Membership {
     peers: Peers,
     observations: Observations,
     majority: MajorityWatch,
-    /// Whether it was so when the majority was counted last.
+    /// Whether the node was isolated when the majority was last computed.
     was_isolated: bool,
     outbox: Outbox,
     events: EventQueue,
     random: Random,
     exchange_at: Instant,
-    /// When suspects are told again that they are suspected, while there are any.
+    /// When suspects are next notified of their suspicion, or `None` if there are no suspects.
     remind_at: Option<Instant>,
-    /// When a missing node may be given up, after the last time that was looked at.
+    /// The next time at which a missing node is due for eviction.
     give_up_at: Option<Instant>,
-    /// Whether the roster changed since that was last told.
+    /// Whether the roster has changed since the last `MemberEvent::Updated`.
     roster_changed: bool,
     revision: u64,
     counters: Counters,
 }
 
 impl Membership {
-    /// A node that knows no members but the stored ones, and is about to join. All randomness comes from `seed`.
+    /// Creates the state of a node that is about to join, and knows only the stored roster. All randomness
+    /// comes from `seed`.
     ///
     /// # Errors
-    /// [`StartError`] where the configuration or what the node says about itself is out of range.
+    /// Returns [`StartError`] if `config` or `local` has a value that is out of range.
     pub fn new(config: Config, local: LocalMember, seed: u64, now: Instant) -> Result<Self, StartError> {
         config.check()?;
         let record = local.record()?;
@@ -130,10 +134,11 @@ impl Membership {
 
     // Inputs
 
-    /// A datagram of a peer whom the link has authenticated as `from`.
+    /// Handles a datagram from the peer that the link has authenticated as `from`.
     ///
     /// # Errors
-    /// [`DatagramError`] says why it was dropped. The membership goes on; the caller may log it.
+    /// Returns a [`DatagramError`] if the datagram was dropped. The error is not fatal, and the caller may
+    /// just log it.
     pub fn handle_datagram(
         &mut self,
         now: Instant,
@@ -164,10 +169,11 @@ impl Membership {
         result
     }
 
-    /// A sync message of a peer whom the link has authenticated as `from`.
+    /// Handles a sync message from the peer that the link has authenticated as `from`.
     ///
     /// # Errors
-    /// [`SyncError`] says why it was dropped. The membership goes on; the caller may log it.
+    /// Returns a [`SyncError`] if the message was dropped. The error is not fatal, and the caller may just
+    /// log it.
     pub fn handle_sync(&mut self, now: Instant, from: &NodeId, message: &[u8]) -> Result<(), SyncError> {
         if self.phase != Phase::Present {
             return Ok(());
@@ -178,7 +184,8 @@ impl Membership {
             return Err(SyncError::Spoofed { from: from.clone(), claimed: sender.node().clone() });
         }
         self.notice_pause(now);
-        // Nodes tell each other much unasked, also one that they do not hear.
+        // Many sync messages are unsolicited. Only one that lists this node as alive shows that the sender
+        // receives from it.
         self.notice_contact(now, sender, message.knows(self.detector.identity()));
         let result = match message {
             SyncMessage::Exchange(exchange) => self.handle_exchange(now, exchange),
@@ -194,8 +201,9 @@ impl Membership {
         })
     }
 
-    /// There is a link to this control node now: it is called until it answers, and unless it is known to be alive,
-    /// both tell each other everything. One that is suspected gets the full time to refute.
+    /// Handles a new link to a control node. This node announces itself until the peer replies, and exchanges
+    /// its full state unless the peer is already known to be alive. A suspected peer gets the full suspicion
+    /// timeout again.
     pub fn handle_peer_reachable(&mut self, now: Instant, peer: Boot, address: Option<Address>) {
         if self.phase != Phase::Present || peer.node == self.boot.node {
             return;
@@ -205,16 +213,16 @@ impl Membership {
         let acquainted = self.observations.answers(&peer);
         let node = peer.node.clone();
         if self.peers.insert(now, peer, address) && !acquainted {
-            // What is sent now is the answer to what the other end sends now.
+            // The state sent now also serves as the reply to the exchange that the peer is sending.
             self.peers.may_reply(now, &node);
             self.tell_everything(now, &node, true);
         }
         self.settle(now);
     }
 
-    /// The link to this node is lost: it is not called any more. Without evidence the detector finds out by itself
-    /// whether the node is down. With it, the boot at the other end of the link becomes suspect at once, and is down
-    /// after [`Config::suspicion_with_evidence`] unless it refutes or a new link to it comes up.
+    /// Handles the loss of the link to `node`, and stops announcing to it. Without evidence, the failure
+    /// detector decides whether the node is down. With evidence, the linked boot becomes suspect at once, and
+    /// is declared down after [`Config::suspicion_with_evidence`] unless it refutes or a new link comes up.
     pub fn handle_peer_unreachable(&mut self, now: Instant, node: &NodeId, loss: LinkLoss) {
         let peer = self.peers.remove(node);
         if self.phase != Phase::Present {
@@ -229,7 +237,8 @@ impl Membership {
         self.settle(now);
     }
 
-    /// The time that [`poll_timeout`](Self::poll_timeout) named has come. Calling it early is harmless.
+    /// Fires the timers that are due. Call it at the time from [`poll_timeout`](Self::poll_timeout); calling
+    /// it early is harmless.
     pub fn handle_timeout(&mut self, now: Instant) {
         match self.phase {
             Phase::Present => {
@@ -248,24 +257,25 @@ impl Membership {
         }
     }
 
-    // Wishes
+    // Commands
 
-    /// The node is ready to own partitions: `Joining` becomes `Active`. Otherwise nothing happens.
+    /// Marks the node as ready to own ring partitions, changing `Joining` to `Active`. It has no effect in
+    /// other states.
     pub fn activate(&mut self, now: Instant) {
         if self.roster.own().standing == Standing::Joining {
             self.write_own(now, Standing::Active);
         }
     }
 
-    /// The node wants to hand over what it owns: `Joining` or `Active` becomes `Draining`. There is no way back.
+    /// Starts to drain the node, changing `Joining` or `Active` to `Draining`. This cannot be undone.
     pub fn drain(&mut self, now: Instant) {
         if self.roster.own().standing < Standing::Draining {
             self.write_own(now, Standing::Draining);
         }
     }
 
-    /// The node is reached elsewhere from now on. As many addresses as [`AddressList`] takes may be too long for a record; then nothing
-    /// happens.
+    /// Changes the node's advertised addresses. It has no effect if they would make the roster record too
+    /// large, which a full [`AddressList`] can.
     pub fn move_to(&mut self, now: Instant, addresses: AddressList) {
         let fits = Record { addresses: addresses.clone(), ..self.roster.own().clone() }.check().is_ok();
         if fits && self.phase == Phase::Present && self.roster.write_own_addresses(addresses) {
@@ -273,7 +283,8 @@ impl Membership {
         }
     }
 
-    /// The node leaves: it tells its peers a few times and is then [gone](Self::has_left). It hears nothing any more.
+    /// Starts a graceful leave. The node gossips it a few times, and then [has left](Self::has_left). It
+    /// ignores all messages from now on.
     pub fn leave(&mut self, now: Instant) {
         if self.phase != Phase::Present {
             return;
@@ -284,19 +295,20 @@ impl Membership {
 
     // Outputs
 
-    /// The next message to send. Dropping it is fine where there is no link.
+    /// Returns the next message to send. The caller may drop it if there is no link to the recipient.
     #[must_use]
     pub fn poll_transmit(&mut self) -> Option<Transmit> {
         self.outbox.pop()
     }
 
-    /// The next event.
+    /// Returns the oldest unpolled event.
     #[must_use]
     pub fn poll_event(&mut self) -> Option<MemberEvent> {
         self.events.pop()
     }
 
-    /// When [`handle_timeout`](Self::handle_timeout) wants to be called.
+    /// Returns when [`handle_timeout`](Self::handle_timeout) must be called next, or `None` once the node has
+    /// left.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Instant> {
         match self.phase {
@@ -312,13 +324,13 @@ impl Membership {
         }
     }
 
-    /// How far this node doubts its own judgement of others: 0 while it is well, 7 at most.
+    /// Returns the node's Lifeguard local health score, from 0 (healthy) to 7.
     #[must_use]
     pub fn self_doubt(&self) -> u32 {
         self.detector.self_doubt()
     }
 
-    /// Lets the detector's timers pass unchecked, to show what the timer gate is for.
+    /// Disables the filter on stale suspicion timers, so that tests can show why it is needed.
     #[cfg(test)]
     pub(crate) fn open_timer_gate(&mut self) {
         self.detector.gate_open = true;
@@ -336,8 +348,8 @@ impl Membership {
         self.settle(now);
     }
 
-    /// The own record says that this node is gone. It is told to each peer on the channel that loses nothing, and
-    /// gossiped for those without a link.
+    /// Begins to leave, after the local record has been marked as gone. The record is sent to each peer on
+    /// the sync channel, and gossiped for members without a link.
     fn start_leaving(&mut self, now: Instant) {
         self.tell_peers(self.roster.own().clone());
         self.continue_leaving(now, LEAVE_ROUNDS);
@@ -356,7 +368,8 @@ impl Membership {
         self.flush_detector();
     }
 
-    /// Draws the conclusions of an input: calls peers, tells events, gives up who is missing, queues what is to send.
+    /// Does the follow-up work after any input: announces to peers, emits events, evicts missing nodes and
+    /// queues outgoing messages.
     fn settle(&mut self, now: Instant) {
         let alone = self.detector.active() == 0 && !self.peers.is_calling();
         if self.detector.poll_standstill().is_some() || alone {
@@ -380,7 +393,7 @@ impl Membership {
         self.remind_suspects(now);
         self.give_up_missing(now);
         if std::mem::take(&mut self.roster_changed) {
-            // Also what was written since the members were compared.
+            // The roster may also have changed since the members were compared above.
             self.observations.look_again();
             self.events.push(MemberEvent::Updated(self.roster.view().version()));
         }
@@ -392,7 +405,8 @@ impl Membership {
     }
 
     fn flush_detector(&mut self) {
-        // Members would believe what it concluded while none heard it, in the moment in which they hear it again.
+        // An isolated node sends no updates, or members would adopt its false suspicions as soon as they can
+        // receive from it again.
         while let Some((to, datagram)) = self.detector.poll_send(!self.is_isolated()) {
             self.outbox.push_datagram(to, datagram);
         }

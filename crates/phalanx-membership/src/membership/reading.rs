@@ -1,4 +1,4 @@
-//! What a [`Membership`] knows, for callers that ask.
+//! Read-only accessors and counters of a [`Membership`].
 
 use phalanx_base::{Boot, NodeId, Role, RosterView};
 
@@ -8,42 +8,46 @@ use crate::record::{Record, Standing};
 use crate::snapshot::RosterSnapshot;
 use crate::view::{ClusterView, Liveness, MemberView};
 
-/// What a [`Membership`] has counted since it started.
+/// Counters of a [`Membership`] since it started.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Counters {
-    /// How often the cluster held this node for down and it came back under a new gossip epoch.
+    /// The number of times that this node rejoined under a new gossip epoch, after it was declared down or
+    /// reset.
     pub renewals: u64,
-    /// How often a member claimed something about this node that it did not say, and was corrected.
+    /// The number of roster records about this node that it did not write and had to refute.
     pub refutations: u64,
-    /// How often it began anew because it met a larger side of a partition, or was isolated. Each costs a renewal.
+    /// The number of failure detector resets, after isolation or on meeting the larger side of a partition.
+    /// Each causes a renewal.
     pub resets: u64,
-    /// How often its timers fired far too late, because the process or the machine slept or was overloaded.
+    /// The number of times that timers fired far too late, because the process or the machine was suspended
+    /// or overloaded.
     pub pauses: u64,
-    /// How often a lost link was evidence that the process of a member is gone.
+    /// The number of lost links that were evidence that a member's process had exited.
     pub links_gone: u64,
-    /// Messages dropped because the caller did not poll them.
+    /// The number of outgoing messages dropped because the caller did not poll them.
     pub transmits_dropped: u64,
-    /// Records refused because the roster is full.
+    /// The number of roster records rejected because the roster was full.
     pub records_refused: u64,
-    /// Complaints of the failure detector about itself. Anything but 0 is a defect of this library.
+    /// The number of internal errors of the failure detector. Any value but 0 indicates a bug in this
+    /// library.
     pub complaints: u64,
 }
 
 /// # Getters
 impl Membership {
-    /// The local boot.
+    /// Returns the name and generation of the local node.
     #[must_use]
     pub fn local(&self) -> &Boot {
         &self.boot
     }
 
-    /// What the control nodes agree on.
+    /// Returns the roster: the replicated list of control nodes.
     #[must_use]
     pub fn roster(&self) -> RosterView {
         self.roster.view()
     }
 
-    /// How a control node is. One that this node has not heard of is down.
+    /// Returns the liveness of a control node. An unknown node counts as down.
     #[must_use]
     pub fn liveness(&self, node: &NodeId) -> Liveness {
         if *node == self.boot.node {
@@ -57,7 +61,8 @@ impl Membership {
         self.observations.liveness(node).unwrap_or_else(unseen)
     }
 
-    /// Every control node that the roster or the detector knows, the local one included, sorted by node id.
+    /// Returns every control node in the roster or the failure detector, including the local one, sorted by
+    /// node ID.
     #[must_use]
     pub fn members(&self) -> Vec<MemberView> {
         let mut members = self.observations.members(&self.roster);
@@ -71,14 +76,15 @@ impl Membership {
         members.into_values().collect()
     }
 
-    /// Whether this node sees more than half of the roster alive; of two, either is enough. One whose last five probes
-    /// all failed is cut off and has no majority, although it has not declared everybody down yet.
+    /// Returns whether this node sees more than half of the roster alive. In a cluster of two, one is enough.
+    /// A node whose last five probes all failed is isolated and has no majority, even before it has declared
+    /// its peers down.
     #[must_use]
     pub fn has_majority(&self) -> bool {
         !self.is_isolated() && self.roster.has_majority(|node| self.observations.is_alive(node))
     }
 
-    /// Everything above as one value that can be handed out.
+    /// Returns a snapshot of the roster, the members and the majority.
     #[must_use]
     pub fn view(&self) -> ClusterView {
         ClusterView {
@@ -90,7 +96,7 @@ impl Membership {
         }
     }
 
-    /// The roster as it should be stored, so that a restart finds its peers.
+    /// Returns the roster in the form to persist, so that the node finds its peers after a restart.
     #[must_use]
     pub fn snapshot(&self) -> RosterSnapshot {
         let mut records: Vec<Record> = self.roster.records().cloned().collect();
@@ -98,19 +104,19 @@ impl Membership {
         RosterSnapshot::new(records)
     }
 
-    /// Grows whenever [`view`](Self::view) changes.
+    /// Returns a counter that increases whenever [`view`](Self::view) changes.
     #[must_use]
     pub fn revision(&self) -> u64 {
         self.revision
     }
 
-    /// Whether the node has left: nothing more will come of it.
+    /// Returns whether the node has finished leaving, after which it produces no further output.
     #[must_use]
     pub fn has_left(&self) -> bool {
         self.phase == Phase::Left
     }
 
-    /// What was counted since the start.
+    /// Returns the counters since the start.
     #[must_use]
     pub fn counters(&self) -> Counters {
         Counters {

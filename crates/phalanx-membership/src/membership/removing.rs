@@ -1,4 +1,4 @@
-//! Who is written as gone or removed by others: after a time, or by an operator's wish.
+//! Marks other nodes as gone or removed in the roster, after a timeout or at an operator's request.
 
 use std::time::Instant;
 
@@ -7,32 +7,34 @@ use phalanx_base::NodeId;
 use super::{Membership, Phase};
 use crate::record::Standing;
 
-/// Why a node was not removed. Nothing was changed.
+/// The error returned when a control node cannot be removed. Nothing was changed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RemoveError {
-    /// The roster has no such node.
-    #[error("no control node {node} is known: check its name")]
+    /// The node is not in the roster.
+    #[error("unknown control node {node}; check its name")]
     Unknown {
-        /// Which one.
+        /// The name that is not in the roster.
         node: NodeId,
     },
-    /// A node does not remove itself.
-    #[error("a node does not remove itself: let it leave")]
+    /// The node to remove is the local node.
+    #[error("a node cannot remove itself; make it leave instead")]
     Own,
-    /// This node sees no more than half of the roster, so the others may know better.
-    #[error("this node sees no majority of the control nodes: ask one that does")]
+    /// This node has no majority, so its view of the cluster may be wrong.
+    #[error("this node cannot reach a majority of the control nodes; try one that can")]
     Minority,
-    /// This node leaves, or has left.
-    #[error("this node leaves the cluster: ask another one")]
+    /// This node is leaving or has left the cluster.
+    #[error("this node is leaving the cluster; try another one")]
     Leaving,
 }
 
 impl Membership {
-    /// Removes another node for good: majorities count it no more, and this boot of it never comes back. Should it run,
-    /// it is told and [leaves](crate::MemberEvent::Expelled); started anew it is welcome. Removing it again changes nothing.
+    /// Removes another node permanently. It no longer counts towards majorities, and
+    /// [leaves](crate::MemberEvent::Expelled) if it is running. Its current boot cannot rejoin, but a
+    /// restarted one can. Removing it again has no effect.
     ///
     /// # Errors
-    /// [`RemoveError`]; nothing was changed.
+    /// Returns [`RemoveError`], and changes nothing, if the node is unknown or local, or if this node is
+    /// leaving or has no majority.
     pub fn remove(&mut self, now: Instant, node: &NodeId) -> Result<(), RemoveError> {
         if self.phase != Phase::Present {
             return Err(RemoveError::Leaving);
@@ -48,7 +50,7 @@ impl Membership {
         }
         if let Some(record) = self.roster.bury(node, Standing::Removed).cloned() {
             self.roster_changed = true;
-            // Also to the node itself, while it still has a link.
+            // This includes the removed node, while it still has a link.
             self.tell_peers(record.clone());
             self.spread(now, record.clone());
             self.detector.handle_left(now, node, record.generation());
@@ -57,8 +59,8 @@ impl Membership {
         Ok(())
     }
 
-    /// Writes who has been missing for long as gone, and for very long as removed, if this node sees a majority. Every
-    /// node that does so writes the same record, so that the roster changes once.
+    /// Marks nodes as gone after `gone_after`, and as tombstones after `autoclean_after`, if this node has a
+    /// majority. All nodes write identical records, so the roster changes only once.
     pub(super) fn give_up_missing(&mut self, now: Instant) {
         let (gone_after, autoclean_after) = (self.config.gone_after, self.config.autoclean_after);
         let mut written = Vec::new();

@@ -1,4 +1,4 @@
-//! What a [`Membership`] tells its peers, and what it does with what they tell.
+//! Sends membership state to peers, by gossip and by anti-entropy, and merges the state that they send.
 
 use std::time::{Duration, Instant};
 
@@ -16,12 +16,12 @@ use crate::sync::{Exchange, SyncMessage};
 use crate::view::Liveness;
 use crate::wire::Member;
 
-/// Members that have been down for longer are not told in an exchange, nor those that have been down for half of the
-/// time for which they are remembered: nodes that forget at different times would remind each other for ever.
+/// How long a down member is still included in exchanges, further capped at half of `forget_down_after`.
+/// Otherwise, nodes that forget the member at different times would keep reminding each other of it.
 const TELL_DOWN_MAX: Duration = Duration::from_secs(3_600);
 
 impl Membership {
-    /// Takes a record from another member and passes it on if it is news.
+    /// Merges a roster record from another member, and gossips it if it is new.
     pub(super) fn learn(&mut self, now: Instant, record: Record) {
         let node = record.node().clone();
         match self.roster.merge(record) {
@@ -36,7 +36,8 @@ impl Membership {
             Merge::Changed => {
                 self.roster_changed = true;
                 let Some(record) = self.roster.record(&node) else { return };
-                // Too large a record was told to everybody by its writer, and goes on with the exchanges.
+                // A record that is too large for gossip was sent to all peers by its writer, and spreads
+                // further by anti-entropy.
                 self.detector.broadcast(now, record);
                 if matches!(record.standing, Standing::Left | Standing::Removed) {
                     self.detector.handle_left(now, &node, record.generation());
@@ -45,16 +46,17 @@ impl Membership {
         }
     }
 
-    /// Tells the own record: with the gossip, and to each peer at once, for among 64 nodes one rumour in fifty misses
-    /// a node, and an exchange mends that only after ten seconds and more. It changes rarely.
+    /// Gossips the local record, and also sends it directly to each peer. Among 64 nodes, one gossip update
+    /// in fifty misses a node, and anti-entropy takes ten seconds or more to repair that. The record rarely
+    /// changes.
     pub(super) fn spread_own(&mut self, now: Instant) {
         let own = self.roster.own().clone();
         self.detector.broadcast(now, &own);
         self.tell_peers(own);
     }
 
-    /// Tells whom this node has declared down to each peer that is alive, so that no survivor has to wait for the rumour.
-    /// The smaller side of a partition keeps its verdicts to itself.
+    /// Sends this node's down declarations directly to each alive peer, so that none has to wait for gossip.
+    /// The smaller side of a partition does not send them.
     pub(super) fn tell_verdicts(&mut self) {
         let verdicts = self.detector.take_verdicts();
         if verdicts.is_empty() || self.is_smaller_side() {
@@ -66,22 +68,23 @@ impl Membership {
         }
     }
 
-    /// Tells a record that this node wrote: with the gossip, or where it is too large for that to each peer at once.
+    /// Gossips a record that this node wrote, or sends it directly to each peer if it is too large for
+    /// gossip.
     pub(super) fn spread(&mut self, now: Instant, record: Record) {
         if !self.detector.broadcast(now, &record) {
             self.tell_peers(record);
         }
     }
 
-    /// Tells a record to each peer at once.
+    /// Sends a record to each peer on the sync channel.
     pub(super) fn tell_peers(&mut self, record: Record) {
         for message in self.encode_exchange(false, Vec::new(), [record]) {
             self.peers.nodes().for_each(|node| self.outbox.push_sync(node.clone(), message.clone()));
         }
     }
 
-    /// Compares all that is known with one random peer that is alive, and with one that is held for down although there
-    /// is a link to it: one side of a partition that heals. Those that left have nothing to tell.
+    /// Starts a round of anti-entropy. Sends a digest to one random alive peer, and to one down peer that
+    /// still has a link, as after a partition heals. Peers that have left are skipped.
     pub(super) fn exchange(&mut self, now: Instant) {
         let sender = self.detector.identity().bare();
         let message = SyncMessage::Digest { sender, digest: self.digest(now) }.encode();
@@ -96,30 +99,30 @@ impl Membership {
         }
     }
 
-    /// A peer has told the sum of what it knows. If this node knows something else, both tell it all.
+    /// Handles a peer's digest. If it differs from the local one, starts a full push-pull exchange.
     pub(super) fn compare(&mut self, now: Instant, from: &NodeId, digest: Digest) {
         if digest != self.digest(now) && self.peers.may_reply(now, from) {
             self.tell_everything(now, from, true);
         }
     }
 
-    /// Takes what a peer knows. If the peer doubts this node, it gets the answer on the channel that loses nothing.
+    /// Merges a peer's state. If the peer suspects this node, sends the refutation on the sync channel.
     pub(super) fn handle_exchange(&mut self, now: Instant, exchange: Exchange) -> Result<(), Refusal> {
         let Exchange { sender, incarnation, reply_wanted, mut members, records } = exchange;
         let from = sender.node().clone();
         let own = self.detector.identity();
         let doubted = members.iter().any(|member| member.id() == own && member.state() == State::Suspect);
-        // Who is down here is believed nothing ill of others: one side of a partition must not take over the verdicts
-        // that the other side sent while it was apart.
+        // Ignore a down sender's accusations of third members. One side of a partition must not adopt the
+        // declarations that the other side made while they were apart.
         if self.detector.holds_down(&sender) {
             members.retain(|member| member.state() == State::Alive || member.id() == own);
         }
-        // The sender comes first, so that the detector knows a member to whom it can refute what follows.
+        // Apply the sender first, so that the detector has a member to send refutations to.
         members.insert(0, Member::new(sender, incarnation, State::Alive));
         self.detector.handle_members(now, members)?;
         records.into_iter().for_each(|record| self.learn(now, record));
         if doubted {
-            // What the detector sends about it says which incarnation refutes the doubt.
+            // The detector's refutation packet reveals the new incarnation, which the reply needs.
             self.flush_detector();
             for message in self.encode_exchange(false, Vec::new(), []) {
                 self.outbox.push_sync(from.clone(), message);
@@ -131,8 +134,8 @@ impl Membership {
         Ok(())
     }
 
-    /// The members of whom this node tells. Not those that have been down for long. And the smaller side of a partition
-    /// keeps its verdicts to itself: the larger side must not have to refute them.
+    /// Returns the members to include in an exchange. Removed and long-down members are omitted. The smaller
+    /// side of a partition omits all down members, so that the larger side need not refute them.
     fn told_members(&self, now: Instant) -> impl Iterator<Item = &Member> {
         let tell_down = TELL_DOWN_MAX.min(self.config.forget_down_after / 2);
         let gives_way = self.is_smaller_side();
@@ -164,9 +167,10 @@ impl Membership {
         Exchange::encode_all(sender, incarnation, reply_wanted, members, records)
     }
 
-    /// Tells each suspect that it is one, until it has refuted or is down. Gossip tells it a few times only, and when
-    /// just these are lost, a healthy node is declared down. It answers in the same way. (The buddy system of Dadgar,
-    /// Phillips, Currey: Lifeguard, 2017, by the channel that loses nothing.)
+    /// Notifies each suspect directly until it refutes or is declared down. Gossip sends a suspicion only a
+    /// few times, and if those packets are lost, a healthy node is declared down. This is Lifeguard's buddy
+    /// system (Dadgar, Phillips, Currey: Lifeguard, 2017), with the notice and the refutation sent on the
+    /// sync channel.
     pub(super) fn remind_suspects(&mut self, now: Instant) {
         if self.remind_at.is_some_and(|at| at > now) {
             return;

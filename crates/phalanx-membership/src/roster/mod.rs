@@ -1,9 +1,11 @@
 //! The roster: one merged record for each control node that the cluster knows.
 //!
-//! Every node may learn a record from any other, but writes only its own, with two exceptions: a node that sees more
-//! than half of the roster gives up another that has been down for too long, and removes one at an operator's wish. A
-//! node that meets a record of itself that it did not write lifts its own above it, so that the truth about a node
-//! that lives is in the end what it says itself; only the wish of an operator it obeys.
+//! A node may learn a record from any peer, but writes only its own. There are two exceptions, both of which
+//! need a majority: evicting a node that has been down for too long, and removing a node at an operator's
+//! request.
+//!
+//! A node that receives a record about itself that it did not write refutes it by raising its own version. A
+//! live node's own record therefore always wins in the end, unless an operator has removed the node.
 
 #[cfg(test)]
 mod tests;
@@ -15,31 +17,33 @@ use phalanx_base::{AddressList, NodeId, RosterView};
 use crate::limits::ROSTER_NODES_MAX;
 use crate::record::{RECORD_VERSION_MAX, Record, Standing};
 
-/// What a merge did.
+/// The result of merging a record into the roster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Merge {
-    /// It was known, or older than what was known.
+    /// The record was already known, or is older than the known one.
     Unchanged,
-    /// It is news.
+    /// The record is new, and has replaced any older one.
     Changed,
-    /// It claimed something about the local node that this node did not write; the own record was lifted above it.
+    /// The record describes the local node, which did not write it. The local record's version was raised
+    /// above it.
     Refuted,
-    /// It removes the local node, which obeys; the own record says so now.
+    /// The record removes the local node, whose own record is now marked as removed.
     Expelled,
-    /// The roster is full and the record was not taken.
+    /// The roster is full, and the record was dropped.
     Full,
 }
 
-/// One merged record for each control node.
+/// The roster: one merged record for each control node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Roster {
     own: Record,
-    /// The records of all others.
+    /// The records of all other nodes.
     others: BTreeMap<NodeId, Record>,
 }
 
 impl Roster {
-    /// A roster of what was stored and the own record, lifted above what was stored of it.
+    /// Creates a roster from the `stored` records. The version of `own` is raised above any stored record of
+    /// the local node.
     pub(crate) fn new(own: Record, stored: impl IntoIterator<Item = Record>) -> Self {
         let mut roster = Self { own, others: BTreeMap::new() };
         for record in stored {
@@ -56,22 +60,22 @@ impl Roster {
         if node == self.own.node() { Some(&self.own) } else { self.others.get(node) }
     }
 
-    /// The records of all others, sorted by node.
+    /// Returns the records of all other nodes, sorted by node ID.
     pub(crate) fn others(&self) -> impl Iterator<Item = &Record> {
         self.others.values()
     }
 
-    /// All records, the own one first.
+    /// Returns all records, starting with the local one.
     pub(crate) fn records(&self) -> impl Iterator<Item = &Record> {
         std::iter::once(&self.own).chain(self.others.values())
     }
 
-    /// How many records there are, the own one included.
+    /// Returns the number of records, including the local one.
     pub(crate) fn len(&self) -> usize {
         self.others.len() + 1
     }
 
-    /// Takes a record that passed [`Record::check`].
+    /// Merges a record, which must have passed [`Record::check`].
     pub(crate) fn merge(&mut self, record: Record) -> Merge {
         if record.node() == self.own.node() {
             return self.refute(&record);
@@ -90,7 +94,7 @@ impl Roster {
         Merge::Changed
     }
 
-    /// Writes the own record anew, if that changes it.
+    /// Sets the local record's standing and raises its version. Returns `false` if the standing is unchanged.
     pub(crate) fn write_own(&mut self, standing: Standing) -> bool {
         let changes = self.own.standing != standing;
         if changes {
@@ -100,7 +104,8 @@ impl Roster {
         changes
     }
 
-    /// Writes into the own record where the node is reached, if that changes it.
+    /// Sets the local record's addresses and raises its version. Returns `false` if the addresses are
+    /// unchanged.
     pub(crate) fn write_own_addresses(&mut self, addresses: AddressList) -> bool {
         let changes = self.own.addresses != addresses;
         if changes {
@@ -110,7 +115,8 @@ impl Roster {
         changes
     }
 
-    /// Gives up another node. Every node that does so from the same record writes the same record.
+    /// Evicts another node and returns its new record, or `None` if it is unknown or already gone. All nodes
+    /// that start from the same record write an identical one.
     pub(crate) fn give_up(&mut self, node: &NodeId) -> Option<&Record> {
         let record = self.others.get_mut(node).filter(|record| !record.standing.is_gone())?;
         record.standing = Standing::GivenUp;
@@ -118,8 +124,8 @@ impl Roster {
         Some(record)
     }
 
-    /// Turns the record of another node into a tombstone. Every node that does so from the same record writes the same.
-    /// `None` where there is nothing to change.
+    /// Turns another node's record into a tombstone and returns it, or `None` if nothing changes. All nodes
+    /// that start from the same record write an identical one.
     pub(crate) fn bury(&mut self, node: &NodeId, tombstone: Standing) -> Option<&Record> {
         let record = self.others.get_mut(node).filter(|record| record.standing != tombstone)?;
         record.standing = tombstone;
@@ -127,26 +133,26 @@ impl Roster {
         Some(record)
     }
 
-    /// Who counts in majorities besides the local node.
+    /// Returns the other nodes that count towards majorities.
     fn voters(&self) -> impl Iterator<Item = &NodeId> {
         self.others().filter(|record| !record.standing.is_out()).map(Record::node)
     }
 
-    /// How many count in majorities, the local node included.
+    /// Returns the number of nodes that count towards majorities, including the local node.
     pub(crate) fn electorate(&self) -> usize {
         1 + self.voters().count()
     }
 
-    /// Whether this node, and those that are `alive` in its view, are more than half of all that did not leave and were
-    /// not removed. Of two, either is enough: otherwise a pair could never give one up.
+    /// Returns whether this node and the `alive` ones are more than half of the voters. With two voters, one
+    /// is enough, because otherwise neither could ever evict the other.
     pub(crate) fn has_majority(&self, mut alive: impl FnMut(&NodeId) -> bool) -> bool {
         let electorate = self.electorate();
         let seen = 1 + self.voters().filter(|node| alive(node)).count();
         2 * seen > electorate || electorate == 2
     }
 
-    /// Whether this node and those that are `alive` in its view are the side that gives way when two sides meet: fewer
-    /// than half, or just half without the lowest node id.
+    /// Returns whether this node and the `alive` ones are the side that resets when a partition heals: fewer
+    /// than half of the voters, or exactly half without the lowest node ID.
     pub(crate) fn is_smaller_side(&self, mut alive: impl FnMut(&NodeId) -> bool) -> bool {
         let electorate = self.electorate();
         let seen = 1 + self.voters().filter(|node| alive(node)).count();
@@ -161,8 +167,8 @@ impl Roster {
         RosterView::new(self.records().map(Record::entry).collect())
     }
 
-    /// Whether a claim about the local node is an operator's wish that it be gone, which holds for this boot and those
-    /// before it, whatever was written at the same time.
+    /// Returns whether `claim` is an operator's removal of this boot or a later one. Such a removal applies
+    /// regardless of its version.
     fn expels(&self, claim: &Record) -> bool {
         claim.standing == Standing::Removed && claim.generation() >= self.own.generation()
     }
@@ -187,9 +193,9 @@ impl Roster {
         self.own.version = version.saturating_add(1).min(RECORD_VERSION_MAX);
     }
 
-    /// A full roster forgets a node that is gone for one that is not: of those that left the oldest boot, then of those
-    /// that were removed, at last of those that were given up. Without this, a cluster whose nodes take a new name at
-    /// each start would stop growing.
+    /// Frees a slot in a full roster for a node that is not gone, by dropping one that is. Nodes that left
+    /// are dropped first, then tombstones, then evicted nodes, each oldest boot first. Without this, a
+    /// cluster whose nodes take a new name at each start would eventually admit no more.
     fn make_room_for(&mut self, record: &Record) -> bool {
         if record.standing.is_gone() {
             return false;

@@ -1,4 +1,4 @@
-//! Which record of a node counts, and that all nodes come to the same roster, whatever they hear and in which order.
+//! Tests of record precedence, and of roster convergence for any order of arrival.
 
 use super::*;
 use phalanx_base::{AddressList, Boot, Generation, RosterState};
@@ -25,8 +25,16 @@ fn the_own_record_is_lifted_above_every_foreign_claim() {
     assert_eq!(roster.merge(record("me", 5, Standing::GivenUp, 9)), Merge::Refuted);
     assert_eq!((roster.own().version, roster.own().standing), (10, Standing::Joining));
     assert_eq!(roster.merge(record("me", 5, Standing::Active, 10)), Merge::Refuted);
-    assert_eq!(roster.merge(record("me", 5, Standing::Joining, 11)), Merge::Unchanged, "its own record");
-    assert_eq!(roster.merge(record("me", 5, Standing::GivenUp, 10)), Merge::Unchanged, "long overtaken");
+    assert_eq!(
+        roster.merge(record("me", 5, Standing::Joining, 11)),
+        Merge::Unchanged,
+        "this is the node's own record"
+    );
+    assert_eq!(
+        roster.merge(record("me", 5, Standing::GivenUp, 10)),
+        Merge::Unchanged,
+        "this claim is outdated"
+    );
     assert_eq!(roster.view().entry(&id("me")).map(|e| e.state), Some(RosterState::Joining));
 }
 
@@ -83,7 +91,7 @@ fn an_operators_wish_is_obeyed_by_this_boot_and_overridden_by_the_next() {
 
 #[test]
 fn of_two_sides_just_one_gives_way() {
-    // The own id is above a and b, and below x and y.
+    // The local ID sorts after `a` and `b`, and before `x` and `y`.
     let others = |names: [&str; 3]| names.map(|name| record(name, 1, Standing::Active, 1));
     let with_lowest = roster(others(["a", "b", "x"]));
     assert!(!with_lowest.is_smaller_side(|node| *node == id("a")));
@@ -128,7 +136,8 @@ fn any_record() -> impl Strategy<Value = Record> {
         Just(Standing::Left),
         Just(Standing::Removed)
     ];
-    // Small ranges, so that records of one node tie in version and standing and only the bytes decide.
+    // The ranges are small, so that records of one node tie in version and standing and only their bytes
+    // decide.
     (0..4_u8, 1..3_u64, standing, 1..3_u16, "[ab]?", 1..4_u64).prop_map(
         |(node, generation, standing, weight, zone, version)| Record {
             weight,

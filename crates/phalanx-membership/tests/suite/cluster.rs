@@ -1,4 +1,5 @@
-//! Whole clusters of cores on an in-memory network with manual time: they meet, notice, agree and mend.
+//! Tests of whole clusters on an in-memory network with virtual time: joining, failure detection, convergence
+//! and repair.
 
 use std::time::Duration;
 
@@ -13,7 +14,7 @@ fn seconds(seconds: u64) -> Duration {
     Duration::from_secs(seconds)
 }
 
-/// Nodes that know the first one, and through it each other.
+/// Returns a converged cluster in which every node has joined through the first one.
 fn formed(names: &[&str], seed: u64) -> Cluster {
     formed_with(Config::lan(), names, seed)
 }
@@ -22,7 +23,7 @@ fn formed_with(config: Config, names: &[&str], seed: u64) -> Cluster {
     let mut cluster = Cluster::new(config, seed);
     names.iter().for_each(|name| cluster.start(name, 1));
     names.iter().skip(1).for_each(|name| cluster.link(names[0], name));
-    cluster.run_until(seconds(5), Cluster::agrees).expect("they meet");
+    cluster.run_until(seconds(5), Cluster::agrees).expect("the nodes did not converge");
     cluster
 }
 
@@ -41,7 +42,7 @@ fn three_to_eight_nodes_reach_the_same_view() {
         let names = &NAMES[..count];
         names.iter().for_each(|name| cluster.start(name, 1));
         names.iter().skip(1).for_each(|name| cluster.link("a", name));
-        let took = cluster.run_until(seconds(5), Cluster::agrees).expect("they agree");
+        let took = cluster.run_until(seconds(5), Cluster::agrees).expect("the nodes did not converge");
         assert!(took <= Duration::from_millis(500), "{count} nodes took {took:?}");
         assert!(cluster.views().iter().all(|view| view.roster.active().count() == count && view.majority));
         assert_eq!(cluster.renewals(), 0);
@@ -57,7 +58,7 @@ fn they_meet_on_a_network_that_loses_a_third() {
     let met = |cluster: &Cluster| {
         cluster.views().iter().all(|view| view.members.len() == 8 && view.roster.active().count() == 8)
     };
-    cluster.run_until(seconds(10), met).expect("everybody hears of everybody");
+    cluster.run_until(seconds(10), met).expect("some nodes did not learn of all others");
 }
 
 #[test]
@@ -69,20 +70,22 @@ fn a_node_that_nobody_answers_goes_on_calling() {
     cluster.link("a", "b");
     cluster.run_for(seconds(9));
     assert!(!cluster.agrees());
-    // The longest pause between two calls is 4 s.
-    cluster.run_until(Duration::from_millis(4_100), Cluster::agrees).expect("the next call is heard");
+    // The maximum backoff between announcements is 4 s.
+    cluster
+        .run_until(Duration::from_millis(4_100), Cluster::agrees)
+        .expect("the next announcement did not get through");
 }
 
 #[test]
 fn a_node_that_everybody_took_for_dead_calls_again_when_it_is_alone() {
-    // With the exchange far away, only calling helps.
+    // Anti-entropy is effectively disabled, so only announcements can help.
     let mut cluster =
         formed_with(Config { exchange_period: seconds(86_400), ..Config::lan() }, &["a", "b"], 11);
-    // Nothing passes for long, and no end is told that the link is lost.
+    // All messages are dropped for a minute, and neither node is notified of a lost link.
     cluster.script = Some(Box::new(|at, _, _, _| at < Duration::from_secs(60)));
     cluster.run_for(seconds(60));
     assert!(cluster.when("a", is_down("b")).is_some());
-    cluster.run_until(seconds(10), Cluster::agrees).expect("they find each other again");
+    cluster.run_until(seconds(10), Cluster::agrees).expect("the nodes did not find each other again");
 }
 
 #[test]
@@ -96,15 +99,18 @@ fn everybody_sees_a_death_and_gone_changes_the_roster_once() {
     for observer in ["a", "b", "d", "e"] {
         let suspected =
             cluster.when(observer, |e| matches!(e, MemberEvent::Suspect(boot) if boot.node == id("c")));
-        let down = cluster.when(observer, is_down("c")).expect("a death is seen") - killed;
-        assert!(suspected.is_some_and(|at| at > killed), "{observer} was told before it was certain");
-        assert!(down >= seconds(4) && down <= seconds(8), "{observer} saw it after {down:?}");
+        let down = cluster.when(observer, is_down("c")).expect("the failure was not detected") - killed;
+        assert!(
+            suspected.is_some_and(|at| at > killed),
+            "{observer} must suspect the node after it was killed"
+        );
+        assert!(down >= seconds(4) && down <= seconds(8), "{observer} detected the failure after {down:?}");
         assert_eq!(cluster.core(observer).liveness(&id("c")), Liveness::Down);
-        assert_eq!(state(&cluster, observer, "c"), Some(RosterState::Active), "no ring changes yet");
+        assert_eq!(state(&cluster, observer, "c"), Some(RosterState::Active), "the ring must not change yet");
     }
     let gone = cluster.run_until(seconds(25), |cluster| state(cluster, "a", "c") == Some(RosterState::Gone));
     assert!(gone.is_some());
-    cluster.run_until(seconds(2), Cluster::agrees).expect("all write the same");
+    cluster.run_until(seconds(2), Cluster::agrees).expect("the nodes did not write the same record");
     cluster.run_for(seconds(30));
     for observer in ["a", "b", "d", "e"] {
         let updates = cluster.log[rosters_before..]
@@ -162,7 +168,7 @@ fn a_larger_cluster_gives_a_suspect_more_time() {
     cluster.run_for(seconds(15));
     let told = |matches: fn(&MemberEvent) -> bool| {
         let times = cluster.log.iter().filter(|(.., event)| matches(event)).map(|(at, ..)| *at);
-        times.min().expect("somebody tells")
+        times.min().expect("no node emitted the event")
     };
     let doubt = told(|event| matches!(event, MemberEvent::Suspect(_)));
     let verdict = told(|event| matches!(event, MemberEvent::Down(_)));
@@ -177,11 +183,11 @@ fn a_node_that_left_hears_nothing_and_a_restart_of_it_is_welcome() {
     cluster.run_for(seconds(2));
     assert!(cluster.core("c").has_left());
     assert_eq!(cluster.core("c").poll_timeout(), None);
-    assert_eq!(cluster.core("c").counters().renewals, 0, "it does not come back by itself");
+    assert_eq!(cluster.core("c").counters().renewals, 0, "the node must not rejoin on its own");
     cluster.kill("c");
     cluster.start("c", 2);
     cluster.link("b", "c");
-    cluster.run_until(seconds(3), Cluster::agrees).expect("it is taken back");
+    cluster.run_until(seconds(3), Cluster::agrees).expect("the restarted node did not rejoin");
     assert_eq!(state(&cluster, "a", "c"), Some(RosterState::Active));
 }
 
@@ -193,12 +199,13 @@ fn a_quick_restart_replaces_the_boot_and_is_never_gone() {
     cluster.run_for(seconds(2));
     cluster.start("b", 2);
     cluster.link("b", "c");
-    cluster.run_until(seconds(3), Cluster::agrees).expect("the new boot is known");
+    cluster.run_until(seconds(3), Cluster::agrees).expect("the new boot did not become known");
     let second = Generation::from_u64(2);
     let joined = |event: &MemberEvent| matches!(event, MemberEvent::Joined(member) if member.boot.generation == second);
     for observer in ["a", "c", "d"] {
         assert!(cluster.when(observer, joined).is_some());
-        let entry = cluster.core(observer).roster().entry(&id("b")).cloned().expect("it is in the roster");
+        let entry =
+            cluster.core(observer).roster().entry(&id("b")).cloned().expect("the node is not in the roster");
         assert_eq!((entry.generation, entry.state), (second, RosterState::Active));
     }
     cluster.run_for(seconds(60));
@@ -214,7 +221,7 @@ fn a_node_that_was_given_up_returns() {
     assert_eq!(state(&cluster, "a", "b"), Some(RosterState::Gone));
     cluster.start("b", 2);
     cluster.link("a", "b");
-    cluster.run_until(seconds(3), Cluster::agrees).expect("it is taken back");
+    cluster.run_until(seconds(3), Cluster::agrees).expect("the restarted node did not rejoin");
     assert_eq!(state(&cluster, "c", "b"), Some(RosterState::Active));
 }
 
@@ -227,7 +234,7 @@ fn only_the_larger_side_gives_up_the_other_and_the_halves_heal() {
     assert_eq!(state(&cluster, "d", "a"), Some(RosterState::Active));
     assert!(cluster.core("a").has_majority() && !cluster.core("e").has_majority());
     cluster.heal();
-    let took = cluster.run_until(seconds(30), Cluster::agrees).expect("the halves heal");
+    let took = cluster.run_until(seconds(30), Cluster::agrees).expect("the partition did not heal");
     assert!(took <= seconds(5), "{took:?}");
     assert!(cluster.views().iter().all(|view| view.roster.active().count() == 5));
     cluster.run_for(seconds(120));
@@ -250,7 +257,7 @@ fn half_of_a_roster_gives_up_nobody() {
     cluster.run_for(seconds(90));
     assert_eq!(state(&cluster, "a", "c"), Some(RosterState::Active));
     assert!(!cluster.core("a").has_majority());
-    // Gone by failure counts on: two of four are no majority for ever, a third one back is.
+    // Failed nodes still count as voters: two of four are never a majority, but three are.
     cluster.start("c", 2);
     cluster.link("a", "c");
     cluster.run_for(seconds(40));
@@ -269,10 +276,10 @@ fn a_total_restart_knows_its_members() {
     assert_eq!(cluster.core("a").roster().entries().len(), 3);
     assert_eq!(cluster.core("a").liveness(&id("b")), Liveness::Down);
     let address = cluster.core("a").members()[1].address.clone();
-    assert_eq!(address, Some("b:7000".parse().unwrap()), "it knows whom to call");
+    assert_eq!(address, Some("b:7000".parse().unwrap()), "the stored roster must provide the peer's address");
     cluster.link("a", "b");
     cluster.link("b", "c");
-    cluster.run_until(seconds(3), Cluster::agrees).expect("they meet again");
+    cluster.run_until(seconds(3), Cluster::agrees).expect("the nodes did not converge again");
     assert!(cluster.core("c").roster().active().all(|entry| entry.generation == Generation::from_u64(2)));
 }
 
@@ -280,7 +287,7 @@ fn a_total_restart_knows_its_members() {
 fn a_node_goes_from_active_to_draining_to_gone_and_never_back() {
     let mut cluster = formed(&NAMES[..3], 14);
     cluster.with("b", |core, now| core.drain(now));
-    cluster.run_until(seconds(2), Cluster::agrees).expect("the change is told");
+    cluster.run_until(seconds(2), Cluster::agrees).expect("the change did not spread");
     assert_eq!(state(&cluster, "a", "b"), Some(RosterState::Draining));
     cluster.with("b", |core, now| core.activate(now));
     assert_eq!(state(&cluster, "b", "b"), Some(RosterState::Draining));
@@ -299,12 +306,13 @@ fn a_record_too_large_for_gossip_is_told_at_once() {
     for name in ["a", "b", "c"] {
         cluster.link(name, "d");
     }
-    cluster.run_until(seconds(2), Cluster::agrees).expect("it is known");
+    cluster.run_until(seconds(2), Cluster::agrees).expect("the new node did not become known");
     cluster.with("d", |core, now| core.drain(now));
     cluster.run_for(Duration::from_millis(50));
     for observer in ["a", "b", "c"] {
         assert_eq!(state(&cluster, observer, "d"), Some(RosterState::Draining));
-        let entry = cluster.core(observer).roster().entry(&id("d")).cloned().expect("it is in the roster");
+        let entry =
+            cluster.core(observer).roster().entry(&id("d")).cloned().expect("the node is not in the roster");
         assert_eq!(entry.addresses, addresses);
     }
 }
@@ -313,13 +321,14 @@ fn a_record_too_large_for_gossip_is_told_at_once() {
 fn the_exchange_mends_what_gossip_lost() {
     let mut cluster = formed(&NAMES[..5], 16);
     cluster.run_for(seconds(5));
-    // The change is gossiped into the void, for less time than it takes to declare anybody down.
+    // The change is gossiped while all messages are dropped, for less time than it takes to declare a node
+    // down.
     let until = cluster.elapsed() + Duration::from_millis(3_500);
     cluster.script = Some(Box::new(move |at, _, _, _| at < until));
     cluster.with("c", |core, now| core.drain(now));
     cluster.run_for(Duration::from_millis(3_500));
     assert_eq!(state(&cluster, "a", "c"), Some(RosterState::Active));
-    cluster.run_until(seconds(25), Cluster::agrees).expect("the exchange tells it");
+    cluster.run_until(seconds(25), Cluster::agrees).expect("anti-entropy did not spread the change");
     assert_eq!(state(&cluster, "a", "c"), Some(RosterState::Draining));
 }
 
@@ -376,6 +385,6 @@ fn a_node_that_is_reached_elsewhere_tells_the_others() {
         };
         cluster.views().iter().all(known)
     };
-    cluster.run_until(seconds(5), is_known).expect("all know where it is");
+    cluster.run_until(seconds(5), is_known).expect("some nodes did not learn the new address");
     assert_eq!(cluster.renewals(), 0);
 }

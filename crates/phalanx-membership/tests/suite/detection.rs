@@ -1,4 +1,5 @@
-//! How soon a death is noticed and known everywhere, whatever chance says, and who may take itself for cut off.
+//! Tests of worst-case failure detection and dissemination times, and of when a node considers itself
+//! isolated.
 
 use std::time::Duration;
 
@@ -15,7 +16,7 @@ fn formed(count: usize, seed: u64) -> Cluster {
     let mut cluster = Cluster::new(Config::lan(), seed);
     (0..count).for_each(|at| cluster.start(&name(at), 1));
     (1..count).for_each(|at| cluster.link(&name(0), &name(at)));
-    cluster.run_until(Duration::from_secs(5), Cluster::agrees).expect("they meet");
+    cluster.run_until(Duration::from_secs(5), Cluster::agrees).expect("the nodes did not converge");
     cluster.run_for(Duration::from_secs(5));
     cluster
 }
@@ -30,9 +31,10 @@ fn somebody_looks_at_each_member_in_every_second_period() {
             let doubted = |cluster: &Cluster| {
                 cluster.cores().any(|core| core.liveness(&id(&name(victim))) == Liveness::Suspect)
             };
-            let took = cluster.run_until(Duration::from_secs(20), doubted).expect("a death is noticed");
+            let took =
+                cluster.run_until(Duration::from_secs(20), doubted).expect("the failure was not detected");
             let bound = Config::lan().probe_period * 3 + Duration::from_millis(10);
-            assert!(took <= bound, "seed {seed}: nobody looked at {victim} for {took:?}");
+            assert!(took <= bound, "seed {seed}: node {victim} was not suspected for {took:?}");
         }
     }
 }
@@ -42,7 +44,9 @@ fn all_survivors_hear_a_verdict_at_once() {
     let mut cluster = formed(16, 1);
     cluster.kill("n03");
     let down = |core: &phalanx_membership::Membership| core.liveness(&id("n03")) == Liveness::Down;
-    cluster.run_until(Duration::from_secs(20), |cluster| cluster.cores().any(down)).expect("it is noticed");
+    cluster
+        .run_until(Duration::from_secs(20), |cluster| cluster.cores().any(down))
+        .expect("the failure was not detected");
     cluster.run_for(Duration::from_millis(10));
     assert!(cluster.cores().all(down), "{}", cluster.describe());
 }
@@ -67,9 +71,9 @@ fn who_sees_half_of_the_cluster_is_not_isolated() {
         cluster.partition(&left, &right);
         cluster.run_for(Duration::from_secs(30));
         cluster.heal();
-        cluster.run_until(Duration::from_secs(20), Cluster::agrees).expect("the halves heal");
+        cluster.run_until(Duration::from_secs(20), Cluster::agrees).expect("the partition did not heal");
         let resets: u64 = left.iter().map(|name| cluster.core(name).counters().resets).sum();
-        assert_eq!(resets, 0, "seed {seed}: the side with the lowest id has nothing to forget");
+        assert_eq!(resets, 0, "seed {seed}: the side with the lowest ID must not reset");
     }
 }
 
@@ -80,6 +84,6 @@ fn who_is_answered_by_anybody_is_not_isolated() {
     cluster.run_for(Duration::from_secs(3_600));
     let doubts = cluster.log.iter().filter(|(.., event)| matches!(event, MemberEvent::Suspect(_))).count();
     let resets: u64 = cluster.cores().map(|core| core.counters().resets).sum();
-    assert!(doubts > 100, "a network as bad as this shows");
+    assert!(doubts > 100, "this much loss must cause many suspicions");
     assert_eq!((resets, cluster.renewals()), (0, 0));
 }

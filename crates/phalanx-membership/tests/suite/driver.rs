@@ -1,4 +1,4 @@
-//! Drivers on tokio's paused clock, over sockets that are channels: the real thing but for the network.
+//! Tests of the driver on tokio's paused clock, with channels in place of sockets.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -17,7 +17,7 @@ use tokio::time::Instant;
 
 type Inboxes = Arc<Mutex<BTreeMap<NodeId, mpsc::Sender<Incoming>>>>;
 
-/// Hands messages to the inbox of the node they are for.
+/// A socket that delivers each message to the recipient's inbox channel.
 struct ChannelSocket {
     node: NodeId,
     inboxes: Inboxes,
@@ -70,8 +70,8 @@ async fn until(handle: &MembershipHandle, done: impl FnMut(&Arc<ClusterView>) ->
     let mut view = handle.view();
     tokio::time::timeout(Duration::from_secs(60), view.wait_for(done))
         .await
-        .expect("in time")
-        .expect("it runs");
+        .expect("timed out waiting for the view")
+        .expect("the driver has stopped");
 }
 
 fn paused<T>(test: impl Future<Output = T>) -> T {
@@ -103,7 +103,7 @@ fn three_drivers_meet_notice_a_death_and_see_a_leave() {
             })
             .await;
         }
-        assert!(a.view().borrow().is_alive(&boot("a").node), "a node is alive to itself");
+        assert!(a.view().borrow().is_alive(&boot("a").node), "a node must see itself as alive");
 
         c_task.abort();
         until(&a, |view| !view.is_alive(&boot("c").node)).await;
@@ -130,10 +130,14 @@ fn three_drivers_meet_notice_a_death_and_see_a_leave() {
         while let Some(event) = events.next().await {
             seen.push(event);
         }
-        let down =
-            seen.iter().position(|event| *event == MemberEvent::Down(boot("c"))).expect("the death was told");
-        let suspect =
-            seen.iter().position(|event| *event == MemberEvent::Suspect(boot("c"))).expect("and the doubt");
+        let down = seen
+            .iter()
+            .position(|event| *event == MemberEvent::Down(boot("c")))
+            .expect("no `Down` event was emitted");
+        let suspect = seen
+            .iter()
+            .position(|event| *event == MemberEvent::Suspect(boot("c")))
+            .expect("no `Suspect` event was emitted");
         assert!(suspect < down);
         assert!(
             seen.contains(&MemberEvent::Left(boot("b"))) && !seen.contains(&MemberEvent::Down(boot("b")))
@@ -194,7 +198,7 @@ fn a_leave_that_cannot_end_says_so() {
         link("a", "b", &inboxes);
         until(&a, |view| view.is_alive(&boot("b").node)).await;
         inboxes.lock().unwrap().clear();
-        // The socket of `a` closes while it is telling that it leaves.
+        // The socket of `a` closes while it is gossiping its leave.
         assert_eq!(a.leave().await, Err(Stopped));
         a_task.await.unwrap();
         drop(b);

@@ -1,6 +1,6 @@
-//! Membership under fire, in virtual time: what a cluster of 64 control nodes must stand, as bars that a run either
-//! clears or fails. A short share runs with all other tests; the whole of it takes minutes and prints its figures:
-//! `cargo test --release -p phalanx-membership --test suite endurance:: -- --include-ignored --nocapture --test-threads 1`.
+//! Stress tests in virtual time, with pass/fail limits for a cluster of 64 control nodes. A short version
+//! runs with the other tests. The full set takes minutes and prints its measurements: `cargo test --release
+//! -p phalanx-membership --test suite endurance:: -- --include-ignored --nocapture --test-threads 1`.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -10,22 +10,22 @@ use phalanx_membership::{Config, LinkLoss, MemberEvent};
 
 use crate::common::{Cluster, Faults, NO_FAULTS, id};
 
-/// The size for which the bars are set.
+/// The cluster size that the limits apply to.
 const NODES: usize = 64;
-/// The size of the share that runs unoptimised.
+/// The cluster size of the short version, which runs in unoptimized builds.
 const NODES_OF_A_SHARE: usize = 12;
-/// The loss under which nobody who runs may be taken for dead.
+/// The datagram loss at which running nodes must not be declared down.
 const LOSS_PERCENT: u64 = 5;
 
-/// How many running nodes may be declared down in a day, each counted once, however many say so.
+/// The maximum number of false down declarations in a day. Each counts once, however many nodes report it.
 const FALSE_DOWNS_MAX: usize = 1;
-/// Within which time all survivors see a crash of which no link tells anything.
+/// The time within which all survivors must detect a crash without link evidence.
 const SILENT_CRASH_MAX: Duration = Duration::from_secs(11);
-/// The same where the links say that the process is gone.
+/// The time within which all survivors must detect a crash with link evidence.
 const EVIDENT_CRASH_MAX: Duration = Duration::from_secs(3);
-/// Within which time all views agree again once two halves meet.
+/// The time within which all views must converge after a partition into halves heals.
 const HALVES_HEALED_MAX: Duration = Duration::from_secs(20);
-/// The same where one node was cut off from all others.
+/// The time within which all views must converge after a single isolated node reconnects.
 const SINGLE_HEALED_MAX: Duration = Duration::from_secs(15);
 
 fn seconds(seconds: u64) -> Duration {
@@ -36,19 +36,19 @@ fn name(at: usize) -> String {
     format!("node-{at:03}")
 }
 
-/// A cluster in which everybody knows everybody, and the news of that are told.
+/// Returns a converged cluster whose initial gossip has died down.
 fn formed(nodes: usize, loss_percent: u64, seed: u64) -> Cluster {
     let mut cluster = Cluster::new(Config::lan(), seed);
     (0..nodes).for_each(|at| cluster.start(&name(at), 1));
     (1..nodes).for_each(|at| cluster.link(&name(0), &name(at)));
-    cluster.run_until(seconds(20), Cluster::agrees).expect("they meet");
+    cluster.run_until(seconds(20), Cluster::agrees).expect("the nodes did not converge");
     cluster.faults = Faults { loss_percent, repeat_percent: 0, latency_ms_max: 20 };
     cluster.run_for(seconds(10));
     cluster
 }
 
-/// The boots that were declared down since this place in the log. One that comes back and is wronged again in another
-/// minute counts again.
+/// Returns the nodes that were declared down since log index `since`, each with the minute. A node that is
+/// declared down again in another minute counts again.
 fn declared_down(cluster: &Cluster, since: usize) -> BTreeSet<(NodeId, u64)> {
     let downs = cluster.log[since..].iter().filter_map(|(at, _, event)| match event {
         MemberEvent::Down(boot) => Some((boot.node.clone(), at.as_secs() / 60)),
@@ -57,7 +57,7 @@ fn declared_down(cluster: &Cluster, since: usize) -> BTreeSet<(NodeId, u64)> {
     downs.collect()
 }
 
-/// Nobody dies, and the network loses datagrams: hardly anybody may be taken for dead.
+/// Checks that datagram loss alone causes almost no false down declarations.
 fn check_false_downs(nodes: usize, span: Duration, seed: u64) {
     let mut cluster = formed(nodes, LOSS_PERCENT, seed);
     let (begin, sent) = (cluster.log.len(), cluster.bytes_sent);
@@ -70,15 +70,16 @@ fn check_false_downs(nodes: usize, span: Duration, seed: u64) {
     let doubts = doubts.collect::<BTreeSet<_>>().len();
     let rate = (cluster.bytes_sent - sent) / span.as_secs() / nodes as u64;
     println!(
-        "{nodes} nodes, {LOSS_PERCENT} % loss, {span:?}, seed {seed}: {} false downs, {doubts} false suspicions, \
-         {} renewals, {rate} B/s a node",
+        "{nodes} nodes, {LOSS_PERCENT} % loss, {span:?}, seed {seed}: {} false downs, {doubts} false \
+         suspicions, {} renewals, {rate} B/s per node",
         wronged.len(),
         cluster.renewals()
     );
-    assert!(wronged.len() <= FALSE_DOWNS_MAX, "seed {seed}: {wronged:?} ran and were declared down");
+    assert!(wronged.len() <= FALSE_DOWNS_MAX, "seed {seed}: {wronged:?} were running but were declared down");
 }
 
-/// One node after another crashes; all that are left must see it in time, and nobody else may be declared down.
+/// Crashes nodes one after another. Checks that all survivors detect each crash in time, and that no other
+/// node is declared down.
 fn check_kills(nodes: usize, kills: usize, loss_percent: u64, loss: LinkLoss, seed: u64) {
     let limit = if loss == LinkLoss::ProcessGone { EVIDENT_CRASH_MAX } else { SILENT_CRASH_MAX };
     let mut cluster = formed(nodes, loss_percent, seed);
@@ -101,7 +102,7 @@ fn check_kills(nodes: usize, kills: usize, loss_percent: u64, loss: LinkLoss, se
              after {took:?}"
         );
         times.push(took);
-        // The next one dies at any point of the period in which the survivors probe.
+        // Vary the point in the probe period at which the next node crashes.
         cluster.run_for(Duration::from_millis(2_000 + 170 * kill as u64));
     }
     times.sort_unstable();
@@ -116,7 +117,8 @@ fn check_kills(nodes: usize, kills: usize, loss_percent: u64, loss: LinkLoss, se
     );
 }
 
-/// Two sides part, and meet again: all views must agree in time, and stay so. Returns the renewals of either side.
+/// Partitions and heals the network, and checks that the views converge in time and stay converged. Returns
+/// each side's number of renewals.
 fn check_healing(
     sides: [&[String]; 2],
     apart: Duration,
@@ -144,16 +146,16 @@ fn check_healing(
     let renewals = [renewals(&left), renewals(&right)];
     println!("{what}: healed after {took:?}, renewals {renewals:?}");
     assert!(took <= limit, "{what}: healed after {took:?}");
-    assert!(healed(&cluster), "{what}: it did not last: {}", cluster.describe());
+    assert!(healed(&cluster), "{what}: the views diverged again: {}", cluster.describe());
     assert_eq!(
         declared_down(&cluster, begin),
         BTreeSet::new(),
-        "{what}: somebody was declared down afterwards"
+        "{what}: a node was declared down after the heal"
     );
     renewals
 }
 
-/// Half of the cluster is cut off from the other half: blocks of ids, or every second one.
+/// Partitions the cluster into halves, either by blocks of IDs or by alternating IDs.
 fn check_halves(nodes: usize, apart: Duration, loss_percent: u64, seed: u64) {
     let in_left = |at: &usize| if seed.is_multiple_of(2) { *at < nodes / 2 } else { at.is_multiple_of(2) };
     let (left, right): (Vec<usize>, Vec<usize>) = (0..nodes).partition(in_left);
@@ -162,11 +164,11 @@ fn check_halves(nodes: usize, apart: Duration, loss_percent: u64, seed: u64) {
     assert_eq!(
         (kept, renewed),
         (0, right.len() as u64),
-        "{apart:?}, seed {seed}: only one side gives way, and once"
+        "{apart:?}, seed {seed}: only one side must renew, and each of its nodes only once"
     );
 }
 
-/// One node, the first, the last or any, is cut off from all others.
+/// Isolates a single node: the first, the last or one in between.
 fn check_single(nodes: usize, apart: Duration, loss_percent: u64, seed: u64) {
     let alone = [0, nodes - 1, nodes / 2, 5][seed as usize % 4];
     let (left, right): (Vec<usize>, Vec<usize>) = (0..nodes).partition(|at| *at == alone);
@@ -175,7 +177,7 @@ fn check_single(nodes: usize, apart: Duration, loss_percent: u64, seed: u64) {
     assert_eq!(
         renewals,
         [1, 0],
-        "{apart:?}, seed {seed}: only the one that was away comes back under a new epoch"
+        "{apart:?}, seed {seed}: only the isolated node must rejoin under a new epoch"
     );
 }
 
@@ -193,19 +195,19 @@ fn a_short_share_of_it_all() {
 }
 
 #[test]
-#[ignore = "it simulates a day, for minutes"]
+#[ignore = "simulates a day; takes minutes"]
 fn in_a_day_at_five_percent_loss_hardly_anybody_is_taken_for_dead() {
     check_false_downs(NODES, seconds(24 * 3_600), 1);
 }
 
 #[test]
-#[ignore = "it simulates hours, for minutes"]
+#[ignore = "simulates hours; takes minutes"]
 fn nor_in_the_hours_of_other_clusters() {
     (2..5).for_each(|seed| check_false_downs(NODES, seconds(3_600), seed));
 }
 
 #[test]
-#[ignore = "it kills hundreds, for minutes"]
+#[ignore = "kills hundreds of nodes; takes minutes"]
 fn every_survivor_sees_a_crash_in_time() {
     for seed in 0..10 {
         for loss_percent in [0, LOSS_PERCENT] {
@@ -216,7 +218,7 @@ fn every_survivor_sees_a_crash_in_time() {
 }
 
 #[test]
-#[ignore = "it splits clusters of 64, for minutes"]
+#[ignore = "partitions clusters of 64 nodes; takes minutes"]
 fn two_halves_heal() {
     for (apart_s, seeds) in [(20, 4), (60, 4), (600, 2)] {
         for seed in 0..seeds {
@@ -226,7 +228,7 @@ fn two_halves_heal() {
 }
 
 #[test]
-#[ignore = "it splits clusters of 64, for minutes"]
+#[ignore = "partitions clusters of 64 nodes; takes minutes"]
 fn a_node_that_was_cut_off_comes_back_alone() {
     for (apart_s, seeds) in [(20, 8), (60, 8), (600, 4)] {
         for seed in 0..seeds {

@@ -1,4 +1,5 @@
-//! What the loss of a link says about a member: nothing by itself, and with evidence a doubt that it can refute.
+//! A lost link alone does not affect a member. With evidence, it raises a suspicion that the member can
+//! refute.
 
 use std::time::Duration;
 
@@ -12,7 +13,7 @@ fn formed(count: usize, seed: u64) -> (Cluster, Vec<String>) {
     let names: Vec<String> = (0..count).map(|n| format!("n{n:02}")).collect();
     names.iter().for_each(|name| cluster.start(name, 1));
     names[1..].iter().for_each(|name| cluster.link("n00", name));
-    cluster.run_until(Duration::from_secs(5), Cluster::agrees).expect("they meet");
+    cluster.run_until(Duration::from_secs(5), Cluster::agrees).expect("the nodes did not converge");
     cluster.run_for(Duration::from_secs(5));
     (cluster, names)
 }
@@ -33,10 +34,17 @@ fn a_process_that_is_gone_is_down_for_all_within_three_seconds() {
         cluster.run_for(Duration::from_millis(200));
         let linked = names.iter().filter(|name| *name != "n03").take(observers);
         linked.for_each(|name| cluster.lose_link(name, "n03", LinkLoss::ProcessGone));
-        assert_eq!(cluster.core("n00").liveness(&id("n03")), Liveness::Suspect, "at once");
+        assert_eq!(
+            cluster.core("n00").liveness(&id("n03")),
+            Liveness::Suspect,
+            "the node must be suspected at once"
+        );
         let took = cluster.run_until(Duration::from_secs(3), |cluster| is_down_everywhere(cluster, "n03"));
         let took = took.unwrap_or_else(|| panic!("{observers} of {count}: {}", cluster.describe()));
-        assert!(took >= Config::lan().suspicion_with_evidence, "never without time to refute: {took:?}");
+        assert!(
+            took >= Config::lan().suspicion_with_evidence,
+            "the suspect must get time to refute: {took:?}"
+        );
         assert!(cluster.core("n00").counters().links_gone == 1);
     }
 }
@@ -48,7 +56,7 @@ fn forged_evidence_is_refuted() {
     for name in names.iter().filter(|name| *name != "n03") {
         cluster.lose_link(name, "n03", LinkLoss::ProcessGone);
     }
-    cluster.run_until(Duration::from_secs(1), Cluster::agrees).expect("the denial is heard");
+    cluster.run_until(Duration::from_secs(1), Cluster::agrees).expect("the refutation did not spread");
     cluster.run_for(Duration::from_secs(30));
     assert!(cluster.agrees());
     assert!(cluster.log.iter().any(|(at, _, event)| *at >= doubted && concerns(event, "n03")));
@@ -59,7 +67,7 @@ fn forged_evidence_is_refuted() {
 #[test]
 fn a_new_link_refutes_as_well() {
     let (mut cluster, _) = formed(3, 4);
-    // No datagram passes: only the links can tell.
+    // All datagrams are dropped, so only the sync channel can carry the refutation.
     cluster.script = Some(Box::new(|_, _, _, channel| channel == phalanx_membership::Channel::Datagram));
     cluster.lose_link("n00", "n01", LinkLoss::ProcessGone);
     cluster.run_for(Duration::from_millis(1_000));
@@ -73,7 +81,7 @@ fn a_new_link_refutes_as_well() {
 fn without_evidence_and_for_another_boot_nothing_is_concluded() {
     let (mut cluster, _) = formed(4, 5);
     cluster.lose_link("n00", "n01", LinkLoss::Unknown);
-    // The link was to a boot that is known to be history.
+    // The link is to a boot that has already been replaced.
     cluster.kill("n02");
     cluster.start("n02", 2);
     cluster.link("n01", "n02");
@@ -102,7 +110,7 @@ fn evidence_hastens_a_suspicion_that_runs_already() {
         cluster.core("n00").liveness(&id("n02")) == Liveness::Suspect
             && cluster.core("n01").liveness(&id("n02")) == Liveness::Suspect
     };
-    cluster.run_until(Duration::from_secs(5), suspected).expect("a probe is missed");
+    cluster.run_until(Duration::from_secs(5), suspected).expect("the node was not suspected");
     cluster.lose_link("n00", "n02", LinkLoss::ProcessGone);
     let took = cluster.run_until(Duration::from_secs(3), |cluster| is_down_everywhere(cluster, "n02"));
     assert!(took.is_some_and(|took| took <= Duration::from_millis(2_300)), "{took:?}");

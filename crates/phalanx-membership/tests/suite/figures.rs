@@ -1,5 +1,5 @@
-//! Figures of whole clusters in virtual time, to be compared before and after a change:
-//! `cargo test -p phalanx-membership --test suite figures:: -- --ignored --nocapture`.
+//! Measurements of whole clusters in virtual time, to compare before and after a change: `cargo test -p
+//! phalanx-membership --test suite figures:: -- --ignored --nocapture`.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -19,7 +19,7 @@ fn formed(count: usize, seed: u64) -> Cluster {
     let names = names(count);
     names.iter().for_each(|name| cluster.start(name, 1));
     names[1..].iter().for_each(|name| cluster.link(&names[0], name));
-    cluster.run_until(Duration::from_secs(20), Cluster::agrees).expect("they meet");
+    cluster.run_until(Duration::from_secs(20), Cluster::agrees).expect("the nodes did not converge");
     cluster.run_for(Duration::from_secs(30));
     cluster
 }
@@ -28,7 +28,7 @@ fn lossy(loss_percent: u64) -> Faults {
     Faults { loss_percent, repeat_percent: 0, latency_ms_max: 20 }
 }
 
-/// Bytes a second and node, where nothing happens.
+/// Returns the traffic of an idle cluster, in bytes per second and node.
 fn quiet_traffic(count: usize) -> u64 {
     let mut cluster = formed(count, 1);
     let before = cluster.bytes_sent;
@@ -36,7 +36,8 @@ fn quiet_traffic(count: usize) -> u64 {
     (cluster.bytes_sent - before) / 120 / count as u64
 }
 
-/// When the first and the last observer held each killed node for down; with `evidence`, all see its process gone.
+/// Returns how long the first and the last survivor took to declare each killed node down. With `evidence`,
+/// all of them get link evidence.
 fn kills(count: usize, loss_percent: u64, evidence: bool) -> Vec<(Duration, Duration)> {
     let mut cluster = formed(count, 2);
     cluster.faults = lossy(loss_percent);
@@ -60,14 +61,15 @@ fn kills(count: usize, loss_percent: u64, evidence: bool) -> Vec<(Duration, Dura
     seen
 }
 
-/// Suspicions and declarations of nodes that run, each counted once for each node that is wronged, per node and hour.
+/// Returns the false suspicions and false down declarations per node and hour, each counted once per affected
+/// node, and the number of renewals.
 fn false_alarms(count: usize, loss_percent: u64, hours: f64) -> (f64, f64, u64) {
     let mut cluster = formed(count, 3);
     cluster.faults = lossy(loss_percent);
     let begin = cluster.log.len();
     cluster.run_for(Duration::from_secs_f64(hours * 3_600.0));
     let node_hours = count as f64 * hours;
-    // Observers that hear of one suspicion within the same few seconds tell of the same one.
+    // Events for the same node within the same ten seconds count as one.
     let distinct = |matches: fn(&MemberEvent) -> bool| {
         let told = cluster.log[begin..].iter().filter(|(.., event)| matches(event));
         told.map(|(at, _, event)| (format!("{event:?}"), at.as_secs() / 10)).collect::<BTreeSet<_>>().len()
@@ -79,10 +81,10 @@ fn false_alarms(count: usize, loss_percent: u64, hours: f64) -> (f64, f64, u64) 
 }
 
 #[test]
-#[ignore = "it measures, for minutes"]
+#[ignore = "a measurement; takes minutes"]
 fn figures() {
     for count in [16, 64] {
-        println!("{count} nodes: quiet {} B/s a node", quiet_traffic(count));
+        println!("{count} nodes: idle traffic {} B/s per node", quiet_traffic(count));
         for loss_percent in [0, 5, 10] {
             let [unaided, evident] = [false, true].map(|evidence| kills(count, loss_percent, evidence));
             let seconds = |kills: &[(Duration, Duration)], pick: fn(&(Duration, Duration)) -> Duration| {
@@ -94,7 +96,8 @@ fn figures() {
             let (suspicions, declarations, renewals) = false_alarms(count, loss_percent, hours);
             println!(
                 "{count} nodes, {loss_percent} % loss: first [{}] last [{}] s, with evidence [{}] s; \
-                 false suspicions {suspicions:.2}, declarations {declarations:.3} a node and hour, renewals {renewals}",
+                 false suspicions {suspicions:.2}, declarations {declarations:.3} per node and hour, \
+                 renewals {renewals}",
                 seconds(&unaided, |times| times.0),
                 seconds(&unaided, |times| times.1),
                 seconds(&evident, |times| times.1)

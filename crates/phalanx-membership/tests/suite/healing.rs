@@ -1,4 +1,5 @@
-//! Partitions, sleep and isolation: whoever comes back finds in, and nobody who was not away is harmed.
+//! Tests of partitions, suspension and isolation: the affected nodes rejoin, and the others are not
+//! disturbed.
 
 use std::time::Duration;
 
@@ -18,17 +19,17 @@ fn formed(count: usize, seed: u64) -> Cluster {
     let mut cluster = Cluster::new(Config::lan(), seed);
     NAMES[..count].iter().for_each(|name| cluster.start(name, 1));
     NAMES[1..count].iter().for_each(|name| cluster.link("a", name));
-    cluster.run_until(seconds(5), Cluster::agrees).expect("they meet");
+    cluster.run_until(seconds(5), Cluster::agrees).expect("the nodes did not converge");
     cluster.run_for(seconds(5));
     cluster
 }
 
-/// How often these nodes came back under a new gossip epoch.
+/// Returns the total number of times that these nodes rejoined under a new gossip epoch.
 fn renewals(cluster: &Cluster, names: &[&str]) -> u64 {
     names.iter().map(|name| cluster.core(name).counters().renewals).sum()
 }
 
-/// The downs that `observer` told of since a moment.
+/// Counts the `Down` events that `observer` has emitted since `since`.
 fn downs(cluster: &Cluster, observer: &str, since: Duration) -> usize {
     let told = cluster.log.iter().filter(|(at, node, _)| *at >= since && *node == id(observer));
     told.filter(|(.., event)| matches!(event, MemberEvent::Down(_))).count()
@@ -48,7 +49,7 @@ fn the_smaller_side_comes_back_and_the_larger_one_does_not_notice() {
         let mut cluster = formed(8, apart);
         let (left, right) = NAMES.split_at(5);
         let took = split_and_heal(&mut cluster, left, right, seconds(apart));
-        // Mostly a second; at worst one record waits for the exchange.
+        // This usually takes a second. At worst, one record has to wait for anti-entropy.
         assert!(took <= seconds(12), "after {apart} s: {took:?}");
         assert_eq!(renewals(&cluster, left), 0, "after {apart} s");
         let resets: u64 = right.iter().map(|name| cluster.core(name).counters().resets).sum();
@@ -67,7 +68,7 @@ fn of_equal_sides_the_one_without_the_lowest_id_gives_way() {
     assert!(took <= seconds(3), "{took:?}");
     assert_eq!(renewals(&cluster, &["a", "c", "e"]), 0);
     assert_eq!(renewals(&cluster, &["b", "d", "f"]), 3);
-    assert!(cluster.views().iter().all(|view| view.roster.active().count() == 6), "nobody was given up");
+    assert!(cluster.views().iter().all(|view| view.roster.active().count() == 6), "no node may be evicted");
 }
 
 #[test]
@@ -105,7 +106,7 @@ fn an_isolated_node_knows_before_it_has_declared_everybody_down() {
     let names: Vec<String> = (0..32).map(|n| format!("n{n:02}")).collect();
     names.iter().for_each(|name| cluster.start(name, 1));
     names[1..].iter().for_each(|name| cluster.link("n00", name));
-    cluster.run_until(seconds(5), Cluster::agrees).expect("they meet");
+    cluster.run_until(seconds(5), Cluster::agrees).expect("the nodes did not converge");
     cluster.run_for(seconds(5));
     let others: Vec<&str> = names[1..].iter().map(String::as_str).collect();
     cluster.partition(&["n00"], &others);
@@ -113,15 +114,18 @@ fn an_isolated_node_knows_before_it_has_declared_everybody_down() {
     assert!(noticed.is_some_and(|noticed| noticed <= seconds(8)), "{noticed:?}");
     cluster.run_for(seconds(5));
     let held_down = cluster.core("n00").members().iter().filter(|m| m.liveness == Liveness::Down).count();
-    assert!(held_down < 16, "it knows it from its own probes: {held_down}");
+    assert!(
+        held_down < 16,
+        "the node must detect isolation from its own probes, but declared {held_down} down"
+    );
     cluster.heal();
     let took = cluster.run_until(seconds(30), Cluster::agrees);
     assert!(took.is_some_and(|took| took <= seconds(3)), "{took:?}");
     assert_eq!(renewals(&cluster, &others), 0);
 }
 
-/// A node sleeps; the others hold it for down meanwhile. `linked` where its links survive, and `kept` of the messages
-/// that have come.
+/// Suspends a node, which the others declare down, and checks that it rejoins cleanly. `linked` is whether
+/// its links survive, and `kept` is how many queued messages it receives.
 fn sleeper(count: usize, asleep: Duration, linked: bool, kept: usize, seed: u64) {
     let mut cluster = formed(count, seed);
     let others = NAMES[..count].iter().copied().filter(|name| *name != "b").collect::<Vec<_>>();
@@ -145,10 +149,18 @@ fn sleeper(count: usize, asleep: Duration, linked: bool, kept: usize, seed: u64)
     cluster.run_for(seconds(60));
     assert!(cluster.agrees(), "{}", cluster.describe());
     let told = NAMES[..count].iter().map(|name| downs(&cluster, name, woken));
-    assert_eq!(told.sum::<usize>(), 0, "who wakes up judges nobody by what it missed");
+    assert_eq!(
+        told.sum::<usize>(),
+        0,
+        "a resumed node must not declare members down for messages that it missed"
+    );
     assert!(cluster.core("b").counters().pauses > 0);
     assert!(others.iter().all(|name| cluster.core(name).counters().renewals == 0));
-    assert_eq!(cluster.core("a").local().generation, phalanx_base::Generation::from_u64(1), "no restart");
+    assert_eq!(
+        cluster.core("a").local().generation,
+        phalanx_base::Generation::from_u64(1),
+        "the node must not have restarted"
+    );
 }
 
 #[test]
@@ -169,7 +181,8 @@ fn a_nap_harms_nobody_either() {
 #[test]
 fn who_slept_while_it_doubted_others_gives_them_their_time() {
     let mut cluster = formed(5, 9);
-    // For a while `b` hears nobody, so that it doubts some, and then it sleeps over the end of their time.
+    // `b` receives nothing for a while, so it suspects some members. It is then suspended beyond their
+    // suspicion timeout.
     let deaf_until = cluster.elapsed() + Duration::from_millis(4_500);
     cluster.script = Some(Box::new(move |at, _, to, _| at < deaf_until && *to == id("b")));
     cluster.run_for(Duration::from_millis(4_500));
@@ -177,13 +190,13 @@ fn who_slept_while_it_doubted_others_gives_them_their_time() {
     cluster.put_to_sleep("b");
     cluster.run_for(seconds(20));
     cluster.wake("b", 0);
-    cluster.run_until(seconds(10), Cluster::agrees).expect("it asks before it judges");
+    cluster.run_until(seconds(10), Cluster::agrees).expect("the nodes did not converge after the resume");
     assert_eq!(downs(&cluster, "b", Duration::ZERO), 0);
 }
 
 #[test]
 fn bad_health_gives_others_more_time() {
-    // `b` loses most of what is sent to it: it misses probes of healthy members, over and over.
+    // Most datagrams to and from `b` are lost, so its probes of healthy members keep failing.
     let mut cluster = formed(8, 10);
     let mut dropped = 0_u64;
     cluster.script = Some(Box::new(move |_, from, to, channel| {
@@ -196,7 +209,8 @@ fn bad_health_gives_others_more_time() {
     assert_eq!(downs(&cluster, "b", begun), 0);
 }
 
-/// It hears all the others, also that they hold it for down, and none of them hears it.
+/// The node receives from all others, including that they have declared it down, but none of its own messages
+/// arrive.
 #[test]
 fn a_node_that_cannot_answer_knows_that_it_is_alone_and_harms_nobody_when_it_is_back() {
     for (seed, count) in (0..4).flat_map(|seed| [3, 4, 5, 8].map(|count| (seed, count))) {
@@ -205,19 +219,19 @@ fn a_node_that_cannot_answer_knows_that_it_is_alone_and_harms_nobody_when_it_is_
         let begun = cluster.elapsed();
         cluster.script = Some(Box::new(move |at, from, _, _| at < mute_until && *from == id("b")));
         let noticed = cluster.run_until(seconds(20), |cluster| !cluster.core("b").has_majority());
-        assert!(noticed.is_some(), "{count}: it still believes in its majority");
+        assert!(noticed.is_some(), "{count}: the node still claims a majority");
         let mut held = Duration::ZERO;
         while cluster.elapsed() < mute_until {
             cluster.run_for(Duration::from_millis(100));
             held +=
                 if cluster.core("b").has_majority() { Duration::from_millis(100) } else { Duration::ZERO };
         }
-        assert!(held <= seconds(1), "{count}: it believes in its majority again, for {held:?}");
+        assert!(held <= seconds(1), "{count}: the node claimed a majority again for {held:?}");
         let took = cluster.run_until(seconds(30), Cluster::agrees);
         assert!(took.is_some_and(|took| took <= seconds(12)), "{count}: {took:?} {}", cluster.describe());
         cluster.run_for(seconds(60));
         for name in NAMES[..count].iter().filter(|name| **name != "b") {
-            assert_eq!(downs(&cluster, name, begun), 1, "{count}: {name} is told of no third node");
+            assert_eq!(downs(&cluster, name, begun), 1, "{count}: {name} must see no other node go down");
         }
     }
 }
@@ -261,7 +275,7 @@ proptest! {
                 let gone = other.iter().filter(|other| {
                     roster.entry(&id(other)).is_some_and(|entry| entry.state == RosterState::Gone)
                 });
-                prop_assert!(gone.count() == 0 || 2 * side.len() > count || count == 2, "only a majority gives up");
+                prop_assert!(gone.count() == 0 || 2 * side.len() > count || count == 2, "only a majority may evict nodes");
             }
         }
         cluster.heal();

@@ -1,4 +1,4 @@
-//! Clusters of membership cores in virtual time, and the driver on real sockets.
+//! Tests of clusters of membership cores in virtual time, and of the tokio driver.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
 

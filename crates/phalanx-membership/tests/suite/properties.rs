@@ -1,5 +1,5 @@
-//! Whatever the network and its users do: no panic, no queue or table beyond its cap, and once the faults stop,
-//! all that run agree.
+//! Property tests: for any faults and operations, no core panics, no queue or table exceeds its limit, and
+//! the running nodes converge once the faults stop.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use crate::common::{Cluster, Faults, NO_FAULTS, id};
 
 const NAMES: [&str; 5] = ["a", "b", "c", "d", "e"];
 
-/// What befalls a cluster.
+/// A fault or operation that is applied to the cluster.
 #[derive(Debug, Clone)]
 enum Mishap {
     Faults {
@@ -23,19 +23,19 @@ enum Mishap {
         latency_ms_max: u64,
     },
     Kill(usize),
-    /// Starts what does not run, with what it had stored or without.
+    /// Starts a stopped node, with or without its stored roster.
     Start {
         node: usize,
         stored: bool,
     },
     Drain(usize),
-    /// A node gets neither time nor messages for so many milliseconds.
+    /// Suspends a node for `ms` milliseconds.
     Sleep {
         node: usize,
         ms: u64,
         kept: usize,
     },
-    /// Somebody is told by its network that a process is gone, be it true or not.
+    /// Gives the node `at` evidence, true or false, that the process of `about` has exited.
     Evidence {
         at: usize,
         about: usize,
@@ -46,7 +46,7 @@ enum Mishap {
         node: usize,
     },
     Leave(usize),
-    /// Splits the cluster, by the bits of a mask.
+    /// Partitions the cluster by the bits of a mask.
     Partition(u8),
     Heal,
     Wait(u64),
@@ -76,7 +76,7 @@ fn mishap() -> impl Strategy<Value = Mishap> {
     ]
 }
 
-/// The cluster and what its nodes would have on disk.
+/// The cluster, and the roster that each node would have on disk.
 struct World {
     cluster: Cluster,
     running: [bool; NAMES.len()],
@@ -143,7 +143,7 @@ impl World {
         }
     }
 
-    /// Starts a node and lets discovery show it to everybody who can be reached.
+    /// Starts a node, and links it to every reachable node as discovery would.
     fn start(&mut self, node: usize, stored: bool) {
         if !std::mem::replace(&mut self.running[node], true) {
             self.generation += 1;
@@ -186,7 +186,7 @@ proptest! {
     }
 }
 
-/// Honest messages of a small cluster, to be damaged.
+/// Returns valid messages captured from a small cluster, as input for corruption.
 fn honest_messages(seed: u64) -> Vec<Vec<u8>> {
     let mut cluster = Cluster::new(Config::lan(), seed);
     cluster.faults.loss_percent = 20;
@@ -205,12 +205,12 @@ fn core(now: std::time::Instant) -> Membership {
 #[derive(Debug, Clone)]
 enum Junk {
     Bytes(Vec<u8>),
-    /// An honest message with some bytes changed.
+    /// A valid message with some bytes flipped.
     Damaged {
         which: prop::sample::Index,
         flips: Vec<(prop::sample::Index, u8)>,
     },
-    /// Time passes.
+    /// Advances the clock by this many milliseconds.
     Pause(u64),
 }
 
@@ -253,14 +253,14 @@ proptest! {
                     continue;
                 }
             };
-            // Whether it is refused does not matter here, only what it does.
+            // Only the effect of the message matters here, not whether it is rejected.
             let _ = core.handle_datagram(now, &id(from), &bytes);
             let _ = core.handle_sync(now, &id(from), &bytes);
             prop_assert!(core.poll_timeout().is_some());
         }
         prop_assert!(core.members().len() <= MEMBERS_MAX + ROSTER_NODES_MAX);
         prop_assert!(core.roster().entries().len() <= ROSTER_NODES_MAX);
-        prop_assert!(core.roster().entry(&id("b")).is_some(), "nobody takes the own record away");
+        prop_assert!(core.roster().entry(&id("b")).is_some(), "the local record must never be dropped");
         let events = std::iter::from_fn(|| core.poll_event()).count();
         prop_assert!(events <= EVENTS_MAX + 1);
         let transmits: Vec<_> = std::iter::from_fn(|| core.poll_transmit()).collect();

@@ -1,4 +1,4 @@
-//! Who is removed, by an operator or by time, and how it comes back.
+//! Tests of nodes that are removed by an operator or after a timeout, and of how they rejoin.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ fn formed(config: Config, count: usize, seed: u64) -> Cluster {
     let mut cluster = Cluster::new(config, seed);
     NAMES[..count].iter().for_each(|name| cluster.start(name, 1));
     NAMES[1..count].iter().for_each(|name| cluster.link("a", name));
-    cluster.run_until(seconds(5), Cluster::agrees).expect("they meet");
+    cluster.run_until(seconds(5), Cluster::agrees).expect("the nodes did not converge");
     cluster.run_for(seconds(2));
     cluster
 }
@@ -50,19 +50,21 @@ fn a_node_that_runs_is_removed_leaves_and_comes_back_as_a_new_boot_only() {
     assert_eq!(
         cluster.with("a", |core, now| core.remove(now, &id("d"))),
         Ok(()),
-        "once more changes nothing"
+        "removing the node again must succeed"
     );
 
-    // The same boot again, which has heard nothing.
+    // The same boot returns, unaware of its removal.
     cluster.start_stored("d", 1, snapshot);
     cluster.link("b", "d");
-    cluster.run_until(seconds(3), |cluster| cluster.core("d").has_left()).expect("it is told");
+    cluster
+        .run_until(seconds(3), |cluster| cluster.core("d").has_left())
+        .expect("the node did not learn of its removal");
     cluster.kill("d");
     cluster.run_for(seconds(30));
     assert!(!is_known(&cluster, "c", "d"));
     cluster.start("d", 2);
     cluster.link("b", "d");
-    cluster.run_until(seconds(3), Cluster::agrees).expect("the new boot is welcome");
+    cluster.run_until(seconds(3), Cluster::agrees).expect("the new boot did not rejoin");
     assert_eq!(state(&cluster, "a", "d"), Some(RosterState::Active));
     assert_eq!(cluster.core("a").roster().entry(&id("d")).unwrap().generation, Generation::from_u64(2));
 }
@@ -74,13 +76,15 @@ fn who_is_removed_while_it_is_away_hears_it_when_it_comes_back() {
     cluster.run_for(seconds(20));
     assert_eq!(cluster.with("d", |core, now| core.remove(now, &id("a"))), Err(RemoveError::Minority));
     assert_eq!(cluster.with("a", |core, now| core.remove(now, &id("e"))), Ok(()));
-    // The removed node writes its own record meanwhile: the wish holds all the same.
+    // The removal applies even though the node updates its own record concurrently.
     cluster.with("e", |core, now| core.drain(now));
     cluster.run_for(seconds(20));
     cluster.heal();
-    cluster.run_until(seconds(5), |cluster| cluster.core("e").has_left()).expect("it is told");
+    cluster
+        .run_until(seconds(5), |cluster| cluster.core("e").has_left())
+        .expect("the node did not learn of its removal");
     cluster.kill("e");
-    cluster.run_until(seconds(5), Cluster::agrees).expect("the others agree");
+    cluster.run_until(seconds(5), Cluster::agrees).expect("the other nodes did not converge");
 }
 
 #[test]
@@ -102,7 +106,7 @@ fn whoever_is_down_for_a_day_is_cleaned_and_counts_no_more() {
     ["d", "e"].iter().for_each(|name| cluster.kill(name));
     cluster.run_for(seconds(200));
     assert_eq!(state(&cluster, "a", "d"), Some(RosterState::Gone));
-    assert!(is_known(&cluster, "a", "d"), "given up, and still counted");
+    assert!(is_known(&cluster, "a", "d"), "an evicted node must still be listed");
     cluster.kill("c");
     cluster.run_for(seconds(20));
     assert!(!cluster.core("a").has_majority());
@@ -112,7 +116,10 @@ fn whoever_is_down_for_a_day_is_cleaned_and_counts_no_more() {
     assert!(!is_known(&cluster, "a", "d") && !is_known(&cluster, "c", "e"));
     cluster.kill("c");
     cluster.run_for(seconds(20));
-    assert!(cluster.core("a").has_majority(), "two of three: the cleaned count no more");
+    assert!(
+        cluster.core("a").has_majority(),
+        "two of three are a majority, since cleaned nodes no longer count"
+    );
     assert_eq!(cluster.cores().map(|core| core.counters().complaints).sum::<u64>(), 0);
 }
 
@@ -123,7 +130,7 @@ fn who_was_cleaned_and_lives_comes_back_without_a_restart() {
     cluster.partition(&["a", "b", "c"], &["d", "e"]);
     cluster.run_for(seconds(200));
     assert!(!is_known(&cluster, "a", "d"));
-    assert!(is_known(&cluster, "d", "a"), "the smaller side cleans nobody");
+    assert!(is_known(&cluster, "d", "a"), "the smaller side must not clean any node");
     cluster.heal();
     let took = cluster.run_until(seconds(30), Cluster::agrees);
     assert!(took.is_some_and(|took| took <= seconds(5)), "{took:?} {}", cluster.describe());

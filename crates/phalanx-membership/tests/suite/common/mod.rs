@@ -1,6 +1,6 @@
-//! A cluster of cores on an in-memory network with manual time, seeded loss, repetition and reordering, and links that
-//! can be cut. It dials as a node would: whoever hears of a new member opens a link to it.
-#![allow(dead_code, reason = "each test uses its own part of it")]
+//! A cluster of cores on an in-memory network with virtual time, seeded loss, duplication and reordering, and
+//! links that can be cut. Like real nodes, the cores open a link to each new member.
+#![allow(dead_code, reason = "each test uses only some of the helpers")]
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use std::cell::RefCell;
@@ -19,12 +19,13 @@ pub(crate) fn id(name: &str) -> NodeId {
     NodeId::new(name).unwrap()
 }
 
-/// What the network does to datagrams; sync messages are only lost with their link.
+/// The faults that the network injects into datagrams. Sync messages are lost only with their link.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Faults {
     pub(crate) loss_percent: u64,
     pub(crate) repeat_percent: u64,
-    /// Each datagram takes between 1 and this many milliseconds, so that they overtake each other.
+    /// The maximum latency of a datagram in milliseconds. Each gets a random latency from 1 up to this, which
+    /// reorders them.
     pub(crate) latency_ms_max: u64,
 }
 
@@ -37,7 +38,7 @@ struct Message {
     payload: Bytes,
 }
 
-/// Decides whether a message of this time, from here to there, is dropped.
+/// A filter that returns `true` to drop a message, given its time, sender, recipient and channel.
 pub(crate) type Script = Box<dyn FnMut(Duration, &NodeId, &NodeId, Channel) -> bool>;
 
 pub(crate) struct Cluster {
@@ -45,20 +46,20 @@ pub(crate) struct Cluster {
     now: Instant,
     config: Config,
     nodes: BTreeMap<NodeId, Membership>,
-    /// When each node wants its time.
+    /// The next timeout of each node.
     deadlines: BTreeMap<NodeId, Instant>,
-    /// The same in order, without those that sleep.
+    /// The same timeouts ordered by time. Suspended nodes have none.
     due: BTreeSet<(Instant, NodeId)>,
     in_flight: BTreeMap<(Instant, u64), Message>,
     cut: BTreeSet<(NodeId, NodeId)>,
-    /// Who sleeps, and what has come for each meanwhile.
+    /// The suspended nodes, each with the messages that have arrived for it.
     asleep: BTreeMap<NodeId, Vec<Message>>,
     random: u64,
     sent: u64,
     captured: Option<Rc<RefCell<Vec<Vec<u8>>>>>,
     pub(crate) faults: Faults,
     pub(crate) script: Option<Script>,
-    /// Every event with its time and who saw it.
+    /// Every event, with its time and the node that emitted it.
     pub(crate) log: Vec<(Duration, NodeId, MemberEvent)>,
     pub(crate) bytes_sent: u64,
 }
@@ -115,24 +116,24 @@ impl Cluster {
         self.drain_outputs(&node);
     }
 
-    /// Opens a link between two nodes; each is told about the other.
+    /// Opens a link between two nodes, and notifies both.
     pub(crate) fn link(&mut self, a: &str, b: &str) {
         self.link_ids(&id(a), &id(b));
     }
 
-    /// As [`Cluster::link`], where nothing is cut between them.
+    /// Like [`Cluster::link`], but does nothing if the nodes are partitioned from each other.
     pub(crate) fn link_if_possible(&mut self, a: &str, b: &str) {
         if !self.cut.contains(&(id(a), id(b))) {
             self.link(a, b);
         }
     }
 
-    /// Collects the payload of every message from now on.
+    /// Captures the payload of every message from now on.
     pub(crate) fn capture(&mut self) -> Rc<RefCell<Vec<Vec<u8>>>> {
         self.captured.get_or_insert_default().clone()
     }
 
-    /// How each node sees the others, for a failed test.
+    /// Describes each node's view, for the message of a failed assertion.
     pub(crate) fn describe(&self) -> String {
         let member = |view: &ClusterView| {
             let members = view.members.iter().map(|member| format!("{}:{:?}", member.boot, member.liveness));
@@ -148,32 +149,32 @@ impl Cluster {
         self.views().iter().map(member).collect()
     }
 
-    /// Stops a node at once; nobody is told.
+    /// Stops a node abruptly, without notifying the others.
     pub(crate) fn kill(&mut self, name: &str) {
-        self.nodes.remove(&id(name)).expect("a node that runs");
+        self.nodes.remove(&id(name)).expect("the node is not running");
         self.set_deadline(&id(name), None);
     }
 
-    /// The link between two nodes is lost; only the first one learns of it, and why.
+    /// Notifies the node `at`, but not `to`, that the link between them is lost.
     pub(crate) fn lose_link(&mut self, at: &str, to: &str, loss: LinkLoss) {
         self.with(at, |core, now| core.handle_peer_unreachable(now, &id(to), loss));
     }
 
-    /// The node gets neither time nor messages from now on, as a process that is stopped.
+    /// Suspends a node: it gets no timeouts or messages until it is woken.
     pub(crate) fn put_to_sleep(&mut self, name: &str) {
         self.set_deadline(&id(name), None);
         self.asleep.insert(id(name), Vec::new());
     }
 
-    /// The node finds that all its timers are overdue, and then everything that has come meanwhile, or what of it the
-    /// socket has kept.
+    /// Resumes a suspended node. Its overdue timers fire first, and it then receives the first `kept`
+    /// messages that arrived in the meantime.
     pub(crate) fn wake(&mut self, name: &str, kept: usize) {
-        let unread = self.asleep.remove(&id(name)).expect("a node that sleeps");
+        let unread = self.asleep.remove(&id(name)).expect("the node is not suspended");
         self.with(name, |core, now| core.handle_timeout(now));
         unread.iter().take(kept).for_each(|message| self.hand_over(message));
     }
 
-    /// Nothing passes between these two sides from now on, and each end of a link learns that it is lost.
+    /// Partitions the network between `left` and `right`, and notifies both ends of each link that is cut.
     pub(crate) fn partition(&mut self, left: &[&str], right: &[&str]) {
         for (a, b) in left.iter().flat_map(|a| right.iter().map(move |b| (id(a), id(b)))) {
             for (from, to) in [(a.clone(), b.clone()), (b, a)] {
@@ -186,7 +187,7 @@ impl Cluster {
         }
     }
 
-    /// Everybody reaches everybody again; the links across are opened anew.
+    /// Heals all partitions, and reopens the links that were cut.
     pub(crate) fn heal(&mut self) {
         for (a, b) in std::mem::take(&mut self.cut) {
             if a < b {
@@ -197,7 +198,7 @@ impl Cluster {
 
     pub(crate) fn with<T>(&mut self, name: &str, act: impl FnOnce(&mut Membership, Instant) -> T) -> T {
         let now = self.now;
-        let result = act(self.nodes.get_mut(&id(name)).expect("a node that runs"), now);
+        let result = act(self.nodes.get_mut(&id(name)).expect("the node is not running"), now);
         self.drain_outputs(&id(name));
         result
     }
@@ -218,10 +219,10 @@ impl Cluster {
         self.nodes.values().map(Membership::view).collect()
     }
 
-    /// Whether all that run have the same roster, hold each other for alive and nobody else.
+    /// Returns whether all running nodes have the same roster, and see exactly each other as alive.
     pub(crate) fn agrees(&self) -> bool {
         let alive: Vec<&NodeId> = self.nodes.keys().collect();
-        // What fails mostly, and costs little to look at, first.
+        // Check the cheap condition, which fails most often, first.
         let all_alive = |core: &Membership| alive.iter().all(|node| core.liveness(node) == Liveness::Alive);
         if !self.nodes.values().all(all_alive) {
             return false;
@@ -236,7 +237,7 @@ impl Cluster {
             })
     }
 
-    /// How often a node came back under a new gossip epoch.
+    /// Returns the total number of times that nodes rejoined under a new gossip epoch.
     pub(crate) fn renewals(&self) -> u64 {
         self.nodes.values().map(|core| core.counters().renewals).sum()
     }
@@ -246,8 +247,8 @@ impl Cluster {
         while self.step(end) {}
     }
 
-    /// Runs until the condition holds; the time that took, or `None` after `limit`. It looks once in a while only, since
-    /// to compare many views takes longer than to make them.
+    /// Runs until `done` holds, and returns the time that took, or `None` after `limit`. It checks only every
+    /// 5 ms, because comparing views is slower than simulating.
     pub(crate) fn run_until(&mut self, limit: Duration, done: impl Fn(&Self) -> bool) -> Option<Duration> {
         let (begin, end) = (self.now, self.now + limit);
         while !done(self) {
@@ -260,7 +261,7 @@ impl Cluster {
         Some(self.now - begin)
     }
 
-    /// When one node told this event first.
+    /// Returns when `observer` first emitted a matching event.
     pub(crate) fn when(&self, observer: &str, matches: impl Fn(&MemberEvent) -> bool) -> Option<Duration> {
         let seen = self.log.iter().find(|(_, node, event)| *node == id(observer) && matches(event));
         seen.map(|(at, ..)| *at)
@@ -280,7 +281,7 @@ impl Cluster {
         self.drain_outputs(b);
     }
 
-    /// Goes to the next thing that happens, if that is not after `end`.
+    /// Advances to the next message or timeout. Returns `false` if there is none until `end`.
     fn step(&mut self, end: Instant) -> bool {
         let message = self.in_flight.first_key_value().map(|((at, _), _)| *at);
         let timeout = self.due.first().map(|(at, node)| (*at.max(&self.now), node));
@@ -292,7 +293,7 @@ impl Cluster {
             (_, Some((at, node))) if at <= end => {
                 let node = node.clone();
                 self.now = at;
-                self.nodes.get_mut(&node).expect("it was just found").handle_timeout(at);
+                self.nodes.get_mut(&node).expect("a node with a deadline is running").handle_timeout(at);
                 self.drain_outputs(&node);
             }
             _ => {
@@ -314,7 +315,7 @@ impl Cluster {
     fn hand_over(&mut self, message: &Message) {
         let Some(core) = self.nodes.get_mut(&message.to) else { return };
         match message.channel {
-            // What an honest node sends to one that listens may be stale, and is never malformed.
+            // A correct node's message may be stale, but is never malformed.
             Channel::Datagram => core.handle_datagram(self.now, &message.from, &message.payload).unwrap(),
             Channel::Sync => core.handle_sync(self.now, &message.from, &message.payload).unwrap(),
         }
@@ -389,7 +390,7 @@ impl Cluster {
         }
     }
 
-    /// SplitMix64.
+    /// Returns the next number from a SplitMix64 generator.
     fn draw(&mut self) -> u64 {
         self.random = self.random.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.random;
