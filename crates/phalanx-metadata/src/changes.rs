@@ -1,18 +1,20 @@
-//! Which keys have changed, for a reader that takes its time.
+//! The bounded set of changed keys that the reader has yet to poll.
 
 use std::collections::BTreeSet;
 
 use crate::Key;
 
-/// How many changed keys wait for a reader. Beyond that it is told to look at everything, which costs it no more.
+/// The maximum number of changed keys that wait to be polled. Beyond it, the reader gets
+/// [`MetadataEvent::Everything`] instead, which costs it no more to handle.
 pub const CHANGES_MAX: usize = 4_096;
 
-/// What has changed for readers.
+/// A change in the values that readers see.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum MetadataEvent {
-    /// The value under a key, be it new, another one or gone. Told once, however often it has changed meanwhile.
+    /// The value of this key was created, replaced or removed. Several changes between two polls produce one
+    /// event.
     Changed(Key),
-    /// More keys than are told one by one: any may have changed.
+    /// Too many keys changed to report them individually. Any key may have changed.
     Everything,
 }
 

@@ -1,23 +1,26 @@
-//! The hybrid logical clock that stamps records: as near to the wall clock as it can be, and never behind what was seen.
+//! The hybrid logical clock that timestamps records. It stays as close to the wall clock as it can, but never
+//! falls behind a timestamp that it has observed.
 //!
-//! A clock that follows what others say can be led astray by one of them. So what is too far ahead of the own wall clock
-//! is refused, and what is a little less far ahead is taken without following it. What this node itself has written while its clock
-//! was wrong stops no node: it goes on from there, and writes it again with true stamps once its clock is right.
+//! One node with a wrong clock could drag all others forward. Timestamps too far ahead of the local wall
+//! clock are therefore rejected, and those just below that limit are accepted without advancing the clock. A
+//! node's own writes under a wrong clock do not block it: it continues from them, and rewrites them with
+//! correct timestamps once its clock is right.
 
 use phalanx_base::NodeId;
 
 use crate::record::Stamp;
 
-/// How far a record of [`Rule::LastWriter`](crate::Rule::LastWriter) may be ahead of the reader's wall clock. The
-/// writer of a later one would own its key, since no other node could write over it: so the log is refused, and named, until its writer has
-/// taken that back.
+/// How far the timestamp of a [`Rule::LastWriter`](crate::Rule::LastWriter) record may be ahead of the
+/// receiver's wall clock, in milliseconds. No other node could overwrite a later record, so its log is
+/// rejected and reported until the writer has corrected it.
 pub const STAMP_AHEAD_MS_MAX: u64 = 3_600_000;
 
-/// How far a node itself stamps ahead of its wall clock: ten minutes less, so that what it writes over a stamp that it
-/// has just accepted is not refused by others whose clocks are behind its own.
+/// How far ahead of its wall clock a node may timestamp its own writes. This is ten minutes less than
+/// `STAMP_AHEAD_MS_MAX`, so that nodes with slower clocks do not reject a write that follows a just-accepted
+/// timestamp.
 pub(crate) const WRITE_AHEAD_MS_MAX: u64 = STAMP_AHEAD_MS_MAX - 600_000;
 
-/// Stamps what this node writes.
+/// The hybrid logical clock that timestamps this node's writes.
 #[derive(Debug)]
 pub(crate) struct HybridClock {
     last: Stamp,
@@ -28,7 +31,7 @@ impl HybridClock {
         Self { last: Stamp { unix_ms: 0, counter: 0, writer: node } }
     }
 
-    /// The next stamp: greater than each before it, and than each that was observed.
+    /// Returns a new timestamp that is greater than all earlier and all observed ones.
     pub(crate) fn tick(&mut self, unix_ms: u64) -> Stamp {
         let (ms, counter) = match self.last.counter.checked_add(1) {
             _ if unix_ms > self.last.unix_ms => (unix_ms, 0),
@@ -39,14 +42,14 @@ impl HybridClock {
         self.last.clone()
     }
 
-    /// Follows a stamp that another node made, if it is not too far ahead.
+    /// Advances the clock to another node's timestamp, unless that is too far ahead of `unix_ms`.
     pub(crate) fn observe(&mut self, unix_ms: u64, stamp: &Stamp) {
         if stamp.unix_ms <= unix_ms.saturating_add(WRITE_AHEAD_MS_MAX) {
             self.follow(stamp);
         }
     }
 
-    /// Follows a stamp of this node's own store, however far ahead it is.
+    /// Advances the clock to a timestamp from this node's own store, however far ahead it is.
     pub(crate) fn follow(&mut self, stamp: &Stamp) {
         let seen = (stamp.unix_ms, stamp.counter);
         if seen > (self.last.unix_ms, self.last.counter) {
@@ -54,7 +57,7 @@ impl HybridClock {
         }
     }
 
-    /// Goes back to a time: everything later was taken back.
+    /// Sets the clock back to `unix_ms`, after all later timestamps have been corrected.
     pub(crate) fn go_back(&mut self, unix_ms: u64) {
         (self.last.unix_ms, self.last.counter) = (unix_ms, u32::MAX);
     }
@@ -76,7 +79,7 @@ mod tests {
         assert_eq!(clock.tick(1_000).unix_ms, 1_000);
         clock.observe(1_000, &stamp(1_000 + WRITE_AHEAD_MS_MAX));
         assert_eq!(clock.tick(1_000).counter, 8);
-        assert_eq!(clock.tick(999).counter, 9, "the wall clock went back");
+        assert_eq!(clock.tick(999).counter, 9, "timestamps must increase when the wall clock goes back");
     }
 
     proptest! {

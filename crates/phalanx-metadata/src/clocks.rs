@@ -1,36 +1,39 @@
-//! The wall clocks of the other control nodes beside this node's own.
+//! Compares this node's wall clock with those of the other control nodes.
 //!
-//! A wall clock may jump by hours and come back. The middle one of all clocks is right then, since it is among those that agree where
-//! most do, and where none do at least not the one that is furthest off. This node goes by it until its own clock agrees again, so that
-//! what it writes meanwhile has the stamps that it should have. Which of two clocks is right cannot be known.
+//! A wall clock may jump by hours and come back. The median of all clocks is then taken as correct: if most
+//! clocks agree it is one of them, and otherwise it is at least not the furthest off. This node uses the
+//! median until its own clock agrees again, so that its writes get correct timestamps. With only two clocks,
+//! the correct one cannot be determined.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
 
 use phalanx_base::NodeId;
 
-/// How far apart clocks may be that agree: a record may be as much ahead before a node refuses it.
+/// The largest difference at which two clocks agree. It equals the margin between `WRITE_AHEAD_MS_MAX` and
+/// the point at which a record is rejected.
 const AGREE_MS: u64 = 600_000;
 
-/// How much what a node says must have changed to show that its clock goes: more than rounding makes of one moment.
+/// How much a peer's reported time must change to show that it comes from a running clock. It exceeds any
+/// rounding error.
 const GOES_MS: u64 = 100;
 
-/// How this node's clock is beside the others.
+/// The result of comparing this node's wall clock with the median of all clocks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Verdict {
-    /// The middle one of all clocks agrees with it.
+    /// The local clock agrees with the median.
     Right,
-    /// It cannot be known: there are no others, or two are in the middle that do not agree.
+    /// There is no reference: no other clock is known, or the two middle clocks disagree.
     Unknown,
-    /// The middle one is so far ahead of it.
+    /// The median is this many milliseconds ahead of the local clock, or behind it if negative.
     Behind(i64),
 }
 
-/// What a clock showed.
+/// The last time that a peer reported.
 #[derive(Debug)]
 struct Reading {
     said_unix_ms: u64,
-    /// What it showed when this node began; `None` while it is not certain that it goes.
+    /// The peer's clock extrapolated back to this node's start, or `None` until it is known to be running.
     origin_ms: Option<i64>,
 }
 
@@ -45,14 +48,15 @@ impl Clocks {
         Self { begin, readings: BTreeMap::new() }
     }
 
-    /// What a clock showed when this node began: the same at all times for one that goes right.
+    /// Extrapolates a clock reading back to this node's start. The result is constant for a clock that does
+    /// not jump.
     pub(crate) fn origin_ms(&self, now: Instant, unix_ms: u64) -> i64 {
         let elapsed = i64::try_from(now.saturating_duration_since(self.begin).as_millis());
         i64::try_from(unix_ms).unwrap_or(i64::MAX).saturating_sub(elapsed.unwrap_or(i64::MAX))
     }
 
-    /// A node says until when it knows of removals. That is the time of its clock, unless it has just started: then it says the same
-    /// again and again.
+    /// Records the end of a peer's tombstone coverage as a reading of its clock. A peer that has just started
+    /// repeats a fixed time instead, which is ignored unless it agrees with the local clock.
     pub(crate) fn hear(&mut self, now: Instant, own_unix_ms: u64, from: &NodeId, said_unix_ms: u64) {
         let (own, theirs) = (self.origin_ms(now, own_unix_ms), self.origin_ms(now, said_unix_ms));
         let before = self.readings.get(from);
@@ -61,12 +65,13 @@ impl Clocks {
         self.readings.insert(from.clone(), Reading { said_unix_ms, origin_ms });
     }
 
-    /// A link to a node came up, or the last one is lost: it may start anew, or its clock be set, and this node does not hear of it.
+    /// Drops a peer's reading when a link to it comes up or the last one is lost, because it may have
+    /// restarted or had its clock set unnoticed.
     pub(crate) fn forget(&mut self, node: &NodeId) {
         self.readings.remove(node);
     }
 
-    /// How far each clock that goes is ahead of this node's.
+    /// Returns how far each running peer clock is ahead of the local one.
     fn ahead(&self, now: Instant, unix_ms: u64) -> impl Iterator<Item = i64> {
         let own = self.origin_ms(now, unix_ms);
         let origins = self.readings.values().filter_map(|reading| reading.origin_ms);
@@ -85,14 +90,15 @@ impl Clocks {
         }
     }
 
-    /// How far the middle one of the others is ahead.
+    /// Returns how far the median of the peers' clocks is ahead of the local one.
     fn middle(&self, now: Instant, unix_ms: u64) -> Option<i64> {
         let mut ahead: Vec<i64> = self.ahead(now, unix_ms).collect();
         let middle = ahead.len() / 2;
         (!ahead.is_empty()).then(|| *ahead.select_nth_unstable(middle).1)
     }
 
-    /// How far this node's clock is ahead of the others, where none agrees with it, or the middle one does not.
+    /// Returns how far the local clock is ahead of the peers' median, if it disagrees with the median of all
+    /// clocks or with every peer.
     pub(crate) fn ahead_ms(&self, now: Instant, unix_ms: u64) -> Option<i64> {
         let is_off = match self.judge(now, unix_ms) {
             Verdict::Behind(_) => true,
@@ -102,7 +108,7 @@ impl Clocks {
     }
 }
 
-/// Whether two clocks agree, by what they showed at one time.
+/// Returns whether two simultaneous clock readings agree.
 pub(crate) fn agree(one_ms: i64, other_ms: i64) -> bool {
     one_ms.abs_diff(other_ms) <= AGREE_MS
 }
@@ -134,24 +140,28 @@ mod tests {
         assert_eq!(judge(&clocks, 0), (Verdict::Unknown, None));
         hear(&mut clocks, "b", 1, 0);
         assert_eq!(judge(&clocks, 0), (Verdict::Right, None));
-        assert_eq!(judge(&clocks, 5 * HOUR_MS), (Verdict::Unknown, Some(5 * HOUR_MS)), "one of two is wrong");
+        assert_eq!(
+            judge(&clocks, 5 * HOUR_MS),
+            (Verdict::Unknown, Some(5 * HOUR_MS)),
+            "two clocks cannot decide which is wrong"
+        );
         hear(&mut clocks, "c", 1, 0);
         assert_eq!(judge(&clocks, 5 * HOUR_MS), (Verdict::Behind(-5 * HOUR_MS), Some(5 * HOUR_MS)));
         assert_eq!(judge(&clocks, -5 * HOUR_MS), (Verdict::Behind(5 * HOUR_MS), Some(-5 * HOUR_MS)));
         hear(&mut clocks, "c", 2, HOUR_MS);
-        assert_eq!(judge(&clocks, 0), (Verdict::Right, None), "c is wrong");
+        assert_eq!(judge(&clocks, 0), (Verdict::Right, None), "only the clock of c is wrong");
         let (ahead, behind) = (24 * HOUR_MS, -16 * HOUR_MS);
         assert_eq!(judge(&clocks, behind), (Verdict::Behind(-behind), Some(behind - HOUR_MS)));
         hear(&mut clocks, "c", 3, ahead);
         assert_eq!(
             judge(&clocks, behind).0,
             Verdict::Behind(-behind),
-            "of three that differ the middle one is right"
+            "the median of three different clocks is trusted"
         );
         assert_eq!(judge(&clocks, 0), (Verdict::Right, None));
         clocks.forget(&id("b"));
         clocks.forget(&id("c"));
-        // One that has just started says when it was stopped, and no time.
+        // A peer that has just started reports when it was stopped, not the current time.
         let (now, unix_ms) = at(3);
         (0..2).for_each(|_| clocks.hear(now, unix_ms, &id("b"), NOON - 9_000_000));
         assert_eq!(judge(&clocks, 0), (Verdict::Unknown, None));

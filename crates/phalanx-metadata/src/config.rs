@@ -1,32 +1,35 @@
-//! Which tables there are, who wins in them, and how much a node holds.
+//! The configuration of tables, their conflict rules and size limits.
 
 use std::collections::BTreeMap;
 
 use crate::Table;
 
-/// Who wins where several logs have a record under one key.
+/// The conflict resolution rule of a table: which record wins when several logs have one for the same key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Rule {
-    /// Each record has one natural writer, whose id begins the key's name ([`Key::belongs_to`](crate::Key::belongs_to)):
-    /// no other node can write it. The newest generation wins. It goes with its writer.
+    /// Each key has a single writer, whose node ID begins the key's name
+    /// ([`Key::belongs_to`](crate::Key::belongs_to)). No other node can write it, and the newest generation
+    /// wins. The record is dropped with its writer's log.
     Single,
-    /// Any control node writes any key, and the last one wins, by [`Stamp`](crate::Stamp). Such records outlive who
-    /// wrote them: another control node takes them over.
+    /// Any control node can write any key, and the last writer wins by [timestamp](crate::Stamp). Records
+    /// outlive their writer, because another control node takes them over.
     LastWriter,
-    /// The record with the greatest [`Order`](crate::Order) wins, and the last one of equal ones. It goes with its writer.
+    /// The record with the greatest [`Order`](crate::Order) wins, and the later timestamp breaks ties. The
+    /// record is dropped with its writer's log.
     Greatest,
 }
 
-/// How much a node holds. It must be the same on all nodes: a log that is over the limits of another node does not
-/// spread to it.
+/// Size limits for metadata. They must be the same on all nodes, because a node rejects any log that exceeds
+/// its limits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
-    /// How many records one log has, removed ones included. A quarter of a million: the locations of all workers of a
-    /// large cluster, at one control node.
+    /// The maximum number of records in one log, including tombstones. The default of 262,144 lets one
+    /// control node hold the locations of all workers of a large cluster.
     pub log_records_max: usize,
-    /// How many bytes one log takes: a thousand of the largest values, or all of the smallest.
+    /// The maximum size of one log in bytes. The default holds a thousand of the largest values, or a full
+    /// log of the smallest.
     pub log_bytes_max: usize,
-    /// How many bytes all logs take together.
+    /// The maximum total size of all logs in bytes.
     pub total_bytes_max: usize,
 }
 
@@ -36,12 +39,12 @@ impl Default for Limits {
     }
 }
 
-/// What a program declares once, the same on all nodes.
+/// The metadata configuration, which must be the same on all nodes.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct MetadataConfig {
-    /// The tables and their rules. Records of others, as of a newer version of the program, are kept and passed on and
-    /// cannot be read.
+    /// The tables and their conflict rules. Records of undeclared tables, such as those of a newer version,
+    /// are stored and replicated but cannot be read.
     pub tables: BTreeMap<Table, Rule>,
-    /// How much a node holds.
+    /// The size limits for logs.
     pub limits: Limits,
 }

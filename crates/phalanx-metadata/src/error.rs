@@ -1,4 +1,4 @@
-//! What can be refused, to the program and to other nodes.
+//! Errors for local writes and for messages from other nodes.
 
 use phalanx_base::{Boot, NodeId};
 
@@ -6,113 +6,121 @@ use crate::clock::STAMP_AHEAD_MS_MAX;
 use crate::wire::{LOGS_MAX, VALUE_BYTES_MAX};
 use crate::{Key, Table};
 
-/// Why something was not written. Nothing has changed.
+/// The error returned when a metadata write is rejected. Nothing was changed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum WriteError {
     /// The table is not in [`MetadataConfig::tables`](crate::MetadataConfig::tables).
-    #[error("no table {table} was declared: name it and its rule in the configuration of each node")]
+    #[error("unknown table {table}; declare it with its rule in the configuration of every node")]
     UnknownTable {
-        /// Which.
+        /// The undeclared table.
         table: Table,
     },
-    /// A table of [`Rule::Greatest`](crate::Rule::Greatest) needs an order, and no other has one.
-    #[error("the rule of table {table} {}", if *.needs_order { "needs an order: use set_ordered and remove_ordered" } else { "knows no order: use set and remove" })]
+    /// The write has no order but the table's rule is [`Rule::Greatest`](crate::Rule::Greatest), or the
+    /// reverse.
+    #[error("the rule of table {table} {}", if *.needs_order { "requires an order; use set_ordered or remove_ordered" } else { "takes no order; use set or remove" })]
     WrongRule {
-        /// Which.
+        /// The table that was written to.
         table: Table,
-        /// Whether an order is missing.
+        /// `true` if the table requires an order, and `false` if it takes none.
         needs_order: bool,
     },
-    /// The key belongs to another node, by the rule [`Rule::Single`](crate::Rule::Single).
-    #[error("{key} is not this node's: its name must begin with the id of the node that writes it")]
+    /// The table's rule is [`Rule::Single`](crate::Rule::Single), and the key belongs to another node.
+    #[error("cannot write {key}: its name must begin with this node's ID")]
     NotOwnKey {
-        /// Which.
+        /// The key that belongs to another node.
         key: Key,
     },
     /// The value is larger than [`VALUE_BYTES_MAX`].
     #[error(
-        "a value of {bytes} bytes is larger than {VALUE_BYTES_MAX}: keep it elsewhere and write where it is"
+        "a value of {bytes} bytes exceeds the limit of {VALUE_BYTES_MAX}; store it elsewhere and write \
+         a reference to it"
     )]
     ValueTooLarge {
-        /// Its size.
+        /// The size of the value in bytes.
         bytes: usize,
     },
-    /// This node's log, or what this node holds altogether, is at its limit.
-    #[error("the log of this node is full: remove what is not needed, or raise the limits on every node")]
+    /// This node's log, or the total size of all logs, has reached its limit.
+    #[error("this node's metadata log is full; remove unused keys, or raise the limits on every node")]
     Full,
-    /// The present value was written by another node, far ahead of this node's clock.
+    /// Another node wrote the current value with a timestamp far ahead of this node's clock.
     #[error(
-        "another node wrote the present value while its clock was far ahead of this node's: set the clocks, and it corrects that"
+        "another node wrote the current value with a timestamp far ahead of this node's clock; set the \
+         clocks correctly, and that node will fix the timestamp"
     )]
     ClockBehind,
-    /// The present record has a greater order.
-    #[error("the present record of {key} has a greater order: this one is out of date")]
+    /// The key's current record has a greater order than the write.
+    #[error("the write to {key} is stale: the current record has a greater order")]
     Outranked {
-        /// Which.
+        /// The key that was written to.
         key: Key,
     },
 }
 
-/// Why a message, or a part of one, was not taken. The rest of the message was. Nothing is wrong with the link: tell it to
-/// a log, and go on.
+/// The reason why a message, or one log's delta in it, was rejected. The rest of the message was applied. The
+/// link is still usable, so the caller should log the error and continue.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Refused {
-    /// The roster does not name its sender, or not yet. All of it was refused.
-    #[error("metadata of {from}, which is not in the roster: it is taken once it is")]
+    /// The sender is not in the roster, or not yet. The entire message was rejected.
+    #[error("ignoring metadata from {from} until that node is in the roster")]
     Stranger {
-        /// Who sent it.
+        /// The sender of the message.
         from: NodeId,
     },
-    /// The roster does not name the origin of a log, or not in that boot.
-    #[error("{from} passes on the log of {origin}, which is not in the roster: it is taken once it is")]
+    /// The origin of a log is not in the roster, or not with that generation.
+    #[error("ignoring the log of {origin}, relayed by {from}, until that node is in the roster")]
     UnknownOrigin {
-        /// Who sent it.
+        /// The sender of the message.
         from: NodeId,
-        /// Whose log.
+        /// The boot that wrote the log.
         origin: Boot,
     },
-    /// A node pushed what another one has to say.
-    #[error("{from} pretends that {origin} has just written something: {from} is faulty or hostile")]
+    /// The sender pushed a delta of another node's log.
+    #[error("{from} pushed a write as if it were {origin}; {from} is faulty or hostile")]
     NotItsLog {
-        /// Who sent it.
+        /// The sender of the message.
         from: NodeId,
-        /// Whose log.
+        /// The boot whose log the pushed delta claims to belong to.
         origin: Boot,
     },
-    /// A log has a record of [`Rule::Single`](crate::Rule::Single) that belongs to another node.
+    /// A log has a [`Rule::Single`](crate::Rule::Single) record whose key belongs to another node.
     #[error(
-        "the log of {origin} has {key}, which is another node's: {origin} or who passes it on is faulty or hostile"
+        "the log of {origin} contains {key}, which belongs to another node; {origin} or the node that \
+         relayed it is faulty or hostile"
     )]
     NotItsKey {
-        /// Whose log.
+        /// The boot that wrote the log.
         origin: Boot,
-        /// Which.
+        /// The key that belongs to another node.
         key: Key,
     },
-    /// A log has a record that was written more than [`STAMP_AHEAD_MS_MAX`] from now.
+    /// A log has a record whose timestamp is more than [`STAMP_AHEAD_MS_MAX`] in the future.
     #[error(
-        "the log of {origin} is {ahead_ms} ms ahead of this node's wall clock, more than {STAMP_AHEAD_MS_MAX}: set the clocks, and the node that was wrong corrects it"
+        "the log of {origin} is {ahead_ms} ms ahead of this node's wall clock, and the limit is \
+         {STAMP_AHEAD_MS_MAX} ms; set the clocks correctly, and the node that was wrong will fix its \
+         timestamps"
     )]
     FutureStamp {
-        /// Whose log.
+        /// The boot that wrote the log.
         origin: Boot,
-        /// How far.
+        /// How far the timestamp is in the future, in milliseconds.
         ahead_ms: u64,
     },
-    /// A log would take more than the [`Limits`](crate::Limits).
+    /// A log would exceed this node's [`Limits`](crate::Limits).
     #[error(
-        "the log of {origin} is over this node's limits: give all nodes the same, and remove what is not needed"
+        "the log of {origin} exceeds this node's limits; use the same limits on all nodes, and remove \
+         unused keys"
     )]
     TooLarge {
-        /// Whose log.
+        /// The boot that wrote the log.
         origin: Boot,
     },
-    /// There are [`LOGS_MAX`] logs.
+    /// This node already holds [`LOGS_MAX`] logs.
     #[error(
-        "the log of {origin} is one more than {LOGS_MAX}: too many nodes, or some that restart all the time"
+        "cannot add the log of {origin} beyond the limit of {LOGS_MAX} logs: there are too many nodes, \
+         or some keep restarting"
     )]
     TooManyLogs {
-        /// Whose log.
+        /// The boot that wrote the log.
         origin: Boot,
     },
 }

@@ -1,7 +1,7 @@
-//! Whether this node has heard what the control nodes know that are there now.
+//! Tracks whether this node has synced with the control nodes that are currently alive.
 //!
-//! What it does before that may rest on what others know better. It asks anew when it finds a majority again, and when it has stood
-//! still: while it was alone, with too few, or did nothing, the others have gone on. It never waits for longer than [`LISTEN`].
+//! Until it has, the node may act on stale data. It syncs again when it regains a majority and after it was
+//! suspended, because the others have continued without it. It never waits for longer than [`LISTEN`].
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -10,36 +10,37 @@ use phalanx_base::NodeId;
 
 use crate::memory::LISTEN;
 
-/// A node that has heard of no time for so long has stood still. Time is of importance each second; the others find a silent node dead
-/// after five seconds at the soonest.
+/// The gap between two inputs at which the node assumes that it was suspended. Timeouts normally arrive every
+/// second, and other nodes take at least five seconds to declare an unreachable node dead.
 pub(crate) const STILL_MIN: Duration = Duration::from_secs(4);
 
-/// How long a node that has stood still reads what has come meanwhile: an answer from before is none.
+/// How long a resumed node drains its queued messages before it syncs. A response from before the suspension
+/// must not count.
 const CATCH_UP: Duration = Duration::from_secs(1);
 
-/// How this node is with the others.
+/// The phase of this node's sync with its peers.
 #[derive(Debug, PartialEq, Eq)]
 enum Company {
-    /// It has stood still, and reads until then what has waited for it.
+    /// The node was suspended, and drains its queued messages until this time.
     CatchingUp(Instant),
-    /// It asks those that are there, until then at most.
+    /// The node is syncing with the live peers, until this time at the latest.
     Asking(Instant),
-    /// Too few are there, or it has waited for these in vain.
+    /// The node has no majority, or has given up waiting for this set of live nodes.
     Apart(BTreeSet<NodeId>),
-    /// It has heard a majority, and is with one since.
+    /// The node has synced with a majority, and has had one ever since.
     Together,
 }
 
-/// Who is there now.
+/// The current state of the cluster, as far as it affects the sync status.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Present<'a> {
-    /// This node and the others that live.
+    /// The live control nodes, including this one.
     pub(crate) live: &'a BTreeSet<NodeId>,
-    /// Whether these are a majority.
+    /// Whether the live nodes are a majority.
     pub(crate) majority: bool,
-    /// Whether there is no other control node, be it alive or not.
+    /// Whether the roster has no other control node, alive or not.
     pub(crate) alone: bool,
-    /// Whether all of them have said everything that they know.
+    /// Whether this node has received the complete state of every live peer.
     pub(crate) has_heard_all: bool,
 }
 
@@ -78,12 +79,13 @@ impl Hearing {
         self.company = next;
     }
 
-    /// This node has stood still.
+    /// Records that this node was suspended.
     pub(crate) fn stood_still(&mut self, now: Instant) {
         self.company = Company::CatchingUp(now + CATCH_UP);
     }
 
-    /// Begins to ask, once this node has read what waited for it. Whether it does so now: then nothing counts that others have said before.
+    /// Starts a new sync if the catch-up after a suspension is over. Returns `true` if it did, and the caller
+    /// must then discard its earlier sync results.
     pub(crate) fn asks_anew(&mut self, now: Instant) -> bool {
         let is_due = matches!(self.company, Company::CatchingUp(until) if until <= now);
         if is_due {
@@ -92,12 +94,12 @@ impl Hearing {
         is_due
     }
 
-    /// Whether this node waits for no other one.
+    /// Returns whether this node has stopped waiting for peers, because it has synced or given up.
     pub(crate) fn has_asked(&self) -> bool {
         !matches!(self.company, Company::Asking(_) | Company::CatchingUp(_))
     }
 
-    /// Whether it has heard a majority since its start.
+    /// Returns whether this node has synced with a majority at least once since its start.
     pub(crate) fn has_heard(&self) -> bool {
         self.has_heard
     }
@@ -113,7 +115,7 @@ mod tests {
     fn it_asks_whenever_it_finds_a_majority_and_never_for_longer_than_it_listens() {
         let begin = Instant::now();
         let mut hearing = Hearing::new(begin);
-        // Of this node `a` and two more.
+        // The cluster consists of this node, `a`, and two others.
         let mut ask = |seconds: u64, live: &str, has_heard_all: bool| {
             let live = live.chars().map(|name| NodeId::new(&name.to_string()).unwrap()).collect();
             let (majority, alone) = (BTreeSet::len(&live) > 1, false);
@@ -122,14 +124,14 @@ mod tests {
             (hearing.has_asked(), hearing.has_heard())
         };
         assert_eq!(ask(1, "a", false), (false, false));
-        assert_eq!(ask(10, "a", false), (true, false), "no other node comes");
-        assert_eq!(ask(11, "ab", false), (false, false), "it meets another one");
-        assert_eq!(ask(21, "ab", false), (true, false), "that one does not answer");
-        assert_eq!(ask(50, "ab", false), (true, false), "and is not waited for again");
+        assert_eq!(ask(10, "a", false), (true, false), "the wait for other nodes times out");
+        assert_eq!(ask(11, "ab", false), (false, false), "a peer comes up");
+        assert_eq!(ask(21, "ab", false), (true, false), "the peer does not respond");
+        assert_eq!(ask(50, "ab", false), (true, false), "the same peer is not waited for again");
         assert_eq!(ask(51, "abc", false), (false, false));
         assert_eq!(ask(52, "abc", true), (true, true));
-        assert_eq!(ask(53, "ab", false), (true, true), "it is with a majority all the time");
+        assert_eq!(ask(53, "ab", false), (true, true), "the node has had a majority throughout");
         assert_eq!(ask(60, "a", false), (true, true));
-        assert_eq!(ask(99, "ac", false), (false, true), "the others have gone on");
+        assert_eq!(ask(99, "ac", false), (false, true), "the node must sync again after losing the majority");
     }
 }

@@ -1,4 +1,4 @@
-//! How a record is named: a table that the program declares, and a name inside of it.
+//! Record keys: a table that the application declares, and a name within it.
 
 use std::fmt;
 use std::sync::Arc;
@@ -6,11 +6,12 @@ use std::sync::Arc;
 use phalanx_base::NodeId;
 use serde::{Deserialize, Serialize, Serializer};
 
-/// The name of a table: 1 to [`Table::BYTES_MAX`] of `a-z 0-9 . _ -`.
+/// The name of a table: 1 to [`Table::BYTES_MAX`] characters from `a-z 0-9 . _ -`.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Table(Arc<str>);
 
-/// What a record is called: its table, and its name there. Cheap to clone; ordered by table, then by name.
+/// The key of a record: its table and its name in that table. Cheap to clone, and ordered by table and then
+/// by name.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Deserialize)]
 #[serde(try_from = "(String, String)")]
 pub struct Key {
@@ -18,45 +19,46 @@ pub struct Key {
     name: Arc<str>,
 }
 
-/// Why a text is no [`Table`] or no name of a [`Key`].
+/// The error returned when a string is not a valid [`Table`] or [`Key`] name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum KeyError {
-    /// It is empty.
-    #[error("a table or a key's name is empty: give it at least one character")]
+    /// The name is empty.
+    #[error("a table or key name must not be empty")]
     Empty,
-    /// It is too long.
-    #[error("a table or a key's name of {bytes} bytes is longer than {bytes_max}")]
+    /// The name is too long.
+    #[error("a table or key name of {bytes} bytes exceeds the limit of {bytes_max}")]
     TooLong {
-        /// Its length.
+        /// The length of the name in bytes.
         bytes: usize,
-        /// What is allowed.
+        /// The maximum length in bytes.
         bytes_max: usize,
     },
-    /// It holds a character that is not allowed there.
+    /// The name contains a character that is not allowed.
     #[error(
-        "{found:?} is not allowed: a table has a-z, 0-9, '.', '_' and '-', a key's name no control character"
+        "invalid character {found:?}: table names allow only a-z, 0-9, '.', '_' and '-', and key names \
+         allow no control characters"
     )]
     Forbidden {
-        /// The character.
+        /// The first invalid character.
         found: char,
     },
 }
 
 impl Table {
-    /// The longest name of a table in bytes: it travels with every record.
+    /// The maximum length of a table name in bytes. The name is serialized with every record.
     pub const BYTES_MAX: usize = 32;
 
-    /// Checks the name of a table and takes it.
+    /// Validates `name` and creates a table name from it.
     ///
     /// # Errors
-    /// [`KeyError`] says what is wrong.
+    /// Returns [`KeyError`] if the name is empty, is too long or contains an invalid character.
     pub fn new(name: &str) -> Result<Self, KeyError> {
         let allowed = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || matches!(c, '.' | '_' | '-');
         check(name, Self::BYTES_MAX, allowed)?;
         Ok(Self(name.into()))
     }
 
-    /// The name.
+    /// Returns the table name as a string slice.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
@@ -64,49 +66,50 @@ impl Table {
 }
 
 impl Key {
-    /// The longest name of a key in bytes: two node ids, some words and numbers.
+    /// The maximum length of a key name in bytes: enough for two node IDs and a few words and numbers.
     pub const NAME_BYTES_MAX: usize = 256;
 
-    /// Checks a name and makes it a key of that table.
+    /// Validates `name` and creates a key in `table`.
     ///
     /// # Errors
-    /// [`KeyError`] says what is wrong.
+    /// Returns [`KeyError`] if the name is empty, is too long or contains a control character.
     pub fn new(table: Table, name: &str) -> Result<Self, KeyError> {
         check(name, Self::NAME_BYTES_MAX, |c| !c.is_control())?;
         Ok(Self { table, name: name.into() })
     }
 
-    /// The key of a node's own record in a table of [`Rule::Single`](crate::Rule::Single).
+    /// Returns the key of a node's own record in a [`Rule::Single`](crate::Rule::Single) table.
     #[must_use]
     pub fn of_node(table: Table, node: &NodeId) -> Self {
         Self { table, name: node.as_str().into() }
     }
 
-    /// Which table.
+    /// Returns the key's table.
     #[must_use]
     pub fn table(&self) -> &Table {
         &self.table
     }
 
-    /// The name in the table.
+    /// Returns the key's name within its table.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// Whether a node is the natural writer: the name is the node's id, alone or with `/` and more behind it.
+    /// Returns whether `node` owns this key: the name is the node's ID, optionally followed by `/` and a
+    /// suffix.
     #[must_use]
     pub fn belongs_to(&self, node: &NodeId) -> bool {
-        // No node id has a slash in it, so that no two nodes share a key.
+        // Node IDs contain no slash, so no two nodes own the same key.
         self.name.split('/').next() == Some(node.as_str())
     }
 
-    /// What no key of the table comes before.
+    /// Returns a lower bound for all keys of `table`.
     pub(crate) fn first_of(table: &Table) -> Self {
         Self { table: table.clone(), name: "".into() }
     }
 
-    /// What the texts take.
+    /// Returns the combined length in bytes of the table name and the key name.
     pub(crate) fn bytes(&self) -> usize {
         self.table.0.len() + self.name.len()
     }

@@ -17,7 +17,7 @@ mod record;
 mod replica;
 mod wire;
 
-/// The former name.
+/// Deprecated alias of [`MetadataEvent`].
 #[deprecated(since = "0.1.3", note = "it is called `MetadataEvent`")]
 pub use changes::MetadataEvent as Event;
 pub use changes::{CHANGES_MAX, MetadataEvent};

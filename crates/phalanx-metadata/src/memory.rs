@@ -1,9 +1,9 @@
-//! What a node remembers from before its start.
+//! Recovery of the records that a node stored before it restarted.
 //!
-//! Readers see it from the start. But a store may be old: what was removed since then must not come back to others by it. So a
-//! node listens before it tells them. What it remembers is older than the removals that are still known, and another node has been
-//! there all the time since: then it is out of date, and forgotten. Else whatever no log has is written again, with its stamp
-//! unchanged.
+//! Local readers see restored records at once. The snapshot may be old, however, and must not resurrect keys
+//! that were deleted since. The node therefore first waits for its peers' digests. The snapshot is discarded
+//! as stale if it is older than the tombstone retention and a peer has been up continuously since it was
+//! taken. Otherwise, every record that no log has is rewritten with its original timestamp.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -16,37 +16,39 @@ use crate::Key;
 use crate::record::Record;
 use crate::wire::{Coverage, Line};
 
-/// How long the removal of a record is remembered.
+/// How long tombstones are retained, in milliseconds.
 pub const REMOVAL_KEPT_MS: u64 = 3_600_000;
-/// How long a node listens at most before it says what it remembers, and again before it says what others should have said. It
-/// does not wait for more once every control node that lives has told what it knows.
+/// The longest time that a starting node waits for its peers before it rewrites its share of the restored
+/// records, and again before it rewrites the rest. The wait ends early once it has synced with every live
+/// control node.
 pub const LISTEN: Duration = Duration::from_secs(10);
-/// How long others have to write their shares where all have heard each other; and how often what cannot be written yet is
-/// looked at.
+/// How long peers get to rewrite their shares when all have synced, and the retry interval for records that
+/// cannot be rewritten yet.
 const SHARE_WAIT: Duration = Duration::from_secs(2);
 
 const SNAPSHOT_VERSION: u8 = 1;
 
-/// Why a snapshot was not restored. Nothing has changed.
+/// The error returned when a snapshot cannot be restored. Nothing was changed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum RestoreError {
-    /// It is empty or of another version.
+    /// The snapshot is empty, or has an unknown format version.
     #[error(
-        "a metadata snapshot of a version that is not known: start the program that wrote it, or do without"
+        "the metadata snapshot has an unknown format version; run the version that wrote it, or start \
+         without the snapshot"
     )]
     Version,
-    /// It does not decode.
-    #[error("a malformed metadata snapshot: it is damaged, or of something else")]
+    /// The snapshot cannot be decoded.
+    #[error("the metadata snapshot is corrupt, or is not a metadata snapshot")]
     Malformed,
-    /// It is larger than all logs together may be.
-    #[error("a metadata snapshot of {bytes} bytes is larger than the limit for all logs: raise the limits")]
+    /// The snapshot is larger than the size limit for all logs.
+    #[error("the metadata snapshot of {bytes} bytes exceeds the size limit for all logs; raise the limits")]
     TooLarge {
-        /// Its size.
+        /// The size of the snapshot in bytes.
         bytes: usize,
     },
 }
 
-/// What a store has kept.
+/// A decoded snapshot: its records and its tombstone coverage.
 #[derive(Debug)]
 pub(crate) struct Held {
     pub(crate) records: BTreeMap<Key, Record>,
@@ -60,41 +62,45 @@ struct Stored {
     lines: Vec<Line>,
 }
 
-/// How far this node has come with what it remembers.
+/// The progress of recovery.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Phase {
-    /// It listens, until then at most.
+    /// The node collects its peers' tombstone coverage, until this time at the latest.
     Listening(Instant),
-    /// Each node writes its share again. At that time this one writes what is still missing.
+    /// Each node rewrites its share of the restored records. At this time, this node rewrites any that are
+    /// still missing.
     Sharing(Instant),
     Done,
 }
 
-/// What is to be done with what is remembered.
+/// How to treat the records that were restored from disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Decision {
     Wait,
-    /// It is out of date.
+    /// The restored records are stale, and must be dropped.
     Forget,
-    /// No other node knows better: what no log has is written again, this node's share of it or all.
+    /// The restored records are current. Rewrite those that no log has: `all` of them, or only this node's
+    /// share.
     Write {
         all: bool,
     },
 }
 
-/// When this node began to know of removals, how old what it remembers is, and whether that is still true.
+/// The state of recovery: this node's tombstone coverage, the age of its snapshot, and whether that is still
+/// current.
 #[derive(Debug)]
 pub(crate) struct Memory {
-    /// When this boot began. What time that was follows from the clock as it is now, which may have been set since.
+    /// When this boot began. Its wall time is derived from the current clock, which may have been set since.
     begin: Instant,
-    /// Since when others, or earlier boots, have known of removals that this node knows of by them.
+    /// The start of the tombstone coverage that this node has inherited from peers or earlier boots.
     inherited_unix_ms: u64,
-    /// Until when others that have started together with this node may hold what no node has written again.
+    /// Until when peers that started together with this node may hold restored records that no node has
+    /// rewritten.
     fresh_until: Instant,
     phase: Phase,
-    /// From when to when what is remembered knows of removals.
+    /// The tombstone coverage of the restored snapshot.
     held: Option<Coverage>,
-    /// What others have heard, while this node listens.
+    /// The tombstone coverage that each peer has reported during the `Listening` phase.
     heard: BTreeMap<NodeId, Coverage>,
 }
 
@@ -126,7 +132,7 @@ impl Memory {
         self.heard.contains_key(node)
     }
 
-    /// Something of that age is remembered from now on.
+    /// Begins the recovery of a snapshot with this tombstone coverage.
     pub(crate) fn hold(&mut self, now: Instant, coverage: Coverage) {
         (self.phase, self.fresh_until) = (Phase::Listening(now + LISTEN), now + 2 * LISTEN);
         self.held = Some(coverage);
@@ -136,13 +142,14 @@ impl Memory {
         matches!(self.phase, Phase::Listening(_))
     }
 
-    /// Whether this node has started so lately that another node may still hold what none has written again.
+    /// Returns whether this node started so recently that a peer may still hold restored records that no node
+    /// has rewritten.
     pub(crate) fn is_fresh(&self, now: Instant) -> bool {
         now < self.fresh_until
     }
 
-    /// From when to when this node knows of removals. While others may start a little later, it says that it was not there since its
-    /// store was written: else they would take what they remember themselves for out of date.
+    /// Returns the time range in which this node has seen all tombstones. Shortly after its start it reports
+    /// the snapshot's range, or peers that start a little later would discard their own snapshots as stale.
     pub(crate) fn coverage(&self, now: Instant, unix_ms: u64) -> Coverage {
         let since_unix_ms = self.since_unix_ms(now, unix_ms);
         match self.held {
@@ -152,10 +159,12 @@ impl Memory {
         }
     }
 
-    /// Whether what is held is still true, as far as others have said; `None` while no node that could know has.
+    /// Returns whether a snapshot with `coverage` is still current, judging by the peers' reports. Returns
+    /// `None` if it may be stale and no peer has reported yet.
     fn is_present(&self, coverage: Coverage, unix_ms: u64, alone: bool) -> Option<bool> {
         let forgotten_unix_ms = coverage.until_unix_ms.saturating_add(REMOVAL_KEPT_MS);
-        // None knows of removals to come: the clock of one that says so is ahead, unless this node's own has gone back.
+        // Coverage cannot extend into the future. A peer that claims so has a fast clock, unless the local
+        // clock has gone back.
         let now_unix_ms = if unix_ms < coverage.until_unix_ms { u64::MAX } else { unix_ms };
         let knew_better = |heard: &Coverage| {
             heard.since_unix_ms <= coverage.until_unix_ms
@@ -165,7 +174,8 @@ impl Memory {
         (!is_unheard).then(|| !self.heard.values().any(knew_better))
     }
 
-    /// What to do now. `has_heard_all`: every control node that lives has said what it knows, so that there is nothing to wait for.
+    /// Decides what to do with the restored records now. `has_synced_all` is whether this node has synced
+    /// with every live control node, which ends the wait early.
     pub(crate) fn decide(
         &mut self,
         now: Instant,
@@ -203,13 +213,13 @@ impl Memory {
         Decision::Write { all: false }
     }
 
-    /// Nothing is remembered any more that no log has.
+    /// Ends recovery, once every restored record is in a log.
     pub(crate) fn is_confirmed(&mut self) {
         self.phase = Phase::Done;
     }
 }
 
-/// Records as bytes for a store.
+/// Encodes records as a snapshot.
 pub(crate) fn encode<'a>(
     node: &NodeId,
     coverage: Coverage,
@@ -219,7 +229,7 @@ pub(crate) fn encode<'a>(
     let lines = records.map(|(key, record)| Line::new(0, key, record, &origin)).collect();
     let stored = Stored { node: node.clone(), coverage, lines };
     let bytes = postcard::to_extend(&stored, vec![SNAPSHOT_VERSION]);
-    bytes.expect("a snapshot has no map, no float and no length unknown before").into()
+    bytes.expect("postcard can encode every field of a snapshot").into()
 }
 
 pub(crate) fn decode(bytes: &[u8]) -> Result<Held, RestoreError> {
@@ -235,7 +245,7 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<Held, RestoreError> {
     Ok(Held { records, coverage })
 }
 
-/// A line leaves out the writer where it is the origin's node.
+/// Returns a placeholder origin for a snapshot's records, which omit their writer if it is the origin's node.
 fn origin(node: &NodeId) -> Boot {
     Boot { node: node.clone(), generation: Generation::from_u64(0) }
 }

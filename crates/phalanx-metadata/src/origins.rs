@@ -1,39 +1,43 @@
-//! Which logs are wanted: those of the control nodes that the roster names, in the boot that it names.
+//! Tracks which logs to keep: those of the control nodes in the roster, in their current boots.
 //!
-//! What a message says about an origin is never believed here: only the roster and the links, which are authenticated,
-//! say which nodes there are and in which boot. Else one lie about a generation would put an end to a log.
+//! Claims about an origin in a message are never trusted. Only the roster and the authenticated links
+//! determine which nodes and generations exist. Otherwise, one false generation could make a log expire.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use phalanx_base::{Boot, Generation, NodeId};
 
-/// How many control nodes are known, more than any cluster has. Of more, the least ids.
+/// The maximum number of control nodes that are tracked, which exceeds any supported cluster size. Further
+/// nodes in a roster are ignored.
 pub const NODES_MAX: usize = 512;
-/// How long the log of a removed node is kept: by then everybody has it who will, and has taken over from it.
+/// How long the log of a removed node is kept. By then it has spread as far as it will, and its records have
+/// been taken over.
 pub const REMOVED_KEPT: Duration = Duration::from_secs(600);
-/// How long the logs of the former boots of a node are kept. Its present boot has long said by then what it has to say.
+/// How long the logs of a node's previous boots are kept. By then its current boot has rewritten its own
+/// records.
 pub const SUPERSEDED_KEPT: Duration = Duration::from_secs(60);
 
-/// A control node.
+/// The generation and removal state of one control node.
 #[derive(Debug)]
 struct Standing {
     generation: Generation,
-    /// Since when it is in this generation, as far as is known here.
+    /// When this node first learned of that generation.
     since: Instant,
     removed_at: Option<Instant>,
 }
 
-/// What a log is to this node.
+/// The retention state of a log, which follows from the state of its origin.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Wanted {
-    /// Its origin runs, as far as is known.
+    /// The origin is the current boot of a node in the roster.
     Present,
-    /// Its origin is no more. Its log is taken over, and goes in the end.
+    /// The origin has restarted or was removed. The log's records are taken over, and it is dropped at
+    /// `until`.
     Orphan { since: Instant, until: Instant },
-    /// No peer has told of its origin, or of this generation.
+    /// Neither the roster nor a link has reported the origin's node or generation.
     Unknown,
-    /// Its origin is no more, since long.
+    /// The origin has restarted or was removed, and the log's retention has expired.
     Gone,
 }
 
@@ -42,7 +46,7 @@ pub(crate) struct Origins {
     own: Boot,
     standings: BTreeMap<NodeId, Standing>,
     live: BTreeSet<NodeId>,
-    /// Whether a caller has told which nodes there are.
+    /// Whether the caller has supplied a roster yet.
     is_told: bool,
 }
 
@@ -69,7 +73,7 @@ impl Origins {
         self.live = live.iter().filter(present).chain([&self.own.node]).cloned().collect();
     }
 
-    /// A link says in which boot a node is. Of a node that the roster does not name it says nothing.
+    /// Records the generation that a link reports. It is ignored if the node is not in the roster.
     pub(crate) fn linked(&mut self, now: Instant, boot: &Boot) {
         if self.is_member(&boot.node) {
             self.see(now, &boot.node, boot.generation);
@@ -80,7 +84,8 @@ impl Origins {
         if *node == self.own.node {
             return;
         }
-        // Twice, for those that were removed a while ago. Only a roster in a frenzy gets there.
+        // The limit is doubled to leave space for recently removed nodes. Only extreme roster churn reaches
+        // it.
         if self.standings.len() >= 2 * NODES_MAX && !self.standings.contains_key(node) {
             return;
         }
@@ -92,18 +97,18 @@ impl Origins {
         }
     }
 
-    /// Forgets the nodes whose time is over.
+    /// Forgets removed nodes whose retention has expired.
     pub(crate) fn forget(&mut self, now: Instant) {
         let kept = |at: Instant| now < at + REMOVED_KEPT;
         self.standings.retain(|_, standing| standing.removed_at.is_none_or(kept));
     }
 
-    /// Whether the roster names a node.
+    /// Returns whether `node` is in the roster.
     pub(crate) fn is_member(&self, node: &NodeId) -> bool {
         self.standings.get(node).is_some_and(|standing| standing.removed_at.is_none())
     }
 
-    /// Whether the roster names no other node.
+    /// Returns whether the roster has no other node.
     pub(crate) fn is_alone(&self) -> bool {
         self.standings.iter().all(|(node, one)| *node == self.own.node || one.removed_at.is_some())
     }
@@ -112,7 +117,7 @@ impl Origins {
         self.is_told
     }
 
-    /// Whether so many nodes are more than half of those that the roster names.
+    /// Returns whether `nodes` is more than half of the roster.
     pub(crate) fn is_majority(&self, nodes: usize) -> bool {
         nodes * 2 > self.standings.values().filter(|standing| standing.removed_at.is_none()).count()
     }
@@ -153,10 +158,14 @@ mod tests {
         let mut origins = Origins::new(start, boot("a", 5));
         assert_eq!(origins.wanted(start, &boot("b", 1)), Wanted::Unknown);
         origins.linked(start, &boot("b", 1));
-        assert_eq!(origins.wanted(start, &boot("b", 1)), Wanted::Unknown, "a link alone says nothing");
+        assert_eq!(origins.wanted(start, &boot("b", 1)), Wanted::Unknown, "a link alone must not add a node");
         origins.roster(start, &[boot("b", 1)], &[boot("b", 1).node, boot("x", 1).node]);
         assert_eq!(origins.wanted(start, &boot("b", 1)), Wanted::Present);
-        assert_eq!(origins.wanted(start, &boot("b", 2)), Wanted::Unknown, "only the roster could say so");
+        assert_eq!(
+            origins.wanted(start, &boot("b", 2)),
+            Wanted::Unknown,
+            "a newer generation must come from the roster or a link"
+        );
         assert_eq!(origins.live().len(), 2);
         origins.linked(at(1), &boot("b", 2));
         assert_eq!(origins.wanted(at(1), &boot("b", 1)), Wanted::Orphan { since: at(1), until: at(61) });

@@ -1,7 +1,7 @@
-//! Whom this node has links to, and what is to be said to each of them.
+//! The linked peers, and the replication state of each.
 //!
-//! Nothing waits here as bytes: only that something is to be said. A message is made when it is fetched, from what is
-//! known by then, so that a peer that does not read costs no memory, and gets the newest when it does.
+//! No encoded messages are queued, only flags for what must be sent. A message is built from the current
+//! state when it is polled, so a slow peer costs no memory and gets the newest data once it reads.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -11,27 +11,27 @@ use phalanx_base::{Boot, NodeId};
 
 use crate::wire::{Digest, LOGS_MAX};
 
-/// How many links there may be: one to each control node.
+/// The maximum number of linked peers: one for each control node.
 pub const PEERS_MAX: usize = crate::NODES_MAX;
-/// How long an answer is waited for before another peer is asked. Only one is asked at a time: a newcomer would else be
-/// told everything by everybody.
+/// How long to wait for the response to a pull before pulling from another peer. Only one pull is in flight
+/// at a time, or a new node would receive everything from every peer.
 const ANSWER_WAIT: Duration = Duration::from_secs(2);
-/// How long a log that was refused is not asked for.
+/// How long a rejected log is excluded from pulls.
 const DECLINED_FOR: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Default)]
 pub(crate) struct Peer {
-    /// Up to which version of the own log it was sent what was written.
+    /// The version up to which the local log has been pushed to this peer.
     pub(crate) pushed: u64,
-    /// What it knows, and waits for an answer to.
+    /// The peer's digest that is waiting for a response.
     pub(crate) asked: Option<Digest>,
-    /// That it shall be asked, and whether it shall ask in turn.
+    /// Set if a digest must be sent to the peer. The value is whether the peer should pull in return.
     pub(crate) ask: Option<bool>,
-    /// Whether it was asked since the link came up.
+    /// Whether this node has pulled from the peer since the link came up.
     is_greeted: bool,
-    /// Whether this node has known everything that it tells, once since the link came up.
+    /// Whether this node has had everything that the peer offers, at some time since the link came up.
     is_heard: bool,
-    /// Whether it tells everything: it does not hold back what it remembers from before its start.
+    /// Whether the peer offers everything, and holds back no restored records.
     is_open: bool,
 }
 
@@ -41,12 +41,14 @@ pub(crate) struct Peers {
     served: Option<NodeId>,
     pull: Option<(NodeId, Instant)>,
     declined: BTreeMap<Boot, Instant>,
-    /// The logs that were refused and not taken since, and whether it was for their stamps.
+    /// The logs that were rejected and not accepted since, each with whether the cause was a future
+    /// timestamp.
     refused: BTreeMap<Boot, bool>,
 }
 
 impl Peers {
-    /// A link came up; the peer at its other end may have restarted. Whether there is room for it.
+    /// Adds a peer whose link came up, resetting its state because it may have restarted. Returns `false` if
+    /// the table is full.
     pub(crate) fn up(&mut self, node: &NodeId, pushed: u64) -> bool {
         let room = self.peers.len() < PEERS_MAX || self.peers.contains_key(node);
         if room {
@@ -68,7 +70,7 @@ impl Peers {
         self.peers.get_mut(node)
     }
 
-    /// The peers in turn, from the one after the last that was served.
+    /// Returns the peers in round-robin order, starting after the one that was served last.
     pub(crate) fn in_turn(&self) -> Vec<NodeId> {
         let Some(served) = &self.served else { return self.peers.keys().cloned().collect() };
         let after = self.peers.range((Bound::Excluded(served.clone()), Bound::Unbounded));
@@ -79,7 +81,8 @@ impl Peers {
         self.served = Some(node);
     }
 
-    /// Asks a peer for what this node lacks, unless another is being asked.
+    /// Schedules a pull from a peer, unless a pull from another peer is in flight. With `push_pull`, the peer
+    /// also pulls in return.
     pub(crate) fn pull(&mut self, now: Instant, from: &NodeId, both: bool) {
         if self.pull.as_ref().is_some_and(|(asked, until)| asked != from && now < *until) {
             return;
@@ -95,12 +98,12 @@ impl Peers {
         self.pull.as_ref().is_some_and(|(_, until)| now < *until)
     }
 
-    /// The next peer that was not asked since its link came up.
+    /// Returns the next peer that has not been pulled from since its link came up.
     pub(crate) fn ungreeted(&self) -> Option<&NodeId> {
         self.peers.iter().find(|(_, peer)| !peer.is_greeted).map(|(node, _)| node)
     }
 
-    /// This node knows everything that a peer knows.
+    /// Records that this node has everything that the peer offers.
     pub(crate) fn heard(&mut self, node: &NodeId) {
         if let Some(peer) = self.peers.get_mut(node) {
             peer.is_heard = true;
@@ -111,7 +114,7 @@ impl Peers {
         self.peers.get(node).is_some_and(|peer| peer.is_heard)
     }
 
-    /// Every peer has to be heard again.
+    /// Marks all peers as not synced, so that each is pulled from again.
     pub(crate) fn listen_anew(&mut self) {
         for peer in self.peers.values_mut() {
             (peer.is_greeted, peer.is_heard) = (false, false);
@@ -119,7 +122,8 @@ impl Peers {
         self.pull = None;
     }
 
-    /// A peer says whether it tells everything. What it has held back until now is still to be heard.
+    /// Records whether a peer offers everything. When it stops holding back restored records, it must be
+    /// synced with again.
     pub(crate) fn opens(&mut self, node: &NodeId, is_open: bool) {
         if let Some(peer) = self.peers.get_mut(node) {
             peer.is_heard &= peer.is_open || !is_open;
@@ -131,17 +135,17 @@ impl Peers {
         self.peers.get(node).is_some_and(|peer| peer.is_heard && peer.is_open)
     }
 
-    /// Says to every peer what this node knows.
+    /// Schedules a digest to every peer, with a request to pull in return.
     pub(crate) fn ask_all(&mut self) {
         self.peers.values_mut().for_each(|peer| peer.ask = Some(true));
     }
 
-    /// A peer has answered.
+    /// Ends the pull from `from`, whose response has arrived.
     pub(crate) fn answered(&mut self, from: &NodeId) {
         self.pull = self.pull.take().filter(|(asked, _)| asked != from);
     }
 
-    /// Does not ask for a log for a while.
+    /// Excludes a log from pulls for `DECLINED_FOR`.
     pub(crate) fn decline(&mut self, now: Instant, origin: &Boot) {
         self.declined.retain(|_, until| now < *until);
         if self.declined.len() < LOGS_MAX {
@@ -149,34 +153,34 @@ impl Peers {
         }
     }
 
-    /// A log was refused, for its stamps or for something else.
+    /// Records that a log was rejected, and whether the cause was a future timestamp.
     pub(crate) fn refuse(&mut self, origin: &Boot, for_stamps: bool) {
         if self.refused.len() < LOGS_MAX || self.refused.contains_key(origin) {
             self.refused.insert(origin.clone(), for_stamps);
         }
     }
 
-    /// A log that was refused perhaps is taken.
+    /// Clears any recorded rejection of a log.
     pub(crate) fn accept(&mut self, origin: &Boot) {
         self.refused.remove(origin);
     }
 
-    /// The logs that are refused, and whether for their stamps.
+    /// Returns the rejected logs, each with whether the cause was a future timestamp.
     pub(crate) fn refused(&self) -> &BTreeMap<Boot, bool> {
         &self.refused
     }
 
-    /// Forgets refused logs that no peer tells any more.
+    /// Keeps only the recorded rejections of the logs for which `keep` returns `true`.
     pub(crate) fn forget_refused(&mut self, is_told: impl Fn(&Boot) -> bool) {
         self.refused.retain(|origin, _| is_told(origin));
     }
 
-    /// Asks for a log again.
+    /// Includes a declined log in pulls again.
     pub(crate) fn want(&mut self, origin: &Boot) {
         self.declined.remove(origin);
     }
 
-    /// Asks for every log again: the roster may know of more.
+    /// Includes all declined logs in pulls again, because the roster or the time has changed.
     pub(crate) fn forgive(&mut self) {
         self.declined.clear();
     }

@@ -1,7 +1,7 @@
-//! The core's own random numbers, from the seed that the caller gives, and the hash that shares out keys.
+//! The core's seeded random number generator, and the hash that assigns keys to nodes.
 //!
-//! Both are written out here: a run must replay, and all nodes must come to the same choice, on every platform and with
-//! every version of a library.
+//! Both are implemented here, because runs must replay and all nodes must make the same choice, on every
+//! platform and with every dependency version.
 
 use phalanx_base::NodeId;
 
@@ -16,7 +16,7 @@ impl Random {
         Self(seed)
     }
 
-    /// A number below `bound`; 0 where the bound is 0. The bias of the modulus is far below what gossip could notice.
+    /// Returns a random number below `bound`, or 0 if `bound` is 0. The modulo bias is negligible for gossip.
     pub(crate) fn below(&mut self, bound: u64) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         mix(self.0) % bound.max(1)
@@ -29,14 +29,14 @@ fn mix(mut z: u64) -> u64 {
     z ^ (z >> 31)
 }
 
-/// Which of some nodes takes a key over: the one with the highest weight for it (rendezvous hashing, Thaler and
-/// Ravishankar, 1998). All that see the same nodes come to the same choice.
+/// Returns the node that takes over `key`: the one with the highest weight for it (rendezvous hashing, Thaler
+/// and Ravishankar, 1998). All callers with the same `nodes` get the same result.
 pub(crate) fn pick<'a>(key: &Key, nodes: impl IntoIterator<Item = &'a NodeId>) -> Option<&'a NodeId> {
     nodes.into_iter().max_by_key(|node| (weight(key, node), *node))
 }
 
-/// FNV-1a over table, name and node, each with its end marked, and mixed once more, since FNV-1a alone spreads the last
-/// bytes badly.
+/// Hashes table, name and node with FNV-1a, each followed by a terminator. The result is mixed once more,
+/// because FNV-1a alone distributes the last bytes poorly.
 fn weight(key: &Key, node: &NodeId) -> u64 {
     let texts = [key.table().as_str(), key.name(), node.as_str()];
     let bytes = texts.iter().flat_map(|text| text.bytes().chain([0xff]));

@@ -1,4 +1,4 @@
-//! What one origin says under a key, and which of several such words wins.
+//! Records, their timestamps, and the comparison that resolves conflicts between them.
 
 use std::cmp::Ordering;
 
@@ -9,34 +9,36 @@ use serde::{Deserialize, Serialize};
 use crate::Key;
 use crate::config::Rule;
 
-/// When a record was written, by a hybrid logical clock (Kulkarni and others, 2014), and by whom. A copy of a record in
-/// another log keeps its stamp, so that nothing changes for readers.
+/// The timestamp of a write: a hybrid logical clock reading (Kulkarni et al., 2014) and the writing node. A
+/// record that is copied to another log keeps its timestamp, so readers see no change.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Stamp {
-    /// Milliseconds since the Unix epoch, or more where the writer had seen more.
+    /// Milliseconds since the Unix epoch by the writer's clock, or later if the writer had seen a later
+    /// timestamp.
     pub unix_ms: u64,
-    /// Tells writes of one millisecond apart.
+    /// A logical counter that orders writes within the same millisecond.
     pub counter: u32,
-    /// The node that wrote it first.
+    /// The node that originally wrote the record.
     pub writer: NodeId,
 }
 
-/// What a record of [`Rule::Greatest`] is compared by, first number first; for a location, generation and fence.
+/// The rank of a record in a [`Rule::Greatest`] table, compared lexicographically. For a worker's location,
+/// it is the generation and the fence.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 pub struct Order(pub u64, pub u64);
 
-/// What is under a key. Of two records that are equal in everything else, the greater content wins everywhere.
+/// The content of a record. If two records are otherwise equal, the greater content wins on every node.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) enum Content {
-    /// A value.
+    /// The key's value.
     Value(Bytes),
-    /// A node has removed it: it wins over what is older, in any log.
+    /// A tombstone: the key was removed. It wins over older records in any log.
     Removed,
-    /// This log has nothing more to say about the key: another's record has won long ago. It wins over nothing.
+    /// This log has withdrawn its record, because another log's won long ago. A vacant record never wins.
     Vacant,
 }
 
-/// What one log says under one key.
+/// One log's record for one key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Record {
     pub(crate) stamp: Stamp,
@@ -44,11 +46,11 @@ pub(crate) struct Record {
     pub(crate) content: Content,
 }
 
-/// What a record takes beside its texts and its value: numbers, the tables' own bookkeeping, roughly.
+/// The approximate memory use of a record beyond its names and value, including the log's indexes.
 const RECORD_OVERHEAD_BYTES: usize = 128;
 
 impl Record {
-    /// What it takes in memory, roughly, which is more than on the wire.
+    /// Returns the record's approximate memory use, which exceeds its size on the wire.
     pub(crate) fn bytes(&self, key: &Key) -> usize {
         let value = if let Content::Value(value) = &self.content { value.len() } else { 0 };
         RECORD_OVERHEAD_BYTES + key.bytes() + self.stamp.writer.as_str().len() + value
@@ -58,12 +60,14 @@ impl Record {
         self.content == Content::Vacant
     }
 
-    /// Whether it is kept for a while only: what the watermark passes.
+    /// Returns whether the record is a tombstone or vacant, and is thus discarded once the watermark passes
+    /// it.
     pub(crate) fn is_dead(&self) -> bool {
         !matches!(self.content, Content::Value(_))
     }
 
-    /// Which of two records under one key wins, by the rule of its table. Copies of one record are equal.
+    /// Compares two records of the same key by the table's `rule`. The greater one wins, and copies of the
+    /// same record are equal.
     pub(crate) fn compare(&self, log: &Boot, other: &Self, others_log: &Boot, rule: Rule) -> Ordering {
         let first = match rule {
             Rule::Single => log.generation.cmp(&others_log.generation),

@@ -1,10 +1,10 @@
-//! All logs, and which record wins under each key.
+//! All logs of a node, and the winning record of each key.
 //!
-//! What is read often is kept ready: the winner of each key. When a log changes, only the keys that it names are looked
-//! at, and for each only the logs that hold it.
+//! The winner of each key is cached, because it is read often. When a log changes, only the affected keys are
+//! merged again, each from only the logs that hold it.
 //!
-//! What this node remembers from before its start is read like one log more, and told to no peer: readers see it at once, and
-//! whatever is later in a log wins over it.
+//! Records restored from a snapshot act as an extra log that is not replicated. Readers see them at once, and
+//! any later record in a log wins over them.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,29 +19,29 @@ use crate::record::{Content, Order, Record, Stamp};
 use crate::wire::Part;
 use crate::{Key, Table};
 
-/// A value that readers see, and where it comes from.
+/// The winning value of a key, with its timestamp and origin.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Entry<'a> {
-    /// Its key.
+    /// The entry's key.
     pub key: &'a Key,
-    /// The value.
+    /// The entry's value.
     pub value: &'a Bytes,
-    /// When it was written, and by whom.
+    /// When the value was written, and by which node.
     pub stamp: &'a Stamp,
-    /// What it is compared by in a table of [`Rule::Greatest`].
+    /// The value's rank in a [`Rule::Greatest`] table.
     pub order: Order,
-    /// Whose log it stands in: not its writer's where another node has taken it over. This node's own boot where it stands in
-    /// no log yet, and is remembered from before the start.
+    /// The boot whose log holds the record. It differs from the writer if another node has taken the record
+    /// over. For a restored record that is in no log yet, it is the local boot.
     pub origin: &'a Boot,
 }
 
-/// The record that wins under a key, and the logs that have one.
+/// The winning record of a key, and the logs that hold a record of it.
 #[derive(Debug)]
 struct Merged {
     winner: Record,
     origin: Boot,
     holders: Vec<Boot>,
-    /// The winner is later than what each log says.
+    /// Whether the winner is a restored record that is later than those in all logs.
     is_remembered: bool,
 }
 
@@ -52,7 +52,7 @@ pub(crate) struct Replica {
     logs: BTreeMap<Boot, Log>,
     merged: BTreeMap<Key, Merged>,
     remembered: BTreeMap<Key, Record>,
-    /// How many of these are later than what each log says.
+    /// The number of restored records that are later than those in all logs.
     unconfirmed: usize,
     bytes: usize,
     pub(crate) changes: Changes,
@@ -90,15 +90,15 @@ impl Replica {
     }
 
     pub(crate) fn own_log(&self) -> &Log {
-        self.logs.get(&self.own).expect("the own log is there from the start and is never dropped")
+        self.logs.get(&self.own).expect("the local log is created at the start and never dropped")
     }
 
-    /// The winning record of a key, be it a value or a removal, and whose log it is in.
+    /// Returns the winning record of a key, which may be a tombstone, and the origin of its log.
     pub(crate) fn winner(&self, key: &Key) -> Option<(&Boot, &Record)> {
         self.merged.get(key).map(|merged| (&merged.origin, &merged.winner))
     }
 
-    /// The logs that have a record under a key.
+    /// Returns the origins of the logs that hold a record of `key`.
     pub(crate) fn holders(&self, key: &Key) -> &[Boot] {
         self.merged.get(key).map_or(&[], |merged| &merged.holders)
     }
@@ -113,12 +113,12 @@ impl Replica {
         of_table.filter_map(|(key, merged)| merged.entry(key))
     }
 
-    /// Every winning record, removals too.
+    /// Returns every winning record, including tombstones.
     pub(crate) fn winners(&self) -> impl Iterator<Item = (&Key, &Record)> {
         self.merged.iter().map(|(key, merged)| (key, &merged.winner))
     }
 
-    /// How two records compare, be there one in the second log or not.
+    /// Compares two records of `key` by its table's rule. Returns `None` if the table is not declared.
     pub(crate) fn compare(&self, key: &Key, a: (&Boot, &Record), b: (&Boot, &Record)) -> Option<Ordering> {
         Some(a.1.compare(a.0, b.1, b.0, self.rule(key.table())?))
     }
@@ -127,7 +127,7 @@ impl Replica {
         self.own_log().has_room(key, record, self.bytes_free(), &self.config.limits)
     }
 
-    /// Writes a record into the own log, whether there is room or not.
+    /// Appends a record to the local log, without checking the limits.
     pub(crate) fn append(&mut self, key: &Key, record: Record) {
         self.with_own(|log| {
             log.append(key.clone(), record);
@@ -135,7 +135,7 @@ impl Replica {
         });
     }
 
-    /// Changes the own log; what is told to have changed is merged anew.
+    /// Modifies the local log, and merges the keys that `change` returns.
     pub(crate) fn with_own(&mut self, change: impl FnOnce(&mut Log) -> Vec<Key>) {
         let own = self.own.clone();
         let log = self.logs.entry(own.clone()).or_default();
@@ -145,7 +145,7 @@ impl Replica {
         changed.iter().for_each(|key| self.merge(&own, key));
     }
 
-    /// Takes a part of another origin's log. Nothing has changed after an error.
+    /// Applies a delta of another origin's log. Nothing is changed on error.
     pub(crate) fn apply(&mut self, part: &Part) -> Result<(), PartError> {
         let bytes_free = self.bytes_free();
         let mut unknown = Log::default();
@@ -162,14 +162,14 @@ impl Replica {
         Ok(())
     }
 
-    /// Forgets a log.
+    /// Drops a log, and recomputes the winners of its keys.
     pub(crate) fn drop_log(&mut self, origin: &Boot) {
         let Some(log) = self.logs.remove(origin) else { return };
         self.bytes -= log.bytes();
         log.records().for_each(|(key, _)| self.merge(origin, key));
     }
 
-    /// Remembers these records from before the start, and nothing else.
+    /// Replaces the set of restored records.
     pub(crate) fn remember(&mut self, records: BTreeMap<Key, Record>) {
         let own = self.own.clone();
         let former = std::mem::replace(&mut self.remembered, records);
@@ -177,17 +177,17 @@ impl Replica {
         keys.iter().for_each(|key| self.merge(&own, key));
     }
 
-    /// Every record that is remembered.
+    /// Returns the restored records.
     pub(crate) fn remembered(&self) -> &BTreeMap<Key, Record> {
         &self.remembered
     }
 
-    /// Whether what is remembered under a key is later than what each log says.
+    /// Returns whether the restored record of `key` is later than those in all logs.
     pub(crate) fn is_unconfirmed(&self, key: &Key) -> bool {
         self.merged.get(key).is_some_and(|merged| merged.is_remembered)
     }
 
-    /// Whether this node remembers something that no log says.
+    /// Returns whether any restored record is later than those in all logs, and thus not yet replicated.
     pub(crate) fn holds_back(&self) -> bool {
         self.unconfirmed > 0
     }
@@ -196,7 +196,7 @@ impl Replica {
         self.config.limits.total_bytes_max.saturating_sub(self.bytes)
     }
 
-    /// Finds the winner of a key under which a log has changed.
+    /// Recomputes the winner of `key` after the log of `origin` has changed.
     fn merge(&mut self, origin: &Boot, key: &Key) {
         let Some(rule) = self.rule(key.table()) else { return };
         let of = |boot: &Boot| {
@@ -207,7 +207,7 @@ impl Replica {
             self.merged.get_mut(key).map(|merged| std::mem::take(&mut merged.holders)).unwrap_or_default();
         holders.retain(|holder| holder != origin);
         if of(origin).is_some() {
-            // Nearly every key has one holder: no room for more.
+            // Nearly every key has a single holder, so avoid spare capacity.
             holders.reserve_exact(1);
             holders.push(origin.clone());
         }
@@ -245,7 +245,7 @@ impl Merged {
     }
 }
 
-/// What a reader sees of a record; nothing of a removal.
+/// Returns the fields of a record that readers see, or `None` for a tombstone or vacant record.
 fn visible(record: &Record) -> Option<(&Bytes, &Stamp, Order)> {
     match &record.content {
         Content::Value(value) => Some((value, &record.stamp, record.order)),

@@ -1,8 +1,9 @@
-//! The log of one origin: a version for each write, and the last record of each key.
+//! The log of one origin: a version number for each write, and the latest record of each key.
 //!
-//! Every node that has come to the same version of a log has the same records of it. Dead records are forgotten below
-//! the *watermark*, which the origin raises. A node that is behind the watermark may have missed a removal: it takes the log
-//! anew, and keeps what it had until it has all of it, so that nothing is missing meanwhile.
+//! All replicas at the same version of a log hold the same records. Tombstones are discarded up to the
+//! *watermark*, which the origin raises. A replica that is behind the watermark may have missed a tombstone,
+//! so it resyncs the whole log. It keeps its old records until the resync is complete, so that none is
+//! missing in the meantime.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,32 +14,33 @@ use crate::config::Limits;
 use crate::record::Record;
 use crate::wire::{Line, Part};
 
-/// The log of one origin, as one node knows it.
+/// One node's replica of an origin's log.
 #[derive(Debug, Default)]
 pub(crate) struct Log {
-    /// The versions up to here are known.
+    /// The version up to which the log has been received without gaps.
     known: u64,
-    /// While the log is taken anew: the least head of those who sent parts of it. What was removed up to there shows in
-    /// all of them. Else below `known`.
+    /// During a resync, the lowest head among the senders of its deltas. All those deltas reflect the
+    /// deletions up to this version. Otherwise it is at most `known`.
     base: u64,
     watermark: u64,
     records: BTreeMap<Key, (u64, Record)>,
     by_version: BTreeMap<u64, Key>,
-    /// The versions of dead records.
+    /// The versions of the tombstones and vacant records.
     dead: BTreeSet<u64>,
-    /// Versions that a part should have had, while the log is taken anew: gone when that is done.
+    /// During a resync, the versions of old records that the new deltas did not contain. They are deleted
+    /// when it completes.
     stale: BTreeSet<u64>,
     bytes: usize,
 }
 
-/// Why a part was not taken. Nothing has changed.
+/// The reason why a delta was not applied. Nothing was changed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum PartError {
-    /// What it says is known already.
+    /// The delta contains no new versions.
     Old,
-    /// Something before it is missing.
+    /// Versions before the delta are missing.
     Gap,
-    /// The log would be larger than allowed.
+    /// The log would exceed its limits.
     TooLarge,
 }
 
@@ -47,7 +49,7 @@ impl Log {
         self.known
     }
 
-    /// What was removed up to here is known, in each part.
+    /// Returns the version up to which this replica reflects all deletions.
     pub(crate) fn base(&self) -> u64 {
         self.base.max(self.known)
     }
@@ -64,7 +66,7 @@ impl Log {
         self.records.len()
     }
 
-    /// Whether it is taken anew: it cannot be passed on then.
+    /// Returns whether a resync is in progress. The log cannot be relayed until it is complete.
     pub(crate) fn is_partial(&self) -> bool {
         self.known < self.base
     }
@@ -77,7 +79,7 @@ impl Log {
         self.records.iter().map(|(key, (_, record))| (key, record))
     }
 
-    /// Whether a record fits beside what there is, with the bytes that all logs may take more.
+    /// Returns whether a record fits within the log's limits and `bytes_free`, the space left for all logs.
     pub(crate) fn has_room(&self, key: &Key, record: &Record, bytes_free: usize, limits: &Limits) -> bool {
         let (records, bytes) = self.growth(std::iter::once((key, record)));
         self.len() + records <= limits.log_records_max
@@ -85,26 +87,28 @@ impl Log {
             && bytes <= bytes_free
     }
 
-    /// Writes a record of the own log, with the next version.
+    /// Appends a record to the local node's log, with the next version.
     pub(crate) fn append(&mut self, key: Key, record: Record) {
         self.known += 1;
         self.put(self.known, key, record);
     }
 
-    /// Forgets dead records up to the watermark, of the own log. It takes a version, so that everybody hears of it.
+    /// Raises the watermark of the local node's log, and returns the keys whose tombstones were discarded.
+    /// This uses up a version, so that the change replicates.
     pub(crate) fn raise_watermark(&mut self, watermark: u64) -> Vec<Key> {
         self.known += 1;
         self.watermark = watermark;
         self.forget_dead()
     }
 
-    /// Begins the own log anew above a version that a peer claims to know: all take it again.
+    /// Moves the local node's log and its watermark above a version that a peer claims to have, which makes
+    /// all peers resync it.
     pub(crate) fn outbid(&mut self, claimed: u64) {
         self.known = self.known.max(claimed) + 1;
         self.watermark = self.known;
     }
 
-    /// The dead records by version.
+    /// Returns the tombstones and vacant records in version order.
     pub(crate) fn dead(&self) -> impl Iterator<Item = (u64, &Key, &Record)> {
         self.dead.iter().filter_map(|version| {
             let key = self.by_version.get(version)?;
@@ -112,8 +116,8 @@ impl Log {
         })
     }
 
-    /// What is left of the versions after `from` up to `to`, as far as it fits. `None` where nothing fits, or the range
-    /// is empty.
+    /// Builds a delta of the surviving records with versions in `from + 1..=to`, as far as they fit into
+    /// `budget` bytes, and reduces `budget`. Returns `None` if nothing fits or the range is empty.
     pub(crate) fn part(&self, origin: &Boot, from: u64, to: u64, room: &mut usize) -> Option<Part> {
         if from >= to || *room < Part::bytes_empty() {
             return None;
@@ -124,7 +128,7 @@ impl Log {
             let Some(record) = self.record(key) else { continue };
             let bytes = Line::bytes_max(key, record);
             if bytes > left {
-                // Everything before the line that does not fit is said.
+                // The delta covers all versions before the record that does not fit.
                 reached = version - 1;
                 break;
             }
@@ -139,7 +143,7 @@ impl Log {
         Some(Part { origin: origin.clone(), from, to: reached, head, watermark, lines })
     }
 
-    /// Takes a part of another node's log, all of it or nothing; the keys under which something has changed.
+    /// Applies a delta of another node's log atomically. Returns the keys that changed.
     pub(crate) fn apply(
         &mut self,
         part: &Part,
@@ -157,7 +161,7 @@ impl Log {
         let new = part.lines.iter().filter(|line| line.version > start);
         let new: Vec<(u64, Key, Record)> =
             new.map(|line| (line.version, line.key.clone(), line.record(&part.origin))).collect();
-        // What is taken anew may stand beside what was there before.
+        // During a resync, the new records may coexist with the old ones.
         let times = if anew || self.is_partial() { 2 } else { 1 };
         let (records, bytes) = self.growth(new.iter().map(|(_, key, record)| (key, record)));
         if self.len() + records > limits.log_records_max.saturating_mul(times)
@@ -201,7 +205,8 @@ impl Log {
         versions.into_iter().filter_map(|version| self.delete(version)).collect()
     }
 
-    /// How many records and bytes more these would take; of several under one key each is counted.
+    /// Returns how many records and bytes the log would grow by. Several records with the same key are each
+    /// counted.
     fn growth<'a>(&self, new: impl Iterator<Item = (&'a Key, &'a Record)>) -> (usize, usize) {
         new.fold((0, 0), |(records, bytes), (key, record)| {
             let old = self.record(key);
@@ -210,8 +215,8 @@ impl Log {
         })
     }
 
-    /// Puts a record in place of an older one of its key. The key of another record that had this version and is gone:
-    /// a relay has lied about one of them.
+    /// Inserts a record, replacing any older one with its key. If another key had this version, which only a
+    /// faulty relay can cause, removes that record and returns its key.
     fn put(&mut self, version: u64, key: Key, record: Record) -> Option<Key> {
         if let Some((old_version, _)) = self.records.get(&key) {
             self.delete(*old_version);

@@ -1,4 +1,4 @@
-//! A copy of a log that takes parts in any order, from any copy, comes to what the origin has.
+//! A log replica converges to the origin's log when it applies deltas in any order and from any replica.
 
 use proptest::prelude::*;
 
@@ -24,16 +24,16 @@ fn record(value: Option<u8>) -> Record {
 #[derive(Debug, Clone)]
 enum Step {
     Write(u8, Option<u8>),
-    /// Forgets what is dead up to a version.
+    /// Raises the watermark to some version.
     Raise(prop::sample::Index),
-    /// A copy makes a part for another one, in so little room; it is taken now, or later, or never.
+    /// One replica builds a small delta for another. It is applied now, later or never.
     Send {
         from: usize,
         to: usize,
         room: usize,
         delay: u8,
     },
-    /// A part that was delayed comes.
+    /// Delivers a delayed delta.
     Deliver(prop::sample::Index),
 }
 
@@ -49,7 +49,7 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// The origin is the last one.
+/// The replicas of one log, the last of which is the origin's, and the delayed deltas.
 struct World {
     logs: Vec<Log>,
     delayed: Vec<(usize, Part)>,
@@ -121,7 +121,7 @@ proptest! {
     #[test]
     fn copies_come_to_what_the_origin_has(steps in prop::collection::vec(step(), 0..120)) {
         let mut world = World { logs: std::iter::repeat_with(Log::default).take(COPIES + 1).collect(), delayed: vec![] };
-        // What a complete copy shows is what the origin once had at that version.
+        // A complete replica shows the records that the origin had at that version.
         let mut seen: BTreeMap<u64, Vec<(Key, Record)>> = BTreeMap::new();
         let living = |log: &Log| -> Vec<(Key, Record)> {
             let living = log.records().filter(|(_, record)| !record.is_dead());

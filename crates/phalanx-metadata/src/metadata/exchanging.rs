@@ -1,7 +1,8 @@
-//! What is said to other control nodes, and what they say.
+//! Replication between control nodes: pushes and anti-entropy.
 //!
-//! What this node writes it pushes to everybody. Whatever is lost on the way, and what nodes that are gone have written,
-//! is found by comparing what is known: once a second with a random peer, and with each peer that shows that something is missing.
+//! A node pushes its own writes to all peers. Anti-entropy repairs lost pushes and spreads the logs of
+//! departed nodes: digests are compared with a random peer once per second, and with any peer whose messages
+//! reveal a gap.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -17,22 +18,24 @@ use crate::log::PartError;
 use crate::origins::Wanted;
 use crate::wire::{Body, Digest, LOGS_MAX, MESSAGE_ROOM_BYTES, Message, Part};
 
-/// What became of a part.
+/// The result of applying a delta.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Taken {
-    /// Something of it was news.
+    /// The delta contained new versions.
     News,
-    /// Nothing of it was.
+    /// The delta was already known, or its log is no longer wanted.
     Nothing,
-    /// Something before it is missing.
+    /// Versions before the delta are missing.
     Gap,
 }
 
 impl Metadata {
-    /// A message of a peer, which its link has authenticated. In any order, any number of times.
+    /// Handles a message from the peer that the link has authenticated as `from`. Messages may be reordered
+    /// or duplicated.
     ///
     /// # Errors
-    /// [`Refused`] names the first thing that was not taken; everything else in the message was.
+    /// Returns [`Refused`] for the first delta that was rejected, or if the sender is not in the roster. All
+    /// other deltas in the message are still applied.
     pub fn handle_message(
         &mut self,
         now: Instant,
@@ -57,8 +60,8 @@ impl Metadata {
         result
     }
 
-    /// The next message to send, at most [`MESSAGE_BYTES_MAX`](crate::MESSAGE_BYTES_MAX) as bytes, made of what is known
-    /// when it is fetched. Peers are served in turn.
+    /// Returns the next message to send, built from the current state. Its encoding is at most
+    /// [`MESSAGE_BYTES_MAX`](crate::MESSAGE_BYTES_MAX) long. Peers are served round-robin.
     pub fn poll_transmit(&mut self) -> Option<Transmit> {
         for to in self.peers.in_turn() {
             if let Some(body) = self.next_for(&to) {
@@ -69,7 +72,7 @@ impl Metadata {
         None
     }
 
-    /// Compares what is known with a random peer.
+    /// Starts a round of anti-entropy with a random peer.
     pub(super) fn exchange(&mut self) {
         if self.peers.is_pulling(self.now) {
             return;
@@ -81,7 +84,7 @@ impl Metadata {
         }
     }
 
-    /// Asks the peers that were not asked since their links came up, one after the other.
+    /// Pulls from the next peer that has not been pulled from since its link came up, one peer at a time.
     pub(super) fn greet(&mut self) {
         if self.peers.is_pulling(self.now) {
             return;
@@ -91,7 +94,8 @@ impl Metadata {
         }
     }
 
-    /// Whether every control node that lives has said what it knows, and these are most of them.
+    /// Returns whether the live control nodes are a majority, and this node has synced with each and has its
+    /// tombstone coverage.
     pub(super) fn has_heard_all(&self) -> bool {
         let live = self.origins.live();
         let mut others = live.iter().filter(|node| **node != self.boot.node);
@@ -100,7 +104,7 @@ impl Metadata {
             && others.all(|node| self.peers.is_heard(node) && self.memory.has_heard(node))
     }
 
-    /// Takes in who is there, and what they have said.
+    /// Updates the sync status from the live nodes and the sync state of each peer.
     pub(super) fn look_around(&mut self) {
         if self.hearing.asks_anew(self.now) {
             self.peers.listen_anew();
@@ -117,7 +121,8 @@ impl Metadata {
         self.hearing.update(self.now, present);
     }
 
-    /// Whether a log of a control node that lives is refused; `for_stamps`: because of its stamps.
+    /// Returns whether the log of a live control node is being rejected. With `for_timestamps`, only
+    /// rejections for future timestamps count.
     pub(super) fn refuses(&self, for_stamps: bool) -> bool {
         self.peers.refused().iter().any(|(origin, is_for_stamps)| {
             (*is_for_stamps || !for_stamps)
@@ -142,14 +147,16 @@ impl Metadata {
         let coverage = self.memory.coverage(self.now, self.wall_unix_ms);
         let mut declined = self.peers.declined(self.now);
         if self.replica.holds_back() {
-            // Its own log, which it never wants, stands for what it has not told yet.
+            // A node never pulls its own log, so declining it signals that restored records are still being
+            // held back.
             declined.truncate(LOGS_MAX - 1);
             declined.push(self.boot.clone());
         }
         Some(Body::Digest(Digest { positions: self.digest(), declined, coverage, both }))
     }
 
-    /// What is known here beyond what a peer knows, as far as it fits.
+    /// Builds the response to a peer's digest: the deltas that the peer lacks, as far as they fit into one
+    /// message.
     fn answer(&self, asked: &Digest) -> Body {
         let theirs: BTreeMap<&Boot, (u64, u64)> =
             asked.positions.iter().map(|at| (&at.origin, (at.known, at.known + at.ahead))).collect();
@@ -172,13 +179,15 @@ impl Metadata {
     fn take_digest(&mut self, from: &NodeId, digest: Digest) {
         self.memory.hear(from, digest.coverage);
         self.clocks.hear(self.now, self.wall_unix_ms, from, digest.coverage.until_unix_ms);
-        // Perhaps it is known now which clock is right: by the time from before, sound stamps would seem to be late.
+        // The peer's reading may have revealed which clock is right. With the earlier time, valid timestamps
+        // would seem to be in the future.
         self.tick(self.now, self.wall_unix_ms);
         let own = digest.positions.iter().find(|position| position.origin == self.boot);
         if let Some(own) = own
             && own.known + own.ahead > self.replica.own_log().known()
         {
-            // A peer has told lies about this log. Once it is begun anew above them, they are swept away.
+            // A peer claims versions of the local log that were never written. Restarting the log above them
+            // makes all replicas drop the forged records.
             self.replica.with_own(|log| {
                 log.outbid(own.known + own.ahead);
                 Vec::new()
@@ -200,7 +209,7 @@ impl Metadata {
         }
     }
 
-    /// Whether a peer knows nothing that this node does not know.
+    /// Returns whether this node has everything in a peer's digest.
     fn has_all_of(&self, digest: &Digest) -> bool {
         digest.positions.iter().all(|theirs| {
             let known = self.replica.logs().get(&theirs.origin).map_or(0, |log| log.known());
@@ -208,7 +217,7 @@ impl Metadata {
         })
     }
 
-    /// Whether a peer knows something that this node wants and does not have.
+    /// Returns whether a peer's digest shows versions that this node wants and does not have.
     fn lacks(&self, digest: &Digest) -> bool {
         digest.positions.iter().any(|theirs| {
             let known = self.replica.logs().get(&theirs.origin).map_or(0, |log| log.known());
@@ -244,7 +253,7 @@ impl Metadata {
             return Err(Refused::NotItsLog { from: from.clone(), origin: part.origin.clone() });
         }
         if self.take(from, part)? == Taken::Gap {
-            // What it writes now is sound: so is perhaps what was refused of it.
+            // The origin's latest write is valid, so its earlier rejected records may have been corrected.
             self.peers.want(&part.origin);
             self.peers.pull(self.now, from, false);
         }
@@ -273,7 +282,7 @@ impl Metadata {
             Wanted::Present | Wanted::Orphan { .. } => {}
             Wanted::Unknown => return Err(Refused::UnknownOrigin { from: from.clone(), origin: origin() }),
             Wanted::Gone => {
-                // Its sender has not dropped it yet.
+                // The sender has not dropped this log yet.
                 self.peers.decline(self.now, &part.origin);
                 return Ok(Taken::Nothing);
             }

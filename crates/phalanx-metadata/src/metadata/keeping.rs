@@ -1,4 +1,5 @@
-//! What is kept, taken over, and forgotten.
+//! Log maintenance: taking over orphaned records, rewriting restored ones, correcting timestamps, and
+//! compaction.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -16,18 +17,19 @@ use crate::origins::Wanted;
 use crate::random::pick;
 use crate::record::{Content, Order, Record, Stamp};
 
-/// How often logs of those that are gone are looked at.
+/// The interval at which the logs of departed nodes are checked.
 pub(super) const SWEEP_INTERVAL: Duration = Duration::from_secs(5);
-/// How often the own log is looked at as a whole: what is done there may wait.
+/// The interval at which the local log is compacted. Compaction scans the whole log and is not urgent.
 pub(super) const COMPACT_INTERVAL: Duration = Duration::from_secs(60);
-/// How long a log has no origin before others take over: what its origin said last is told by those who heard it.
+/// How long a log is orphaned before its records are taken over. This lets the origin's last writes spread
+/// from the peers that received them.
 const TAKE_OVER_AFTER: Duration = Duration::from_secs(5);
-/// How long a record has lost before its log has no more to say about the key: by then the winner is known everywhere, so
-/// that no node misses both.
+/// How long a record must have lost before it is vacated. By then the winner has reached every node, so no
+/// node is left with neither.
 const LOST_FOR: Duration = Duration::from_secs(600);
 
 impl Metadata {
-    /// Takes over from logs whose origin is gone, and drops those whose time is over.
+    /// Takes over records from orphaned logs, and drops the logs whose retention has expired.
     pub(super) fn sweep(&mut self) {
         for origin in self.replica.logs().keys().cloned().collect::<Vec<_>>() {
             match self.origins.wanted(self.now, &origin) {
@@ -44,8 +46,9 @@ impl Metadata {
         self.peers.forget_refused(|origin| self.origins.wanted(self.now, origin) == Wanted::Present);
     }
 
-    /// Copies records with several writers that no node that is left has into the own log, with their stamps: those that
-    /// fall to this node; at the last moment all of them, for it knows a log that the others may not know.
+    /// Copies the winning last-writer-wins records that no current node's log has from an orphaned log into
+    /// the local one, with their original timestamps. Normally it copies only this node's share. With
+    /// `is_expiring` it copies all of them, because other nodes may never have received this log.
     fn take_over(&mut self, origin: &Boot, last_moment: bool) {
         let Some(log) = self.replica.logs().get(origin) else { return };
         let mut taken = Vec::new();
@@ -85,7 +88,7 @@ impl Metadata {
         pick(key, self.origins.live()) == Some(&self.boot.node)
     }
 
-    /// Decides about what is remembered, once others had their say.
+    /// Discards or rewrites the restored records, once the peers have reported or the wait is over.
     pub(super) fn settle(&mut self) {
         let has_heard_all = self.memory.is_listening() && self.has_heard_all();
         let alone = self.origins.is_alone();
@@ -95,16 +98,18 @@ impl Metadata {
             Decision::Write { all } => self.write_again(all),
         }
         if std::mem::replace(&mut self.held_back, self.replica.holds_back()) && !self.held_back {
-            // Others wait for it.
+            // Peers are waiting for this before they consider themselves in sync.
             self.is_to_announce = true;
             self.flush_soon();
         }
         self.look_around();
     }
 
-    /// Writes again what is remembered and no log has: this node's share, and what another node has written in an earlier version.
+    /// Rewrites restored records that no log has. Unless `all` is set, it rewrites only this node's share,
+    /// and the keys of which a log has an older record.
     fn write_again(&mut self, all: bool) {
-        // While this node's clock may be so far behind, others would refuse its log; and perhaps an operator sets it.
+        // Hold back timestamps far in the future while the time is unconfirmed. Peers would reject this
+        // node's log, and an operator may yet set the clock.
         let is_certain = self.origins.is_alone() || self.knows_time();
         let early = |record: &Record| !is_certain && self.is_ahead(record.stamp.unix_ms);
         let (mut written, mut waiting) = (Vec::new(), BTreeMap::new());
@@ -122,7 +127,7 @@ impl Metadata {
         if waiting.is_empty() {
             self.memory.is_confirmed();
         }
-        // In this order, so that readers see each of them all the time.
+        // Append before dropping the restored copies, so that readers never see a record disappear.
         self.keep(written);
         if waiting.len() < self.replica.remembered().len() {
             self.replica.remember(waiting);
@@ -140,7 +145,7 @@ impl Metadata {
         }
     }
 
-    /// Writes a record into the own log.
+    /// Appends a record to the local log, and schedules a push.
     pub(super) fn append(&mut self, key: &Key, record: Record) {
         if self.replica.rule(key.table()) == Some(Rule::LastWriter) {
             self.latest_unix_ms = self.latest_unix_ms.max(record.stamp.unix_ms);
@@ -149,23 +154,25 @@ impl Metadata {
         self.flush_soon();
     }
 
-    /// Whether a stamp is so far ahead that others may refuse it.
+    /// Returns whether a timestamp is so far in the future that peers may reject it.
     fn is_ahead(&self, unix_ms: u64) -> bool {
         unix_ms > self.unix_ms.saturating_add(WRITE_AHEAD_MS_MAX)
     }
 
-    /// Whether other clocks have confirmed the time by which this node goes.
+    /// Returns whether other clocks have confirmed the time that this node uses.
     fn knows_time(&self) -> bool {
         self.clocks.judge(self.now, self.wall_unix_ms) != Verdict::Unknown
     }
 
-    /// Writes again what was written while this node's clock was far ahead, with the stamps that it should have had: others would refuse
-    /// this node's log until that time comes, and no node could write over it.
+    /// Rewrites the records that were written while this node's clock was far ahead, with corrected
+    /// timestamps. Otherwise peers would reject its log until that time arrives, and no node could overwrite
+    /// them.
     pub(super) fn correct(&mut self) {
         if !self.is_ahead(self.latest_unix_ms) || !self.knows_time() || planted!("own-clock-only") {
             return;
         }
-        // What an earlier boot has left is as much too late as the latest of it is, at least.
+        // For records from an earlier boot, the skew is at least the distance of the latest timestamp from
+        // now.
         let set_back_ms = self.origin_ms_max.abs_diff(self.origin_ms).max(self.latest_unix_ms - self.unix_ms);
         let of_many = |key: &Key| self.replica.rule(key.table()) == Some(Rule::LastWriter);
         let records = self.replica.own_log().records();
@@ -181,16 +188,16 @@ impl Metadata {
         self.latest_unix_ms = self.unix_ms.saturating_add(WRITE_AHEAD_MS_MAX);
     }
 
-    /// Makes the own log smaller.
+    /// Compacts the local log.
     pub(super) fn compact(&mut self) {
         self.vacate();
-        // By a clock that is wrong each removal may be old enough.
+        // With a wrong clock, any tombstone could seem to have expired.
         if self.clock_ahead_ms().is_none() {
             self.forget_removals();
         }
     }
 
-    /// Takes back what has lost against others for long.
+    /// Replaces local records that have long lost to another log's with vacant ones.
     fn vacate(&mut self) {
         let mut losing = BTreeMap::new();
         for (key, record) in self.replica.own_log().records() {
@@ -214,8 +221,8 @@ impl Metadata {
         }
     }
 
-    /// Raises the watermark above removals that are old enough. One that still hides a record of another log is written
-    /// again above it.
+    /// Raises the watermark above expired tombstones. A tombstone that still hides another log's record is
+    /// rewritten above the watermark.
     fn forget_removals(&mut self) {
         let (mut watermark, mut needed) = (0, Vec::new());
         for (version, key, record) in self.replica.own_log().dead() {

@@ -1,4 +1,4 @@
-//! The core: what the program writes and reads, what other control nodes say, and what follows.
+//! The metadata core: local reads and writes, messages from other control nodes, and the resulting output.
 
 mod exchanging;
 mod keeping;
@@ -23,45 +23,49 @@ use crate::replica::{Entry, Replica};
 use crate::wire::{Message, Position};
 use crate::{Key, Table};
 
-/// For how long writes are gathered before they are sent.
+/// How long writes are batched before they are pushed to peers.
 pub const BATCH: Duration = Duration::from_millis(20);
-/// How often what is known is compared with a random peer.
+/// The interval of anti-entropy, at which a digest is sent to a random peer.
 pub const EXCHANGE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A message to send. It is fine to drop it: what is lost is asked for.
+/// An outgoing message. The caller may drop it, because anti-entropy repairs the loss.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Transmit {
-    /// To whom.
+    /// The node to send the message to.
     pub to: NodeId,
-    /// What.
+    /// The message to send.
     pub message: Message,
 }
 
-/// How much there is, for people who look.
+/// Size and error statistics of a node's metadata.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Status {
-    /// Logs that are held, this node's own among them.
+    /// The number of logs that this node holds, including its own.
     pub logs: usize,
-    /// Records in all of them, removed ones included.
+    /// The number of records in all logs, including tombstones.
     pub records: usize,
-    /// What they take in memory, roughly.
+    /// The approximate memory use of all logs, in bytes.
     pub bytes: usize,
-    /// Parts of logs that were refused.
+    /// The number of log deltas that were rejected.
     pub parts_refused: u64,
-    /// Records that this node should have taken over from a log, or restored, and had no room for.
+    /// The number of records that this node could not take over or restore because it had reached a size
+    /// limit.
     pub records_without_room: u64,
 }
 
-/// What one control node knows of what all of them have written.
+/// One control node's replica of the metadata that all control nodes have written.
 ///
-/// *To read*: [`value`](Self::value), [`table`](Self::table), [`digest`](Self::digest), [`status`](Self::status),
-/// [`snapshot`](Self::snapshot). *To write*: [`set`](Self::set), [`remove`](Self::remove), [`restore`](Self::restore).
-/// *Inputs*: `handle_…`, in any order; after each of them and each write fetch what follows: [`poll_transmit`](Self::poll_transmit)
-/// and [`poll_event`](Self::poll_event) until they give nothing, then [`poll_timeout`](Self::poll_timeout) for when to
-/// call [`handle_timeout`](Self::handle_timeout). The caller owns the clocks: `now` must not go back, `unix_ms` may. No
-/// call blocks.
+/// - *Reads*: [`value`](Self::value), [`table`](Self::table), [`digest`](Self::digest),
+///   [`status`](Self::status), [`snapshot`](Self::snapshot).
+/// - *Writes*: [`set`](Self::set), [`remove`](Self::remove), [`restore`](Self::restore).
+/// - *Inputs*: the `handle_…` methods, in any order.
 ///
-/// Two nodes, by hand:
+/// After each input or write, call [`poll_transmit`](Self::poll_transmit) and
+/// [`poll_event`](Self::poll_event) until they return `None`. Then [`poll_timeout`](Self::poll_timeout)
+/// returns when to call [`handle_timeout`](Self::handle_timeout). The caller supplies both clocks: `now` must
+/// never decrease, but `unix_ms` may. No call blocks.
+///
+/// This example drives two nodes manually:
 ///
 /// ```rust
 /// use std::time::{Duration, Instant};
@@ -115,27 +119,29 @@ pub struct Metadata {
     peers: Peers,
     memory: Memory,
     hearing: Hearing,
-    /// Whether it remembered something that it had not told, and whether the others are to hear that it has.
+    /// Whether the node last had restored records that no log has, and whether peers must be notified that it
+    /// no longer does.
     held_back: bool,
     is_to_announce: bool,
     random: Random,
-    /// Records of the own log that lose against another's, and since when.
+    /// The local log's records that lose to another log's, each with the time since when.
     losing: BTreeMap<Key, Instant>,
-    /// Up to where the own log is sent to everybody.
+    /// The version up to which the local log is pushed to all peers.
     push_target: u64,
     flush_at: Option<Instant>,
     exchange_at: Instant,
     sweep_at: Instant,
     compact_at: Instant,
-    /// The clocks of the last input: a message is made of what was known by then.
+    /// The monotonic time of the last input. Outgoing messages are built as of this time.
     now: Instant,
-    /// The time by which this node goes: its own clock's, unless most others agree on another.
+    /// The effective wall time: that of the local clock, unless most clocks agree on another.
     unix_ms: u64,
-    /// The time of its own clock.
+    /// The time of the local wall clock.
     wall_unix_ms: u64,
-    /// The greatest stamp of what stands in the own log and others may refuse, at least.
+    /// An upper bound on the timestamps of the local log's last-writer-wins records, which peers may reject.
     latest_unix_ms: u64,
-    /// What a clock that always went as that time goes now showed when this node began; and the most that this ever was.
+    /// The effective wall time extrapolated back to this node's start, and the highest value that this has
+    /// had.
     origin_ms: i64,
     origin_ms_max: i64,
     parts_refused: u64,
@@ -143,11 +149,11 @@ pub struct Metadata {
 }
 
 impl Metadata {
-    /// The knowledge of a boot that begins now: nothing. All randomness comes from the seed.
+    /// Creates an empty replica for a boot that starts now. All randomness comes from `seed`.
     #[must_use]
     pub fn new(boot: Boot, config: MetadataConfig, now: Instant, unix_ms: u64, seed: u64) -> Self {
         let mut random = Random::new(seed);
-        // Nodes that start together do not exchange together.
+        // A random phase keeps nodes that start together from running anti-entropy at the same time.
         let phase = Duration::from_millis(random.below(EXCHANGE_INTERVAL.as_millis() as u64));
         Self {
             replica: Replica::new(boot.clone(), config),
@@ -178,52 +184,56 @@ impl Metadata {
         }
     }
 
-    /// Who this is.
+    /// Returns the name and generation of the local node.
     #[must_use]
     pub fn boot(&self) -> &Boot {
         &self.boot
     }
 
-    /// The winning value under a key.
+    /// Returns the winning value of `key`, or `None` if it has none or was removed.
     #[must_use]
     pub fn value(&self, key: &Key) -> Option<Entry<'_>> {
         self.replica.entry(key)
     }
 
-    /// The winning values of a table, by name.
+    /// Returns the winning values of a table, ordered by key name.
     pub fn table<'a>(&'a self, table: &'a Table) -> impl Iterator<Item = Entry<'a>> {
         self.replica.table(table)
     }
 
-    /// The winning values of a table by their keys, as [`table`](Self::table) gives them.
+    /// Returns the winning values of a table as a map from key to value. See also [`table`](Self::table).
     #[must_use]
     pub fn known<'a>(&'a self, table: &'a Table) -> BTreeMap<&'a Key, &'a Bytes> {
         self.table(table).map(|entry| (entry.key, entry.value)).collect()
     }
 
-    /// Whether this node knows what the others know: it [has asked](Self::has_asked) them, and does not refuse since its start what one of
-    /// them writes because of their clocks. Before that it shows what it remembers, which may be out of date.
+    /// Returns whether this node is in sync with its peers. It must have [finished syncing](Self::has_asked),
+    /// and must not have been rejecting a peer's log for clock skew ever since its start. Until then, reads
+    /// return restored records, which may be stale.
     #[must_use]
     pub fn is_whole(&self) -> bool {
         self.has_asked() && (self.hearing.has_heard() || !self.refuses(true))
     }
 
-    /// Whether every control node that lives has told this one everything, and these are a majority; or there is no majority to ask;
-    /// or this node has waited for them for [`LISTEN`](crate::LISTEN). It asks anew once it finds a majority again, and after it was told
-    /// of no time for four seconds: then it has stood still.
+    /// Returns whether this node has stopped waiting to sync: it has synced with all live control nodes and
+    /// they are a majority, or there is no majority, or it has waited for [`LISTEN`](crate::LISTEN). It syncs
+    /// again when it regains a majority, and after a suspension, which it detects as four seconds without
+    /// input.
     #[must_use]
     pub fn has_asked(&self) -> bool {
         self.hearing.has_asked()
     }
 
-    /// How many milliseconds this node's wall clock is ahead of most others, where that is ten minutes or more; negative where it is behind.
-    /// Which of two clocks that differ is wrong cannot be known: both nodes say so.
+    /// Returns how many milliseconds this node's wall clock is ahead of most others, or behind if negative.
+    /// Returns `None` if the skew is within ten minutes. If there are only two clocks and they differ, both
+    /// nodes report the skew.
     #[must_use]
     pub fn clock_ahead_ms(&self) -> Option<i64> {
         self.clocks.ahead_ms(self.now, self.wall_unix_ms)
     }
 
-    /// How many milliseconds the time by which this node goes is ahead of its wall clock: 0 unless most clocks agree on another time.
+    /// Returns how many milliseconds the time that this node uses is ahead of its wall clock. It is 0 unless
+    /// most clocks agree on another time.
     #[must_use]
     pub fn time_ahead_ms(&self) -> i64 {
         match self.clocks.judge(self.now, self.wall_unix_ms) {
@@ -232,7 +242,8 @@ impl Metadata {
         }
     }
 
-    /// How far this node has come in each log, by origin. Nodes with equal digests know the same.
+    /// Returns this node's version vector: its position in each log, sorted by origin. Nodes with equal
+    /// digests have the same logs.
     #[must_use]
     pub fn digest(&self) -> Vec<Position> {
         let position = |(origin, log): (&Boot, &crate::log::Log)| Position {
@@ -240,11 +251,11 @@ impl Metadata {
             known: log.known(),
             ahead: log.base() - log.known(),
         };
-        // Whether one has written nothing, or never was, makes no difference.
+        // Omit empty logs, which are equivalent to absent ones.
         self.replica.logs().iter().filter(|(_, log)| log.base() > 0).map(position).collect()
     }
 
-    /// How much there is.
+    /// Returns size and error statistics.
     #[must_use]
     pub fn status(&self) -> Status {
         let logs = self.replica.logs();
@@ -257,13 +268,14 @@ impl Metadata {
         }
     }
 
-    /// Everything in the tables of [`Rule::LastWriter`], removals too, for this node's store: so that it outlives a stop
-    /// of the whole cluster. What was restored and is not written again yet is in it.
+    /// Encodes all records of the [`Rule::LastWriter`] tables, including tombstones, for this node to persist
+    /// so that they survive a restart of the whole cluster. Restored records that have not been rewritten yet
+    /// are included.
     #[must_use]
     pub fn snapshot(&self, unix_ms: u64) -> Bytes {
         let of_many = |key: &Key| self.replica.rule(key.table()) == Some(Rule::LastWriter);
         let winners = self.replica.winners().filter(|(key, _)| of_many(key));
-        // A later version of the program may read them again.
+        // Keep the records of undeclared tables, which a later version of the application may read.
         let unread = self.replica.remembered().iter();
         let unread = unread.filter(|(key, _)| self.replica.rule(key.table()).is_none());
         let records: BTreeMap<_, _> = winners.chain(unread).collect();
@@ -271,13 +283,15 @@ impl Metadata {
         memory::encode(&self.boot.node, coverage, records.into_iter())
     }
 
-    /// Takes back a snapshot, at best before the first message. Readers here see it at once, and whatever another node knows better as
-    /// soon as that is heard. Others are not told as yet, since it may be out of date: this node listens to them first, for
-    /// [`LISTEN`](crate::LISTEN) at most. What no other node has by then is written again with its stamp unchanged, by one of those that
-    /// remember it. Returns how many records there are.
+    /// Restores a snapshot, preferably before the first message, and returns its number of records.
+    ///
+    /// Local readers see the records at once, until newer ones arrive from peers. The records are not
+    /// replicated yet, because they may be stale: the node first syncs with its peers, for at most
+    /// [`LISTEN`](crate::LISTEN). Each record that no log has by then is rewritten with its original
+    /// timestamp by one of the nodes that restored it.
     ///
     /// # Errors
-    /// [`RestoreError`]; nothing has changed.
+    /// Returns [`RestoreError`], and changes nothing, if the snapshot is invalid or too large.
     pub fn restore(&mut self, now: Instant, unix_ms: u64, snapshot: &[u8]) -> Result<usize, RestoreError> {
         self.tick(now, unix_ms);
         if snapshot.len() > self.replica.config().limits.total_bytes_max {
@@ -285,19 +299,20 @@ impl Metadata {
         }
         let held = memory::decode(snapshot)?;
         let count = held.records.len();
-        // What is written from now on is later.
+        // New writes must get later timestamps than the restored records.
         held.records.values().for_each(|record| self.clock.follow(&record.stamp));
         self.memory.hold(now, held.coverage);
         self.replica.remember(held.records);
         Ok(count)
     }
 
-    /// What the roster says: every control node that is not given up, with its generation, and which of them are alive. It
-    /// decides whose logs are taken and kept, and who takes over from those that are gone; so tell it each change.
+    /// Sets the roster. `known` is every control node that has not been evicted, with its generation, and
+    /// `live` is those that are alive. Call it on every change, because it determines which logs are accepted
+    /// and kept, and which node takes over the records of departed nodes.
     ///
-    /// A node that is not named any more is removed: what it wrote in tables of [`Rule::LastWriter`] is taken over by the
-    /// live ones, and the rest is dropped after [`REMOVED_KEPT`](crate::REMOVED_KEPT). At most
-    /// [`NODES_MAX`](crate::NODES_MAX) are taken.
+    /// A node that is no longer in `known` counts as removed. The live nodes take over its
+    /// [`Rule::LastWriter`] records, and the rest are dropped after [`REMOVED_KEPT`](crate::REMOVED_KEPT). At
+    /// most [`NODES_MAX`](crate::NODES_MAX) nodes are accepted.
     pub fn handle_roster(&mut self, now: Instant, known: &[Boot], live: &[NodeId]) {
         self.advance(now);
         self.origins.roster(now, known, live);
@@ -305,7 +320,7 @@ impl Metadata {
         self.look_around();
     }
 
-    /// A link to a control node came up, and says in which boot it is.
+    /// Handles a new link to the control node `peer`, and records its generation.
     pub fn handle_peer_up(&mut self, now: Instant, peer: &Boot) {
         self.advance(now);
         self.origins.linked(now, peer);
@@ -315,13 +330,14 @@ impl Metadata {
         }
     }
 
-    /// The last link to a control node is lost.
+    /// Handles the loss of the last link to a control node.
     pub fn handle_peer_down(&mut self, node: &NodeId) {
         self.peers.down(node);
         self.clocks.forget(node);
     }
 
-    /// Time has passed: at [`poll_timeout`](Self::poll_timeout), or at any other.
+    /// Runs the periodic work that is due. Call it at the time from [`poll_timeout`](Self::poll_timeout);
+    /// calling it at other times is harmless.
     pub fn handle_timeout(&mut self, now: Instant, unix_ms: u64) {
         self.tick(now, unix_ms);
         if self.sweep_at <= now {
@@ -348,19 +364,20 @@ impl Metadata {
         self.correct();
     }
 
-    /// When time is next of importance.
+    /// Returns when [`handle_timeout`](Self::handle_timeout) must be called next.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Instant> {
         let fixed = self.exchange_at.min(self.sweep_at).min(self.compact_at);
         Some(self.flush_at.map_or(fixed, |flush_at| flush_at.min(fixed)))
     }
 
-    /// What has changed for readers.
+    /// Returns the next change in the values that readers see.
     pub fn poll_event(&mut self) -> Option<MetadataEvent> {
         self.replica.changes.pop()
     }
 
-    /// Takes in that time has passed. After a gap the others have gone on without this node, and perhaps with its work.
+    /// Advances the monotonic time. A long gap means that the node was suspended, and that peers may have
+    /// taken over its work.
     fn advance(&mut self, now: Instant) {
         if now.saturating_duration_since(self.now) >= STILL_MIN {
             self.hearing.stood_still(now);
@@ -373,13 +390,13 @@ impl Metadata {
         (self.wall_unix_ms, self.unix_ms) = (unix_ms, self.time(unix_ms));
         let origin_ms = self.clocks.origin_ms(self.now, self.unix_ms);
         if !clocks::agree(origin_ms, self.origin_ms) {
-            // What was refused for its stamps is taken perhaps.
+            // Logs that were rejected for their timestamps may be acceptable now.
             self.peers.forgive();
         }
         (self.origin_ms, self.origin_ms_max) = (origin_ms, self.origin_ms_max.max(origin_ms));
     }
 
-    /// The time where this node's clock shows `unix_ms`.
+    /// Returns the effective wall time when the local clock shows `unix_ms`.
     fn time(&self, unix_ms: u64) -> u64 {
         match self.clocks.judge(self.now, unix_ms) {
             Verdict::Behind(by_ms) if !planted!("own-clock-only") => unix_ms.saturating_add_signed(by_ms),
@@ -387,7 +404,7 @@ impl Metadata {
         }
     }
 
-    /// The own log has grown: it is sent with whatever else is written within a moment.
+    /// Schedules a push of the local log, batched with any further writes within `BATCH`.
     fn flush_soon(&mut self) {
         self.flush_at.get_or_insert(self.now + BATCH);
     }

@@ -1,4 +1,4 @@
-//! What the program writes.
+//! Local writes and removals.
 
 use std::cmp::Ordering;
 use std::time::Instant;
@@ -13,20 +13,21 @@ use crate::record::{Content, Order, Record, Stamp};
 use crate::wire::VALUE_BYTES_MAX;
 
 impl Metadata {
-    /// Writes a value, in a table of [`Rule::Single`] or [`Rule::LastWriter`]. Readers here see it at once; others are
-    /// told within [`BATCH`](crate::BATCH). Returns its stamp.
+    /// Writes a value to a [`Rule::Single`] or [`Rule::LastWriter`] table, and returns its timestamp. Local
+    /// readers see it at once, and it is pushed to peers within [`BATCH`](crate::BATCH).
     ///
     /// # Errors
-    /// [`WriteError`]; nothing has changed.
+    /// Returns [`WriteError`], and changes nothing, if the write is not allowed or does not fit.
     pub fn set(&mut self, now: Instant, unix_ms: u64, key: &Key, value: Bytes) -> Result<Stamp, WriteError> {
         self.tick(now, unix_ms);
         self.write(key, None, Content::Value(value))
     }
 
-    /// Writes a value with an order, in a table of [`Rule::Greatest`]. Returns its stamp.
+    /// Writes a value with an order to a [`Rule::Greatest`] table, and returns its timestamp.
     ///
     /// # Errors
-    /// [`WriteError`], and [`WriteError::Outranked`] where a record of a greater order is known; nothing has changed.
+    /// Returns [`WriteError::Outranked`] if a record with a greater order is known, or another [`WriteError`]
+    /// if the write is not allowed or does not fit. Nothing is changed.
     pub fn set_ordered(
         &mut self,
         now: Instant,
@@ -39,23 +40,24 @@ impl Metadata {
         self.write(key, Some(order), Content::Value(value))
     }
 
-    /// Removes what is under a key, also what another node has written, in a table of [`Rule::LastWriter`]; in one of
-    /// [`Rule::Single`] only this node's own. Returns the removal's stamp;
-    /// `None` where there was nothing to remove. In the first moments after a start others may remember what is not to be seen
-    /// yet, so that everything counts as something then.
+    /// Removes a key by writing a tombstone: any key of a [`Rule::LastWriter`] table, or one of this node's
+    /// keys in a [`Rule::Single`] table. Returns the tombstone's timestamp, or `None` if the key had no
+    /// value. Shortly after a start, a last-writer-wins tombstone is always written, because peers may hold
+    /// restored records that are not visible here yet.
     ///
     /// # Errors
-    /// [`WriteError`]; nothing has changed.
+    /// Returns [`WriteError`], and changes nothing, if the removal is not allowed or does not fit.
     pub fn remove(&mut self, now: Instant, unix_ms: u64, key: &Key) -> Result<Option<Stamp>, WriteError> {
         self.tick(now, unix_ms);
         self.erase(key, None)
     }
 
-    /// Removes what is under a key of a table of [`Rule::Greatest`], unless its order is greater. Returns the
-    /// removal's stamp; `None` where there was nothing to remove.
+    /// Removes a key from a [`Rule::Greatest`] table, unless its record has a greater order. Returns the
+    /// tombstone's timestamp, or `None` if the key had no value.
     ///
     /// # Errors
-    /// [`WriteError`]; nothing has changed.
+    /// Returns [`WriteError`], and changes nothing, if the removal is outranked, is not allowed or does not
+    /// fit.
     pub fn remove_ordered(
         &mut self,
         now: Instant,

@@ -1,7 +1,8 @@
-//! What control nodes tell each other: what they know, and parts of logs.
+//! The wire format of metadata messages: digests and log deltas.
 //!
-//! A part says all that is left of a range of versions of one log. So a version that is missing from it was written over
-//! or forgotten, and what comes twice, late or not at all does no harm: the next range begins where the last one ended.
+//! A delta contains all surviving records in a range of versions of one log, so any version that it lacks was
+//! overwritten or discarded. Duplicated, late and lost deltas do no harm, because the next range starts where
+//! the last applied one ended.
 
 use bytes::Bytes;
 use phalanx_base::{Boot, NodeId};
@@ -10,21 +11,23 @@ use serde::{Deserialize, Serialize};
 use crate::Key;
 use crate::record::{Content, Order, Record, Stamp};
 
-/// The largest message in bytes. It holds three of the largest values, and passes a slow link in a second or two.
+/// The maximum size of a message in bytes. It holds three of the largest values, and crosses a slow link in a
+/// second or two.
 pub const MESSAGE_BYTES_MAX: usize = 256 << 10;
-/// The largest value in bytes. What is larger belongs on the bulk lane.
+/// The maximum size of a value in bytes. Larger data belongs on the bulk lane.
 pub const VALUE_BYTES_MAX: usize = 64 << 10;
-/// How many logs a node keeps: 128 control nodes, each with some generations that are still being taken over.
+/// The maximum number of logs that a node holds: 128 control nodes, each with a few old generations that are
+/// still being taken over.
 pub const LOGS_MAX: usize = 512;
-/// The greatest version: no log counts that far, and it leaves room to count on.
+/// The maximum log version. No log reaches it, and adding to it cannot overflow.
 pub(crate) const VERSION_MAX: u64 = 1 << 60;
-/// The first byte of each message.
+/// The wire version, which is the first byte of every message.
 const WIRE_VERSION: u8 = 1;
-/// What a line takes on the wire beside its texts and its value, at most: numbers and lengths.
+/// The maximum encoded size of a record's integers and length prefixes.
 const LINE_OVERHEAD_BYTES: usize = 72;
-/// What a part takes beside its lines, at most.
+/// The maximum encoded size of a delta without its records.
 const PART_OVERHEAD_BYTES: usize = NodeId::LENGTH_MAX + 64;
-/// What is left for parts in a message.
+/// The space for deltas in one message.
 pub(crate) const MESSAGE_ROOM_BYTES: usize = MESSAGE_BYTES_MAX - 64;
 
 const _: () = assert!(
@@ -35,117 +38,119 @@ const _: () = assert!(
         + NodeId::LENGTH_MAX
         + VALUE_BYTES_MAX
         < MESSAGE_ROOM_BYTES,
-    "any record fits in a message"
+    "any record must fit into a message"
 );
 const _: () = assert!(
     2 * LOGS_MAX * (NodeId::LENGTH_MAX + 32) < MESSAGE_ROOM_BYTES,
-    "what is known about all logs fits in a message"
+    "a digest of all logs must fit into a message"
 );
 
-/// A message between two control nodes. [`Message::encode`] and [`Message::decode`] take it over the wire.
+/// A metadata message between two control nodes. [`Message::encode`] and [`Message::decode`] convert it to
+/// and from bytes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Message(pub(crate) Body);
 
-/// Grows at its end only.
+/// The content of a message. Add new variants only at the end, to keep the wire format compatible.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Body {
-    /// What the sender knows; it wants what it lacks.
+    /// The sender's digest, as a request for the versions that it lacks.
     Digest(Digest),
-    /// What the receiver of a digest knows beyond it.
+    /// The response to a digest: the deltas that its sender lacks.
     Answer {
         parts: Vec<Part>,
-        /// There is more, for a peer that asks again.
+        /// Whether more deltas remain, which the peer gets by pulling again.
         more: bool,
     },
-    /// What the sender has just written itself.
+    /// A delta with the sender's own recent writes.
     Push(Part),
 }
 
-/// What a node knows.
+/// A summary of a node's state: its version vector and tombstone coverage.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Digest {
     pub(crate) positions: Vec<Position>,
-    /// Logs that it has refused lately, and does not want.
+    /// The logs that the sender has recently rejected, and does not want to receive.
     pub(crate) declined: Vec<Boot>,
     pub(crate) coverage: Coverage,
-    /// Whether the receiver shall ask in turn for what it lacks itself.
+    /// Whether the receiver should also pull the versions that it lacks.
     pub(crate) both: bool,
 }
 
-/// How far a node has come in a log.
+/// A node's position in one log: an entry of its version vector.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Position {
-    /// Which log.
+    /// The boot that wrote the log.
     pub origin: Boot,
-    /// It has all that is left of the versions up to this one.
+    /// The version up to which the node has all surviving records.
     pub known: u64,
-    /// While it takes a log anew: up to which version the parts that it has had are accurate, less `known`. Else 0.
+    /// During a resync, how many versions beyond `known` the deltas received so far are accurate for.
+    /// Otherwise 0.
     pub ahead: u64,
 }
 
-/// From when to when a node has heard of each removal.
+/// The time range in which a node has seen every tombstone.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Coverage {
     pub(crate) since_unix_ms: u64,
     pub(crate) until_unix_ms: u64,
 }
 
-/// All that is left of the versions after `from` up to `to` of one log.
+/// A delta of one log: all surviving records with versions in `from + 1..=to`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Part {
     pub(crate) origin: Boot,
     pub(crate) from: u64,
     pub(crate) to: u64,
-    /// What its sender knows: each line is the last one of its key among these versions.
+    /// The sender's latest version of the log. Each record is the latest of its key up to this version.
     pub(crate) head: u64,
-    /// Dead records up to here may have been forgotten.
+    /// The version up to which tombstones may have been discarded.
     pub(crate) watermark: u64,
-    /// By version.
+    /// The records, in version order.
     pub(crate) lines: Vec<Line>,
 }
 
-/// One record of a log.
+/// The wire form of one record of a log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Line {
     pub(crate) version: u64,
     pub(crate) key: Key,
     unix_ms: u64,
     counter: u32,
-    /// `None` for the log's own node, as nearly always.
+    /// The record's writer, or `None` in the usual case that it is the log's origin.
     writer: Option<NodeId>,
     order: Option<Order>,
     content: Content,
 }
 
-/// Why bytes are no [`Message`]. Nothing was changed.
+/// The error returned when bytes are not a valid [`Message`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
-    /// It is larger than [`MESSAGE_BYTES_MAX`].
-    #[error("a metadata message of {bytes} bytes is larger than {MESSAGE_BYTES_MAX}")]
+    /// The message is larger than [`MESSAGE_BYTES_MAX`].
+    #[error("a metadata message of {bytes} bytes exceeds the limit of {MESSAGE_BYTES_MAX}")]
     TooLarge {
-        /// Its size.
+        /// The size of the message in bytes.
         bytes: usize,
     },
-    /// It is empty or of another wire version.
-    #[error("a metadata message of a wire version that is not known: upgrade the older of the two nodes")]
+    /// The message is empty, or has an unknown wire version.
+    #[error("a metadata message has an unknown wire version; upgrade the older of the two nodes")]
     Version,
-    /// It does not decode, or contradicts itself.
-    #[error("a malformed metadata message")]
+    /// The message cannot be decoded, or is inconsistent.
+    #[error("a metadata message is malformed")]
     Malformed,
 }
 
 impl Message {
-    /// The message as bytes, at most [`MESSAGE_BYTES_MAX`].
+    /// Encodes the message into at most [`MESSAGE_BYTES_MAX`] bytes.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let bytes = postcard::to_extend(self, vec![WIRE_VERSION]);
-        bytes.expect("a message has no map, no float and no length unknown before").into()
+        bytes.expect("postcard can encode every field of a message").into()
     }
 
-    /// The message in some bytes. It allocates a small multiple of them at most.
+    /// Decodes and validates a message. It allocates at most a small multiple of the input size.
     ///
     /// # Errors
-    /// [`DecodeError`] for what no node sends.
+    /// Returns [`DecodeError`] if the bytes are too long, have an unknown wire version or are malformed.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         if bytes.len() > MESSAGE_BYTES_MAX {
             return Err(DecodeError::TooLarge { bytes: bytes.len() });
@@ -189,7 +194,7 @@ impl Part {
             && self.lines.is_sorted_by(|a, b| a.version < b.version)
     }
 
-    /// What it takes on the wire before the first line, at most.
+    /// Returns the maximum encoded size of a delta without its records.
     pub(crate) const fn bytes_empty() -> usize {
         PART_OVERHEAD_BYTES
     }
@@ -215,7 +220,7 @@ impl Line {
         Record { stamp, order: self.order.unwrap_or_default(), content: self.content.clone() }
     }
 
-    /// What it takes on the wire, at most.
+    /// Returns the maximum encoded size of a record.
     pub(crate) fn bytes_max(key: &Key, record: &Record) -> usize {
         let value = if let Content::Value(value) = &record.content { value.len() } else { 0 };
         LINE_OVERHEAD_BYTES + key.bytes() + record.stamp.writer.as_str().len() + value

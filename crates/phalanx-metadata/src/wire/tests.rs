@@ -1,4 +1,4 @@
-//! Any bytes are a message that encodes to itself, or are refused.
+//! Any bytes either decode to a message that round-trips, or are rejected.
 
 use proptest::prelude::*;
 

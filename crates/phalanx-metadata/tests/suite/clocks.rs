@@ -1,4 +1,4 @@
-//! Wall clocks that jump by hours and come back: they cost no node more than that moment.
+//! Wall clocks that jump by hours and come back must do no lasting damage.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,7 +15,7 @@ const NAMES: [&str; 5] = ["a", "b", "c", "d", "e"];
 fn cluster(nodes: usize) -> Cluster {
     let mut cluster = Cluster::new(config(), 1);
     cluster.start_all(&NAMES[..nodes]);
-    // By then each has seen that the others' clocks go.
+    // By then each node has seen that the other clocks are running.
     cluster.run_for(Duration::from_secs(30));
     cluster
 }
@@ -44,9 +44,13 @@ fn a_clock_that_was_hours_ahead_for_some_seconds_costs_nothing() {
         set(&mut cluster, "b", &meanwhile, "b's");
         set(&mut cluster, "b", &both, "b's");
         cluster.run_for(Duration::from_secs(3));
-        assert_eq!(cluster.core("b").clock_ahead_ms().unwrap() / 1_000, 5 * HOUR_MS / 1_000, "it says so");
+        assert_eq!(
+            cluster.core("b").clock_ahead_ms().unwrap() / 1_000,
+            5 * HOUR_MS / 1_000,
+            "the node must report its skew"
+        );
         if nodes == 2 {
-            assert_eq!(cluster.core("b").time_ahead_ms(), 0, "of two clocks none is known to be right");
+            assert_eq!(cluster.core("b").time_ahead_ms(), 0, "two clocks cannot decide which is right");
         } else {
             let is_corrected = |cluster: &Cluster| cluster.core("b").time_ahead_ms() < -4 * HOUR_MS;
             assert!(cluster.run_until(LISTEN, is_corrected).is_some());
@@ -84,7 +88,7 @@ fn a_clock_that_was_hours_behind_for_some_seconds_costs_nothing() {
     assert!(all_see(&cluster, &key, "after"));
 }
 
-/// What a node has written with a true clock keeps its stamps while it finds out again which clocks are right.
+/// Writes made with a correct clock keep their timestamps while the node re-learns which clocks are right.
 #[test]
 fn a_clock_that_jumps_back_while_links_come_up_takes_nothing_back() {
     let (mut cluster, key) = (cluster(3), key("jobs", "1"));
@@ -103,7 +107,7 @@ fn a_clock_that_jumps_back_while_links_come_up_takes_nothing_back() {
     assert!(all_see(&cluster, &key, "after"), "{}", cluster.describe());
 }
 
-/// The clocks of all jump, as where they follow one that is wrong, and are set back one after the other.
+/// All clocks jump together, as when they follow a faulty time server, and are then set back one by one.
 #[test]
 fn a_cluster_that_was_hours_ahead_as_a_whole_comes_back() {
     let (mut cluster, key) = (cluster(3), key("jobs", "1"));
@@ -124,7 +128,7 @@ fn a_cluster_that_was_hours_ahead_as_a_whole_comes_back() {
     assert!(all_see(&cluster, &key, "after"));
 }
 
-/// A node that starts with a wrong clock, and one whose store was written by one.
+/// A node starts with a wrong clock, and then restarts from the snapshot that it wrote with that clock.
 #[test]
 fn a_clock_that_is_wrong_at_a_start_costs_no_more_than_that_start() {
     for ahead_ms in [5 * HOUR_MS, -5 * HOUR_MS, -400_000 * HOUR_MS] {
@@ -153,7 +157,7 @@ fn a_clock_that_is_wrong_at_a_start_costs_no_more_than_that_start() {
     }
 }
 
-/// Three clocks that all differ: the one that is right is in the middle.
+/// All three clocks differ, and the correct one is the median.
 #[test]
 fn a_node_with_a_wrong_clock_is_whole_once_it_knows_what_the_others_know() {
     for remembers in [false, true] {
@@ -180,7 +184,7 @@ fn a_node_with_a_wrong_clock_is_whole_once_it_knows_what_the_others_know() {
     }
 }
 
-/// Which of two clocks is right cannot be known.
+/// With two clocks, the correct one cannot be determined.
 #[test]
 fn a_node_that_refuses_the_other_for_its_clock_is_not_whole_until_a_clock_is_set() {
     let (mut cluster, key) = (cluster(2), key("jobs", "1"));
@@ -190,7 +194,7 @@ fn a_node_that_refuses_the_other_for_its_clock_is_not_whole_until_a_clock_is_set
     cluster.tell();
     cluster.run_for(LISTEN * 6);
     assert!(!cluster.core("a").is_whole() && cluster.core("b").is_whole());
-    assert!(cluster.core("a").has_asked(), "it does its share with what it knows");
+    assert!(cluster.core("a").has_asked(), "the node must stop waiting and work with the data that it has");
     cluster.set_clock("a", 0);
     cluster.run_for(Duration::from_secs(5));
     assert!(cluster.core("a").is_whole() && all_see(&cluster, &key, "before"), "{}", cluster.describe());
@@ -216,7 +220,7 @@ fn act() -> impl Strategy<Value = Act> {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 24, max_shrink_time: 20_000, failure_persistence: None, ..ProptestConfig::default() })]
 
-    /// While most clocks are right, the last writer wins by the true time, whichever clock is wrong.
+    /// While most clocks are correct, the last writer by true time wins, whichever clocks are wrong.
     #[test]
     fn the_last_writer_wins_whatever_the_clocks_of_a_few_do(
         nodes in 3..=NAMES.len(),

@@ -1,5 +1,5 @@
-//! Whatever the network does and whichever nodes restart: once the faults stop, all that run see the same, and it is what a
-//! simple model says.
+//! Property tests: for any network faults and restarts, the running nodes converge once the faults stop, and
+//! match a simple model.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,7 +14,7 @@ const NAMES: [&str; 7] = ["a", "b", "c", "d", "e", "f", "g"];
 
 #[derive(Debug, Clone)]
 enum Act {
-    /// Writes a key of a table, or removes it.
+    /// Writes a key, or removes it if `value` is `None`.
     Write {
         node: usize,
         table: usize,
@@ -30,7 +30,7 @@ enum Act {
         repeat_percent: u64,
         latency_ms_max: u64,
     },
-    /// Stops a node and starts it anew in its next generation, with nothing.
+    /// Restarts a node with a new generation and no snapshot.
     Restart(usize),
     /// Stops a node and removes it from the roster.
     Remove(usize),
@@ -54,17 +54,17 @@ fn act() -> impl Strategy<Value = Act> {
     ]
 }
 
-/// What was written under a key last by the rule of its table, as a model of one map says: what it is compared by, and
-/// the value, `None` for a removal.
+/// The model's winning write of a key: its rank, and its value or `None` for a tombstone.
 type Said = ((Order, Stamp), Option<Bytes>);
 
 struct World {
     cluster: Cluster,
     generation: u64,
-    /// No node stops, or is split off for an hour, before the others know what it knows.
+    /// Whether the cluster converges before any node stops or is partitioned for an hour, so that no write
+    /// can be lost.
     gentle: bool,
     model: BTreeMap<Key, Said>,
-    /// Whether nodes were lost, and with them what goes with its writer.
+    /// Whether any node was stopped, which drops its records in the tables that are not last-writer-wins.
     lost: bool,
     split_ms: u64,
 }
@@ -150,10 +150,11 @@ impl World {
         self.cluster.faults = Faults::default();
         self.cluster.split(|_| 0);
         self.split_ms = 0;
-        // Who came after a node was removed never has its log; the others drop theirs after ten minutes.
+        // A node that joined after another was removed never gets its log. The others drop that log after ten
+        // minutes.
         let limit = Duration::from_secs(if self.lost { 720 } else { 30 });
         let settled = self.cluster.run_until(limit, Cluster::agrees);
-        assert!(settled.is_some(), "they do not agree: {}", self.cluster.describe());
+        assert!(settled.is_some(), "the nodes did not converge: {}", self.cluster.describe());
     }
 
     fn check_model(&self) {

@@ -1,4 +1,5 @@
-//! Figures for the README: `cargo test -p phalanx-metadata --test suite figures:: -- --ignored --nocapture`.
+//! Measurements for the README: `cargo test -p phalanx-metadata --test suite figures:: -- --ignored
+//! --nocapture`.
 
 use std::time::Duration;
 
@@ -7,7 +8,7 @@ use bytes::Bytes;
 use crate::common::{Cluster, config, key};
 
 #[test]
-#[ignore = "it measures"]
+#[ignore = "a measurement"]
 fn figures() {
     let mut cluster = Cluster::new(config(), 1);
     let names: Vec<String> = (0..4).map(|n| format!("node-{n:03}")).collect();
@@ -23,20 +24,21 @@ fn figures() {
     let before = (cluster.bytes_sent, cluster.messages_sent);
     cluster.run_for(Duration::from_secs(60));
     let quiet = (cluster.bytes_sent - before.0) / 60 / 4;
-    println!("nothing happens, 4 nodes: {quiet} B/s a node");
+    println!("idle, 4 nodes: {quiet} B/s per node");
     cluster.start("newcomer", 1, 0);
     let before = (cluster.bytes_sent, cluster.messages_sent);
     cluster.tell();
     let took = cluster.run_until(Duration::from_secs(60), Cluster::agrees).unwrap();
     let (bytes, messages) = (cluster.bytes_sent - before.0, cluster.messages_sent - before.1);
     println!(
-        "10,000 records of 40 B to a newcomer: {bytes} B in {messages} messages of all five nodes, {took:?}"
+        "10,000 records of 40 B to a new node: {bytes} B in {messages} messages from all five nodes, \
+         {took:?}"
     );
     println!("largest message {} B, status {:?}", cluster.largest_message, cluster.core("newcomer").status());
 }
 
 #[test]
-#[ignore = "it measures"]
+#[ignore = "a measurement"]
 fn digest_of_a_large_cluster() {
     let mut cluster = Cluster::new(config(), 1);
     let names: Vec<String> = (0..128).map(|n| format!("node-{n:03}")).collect();
@@ -51,8 +53,5 @@ fn digest_of_a_large_cluster() {
     let before = (cluster.bytes_sent, cluster.messages_sent);
     cluster.run_for(Duration::from_secs(10));
     let (bytes, messages) = (cluster.bytes_sent - before.0, cluster.messages_sent - before.1);
-    println!(
-        "128 nodes, nothing happens: {bytes} B, {messages} messages in 10 s, {} B/s a node",
-        bytes / 1_280
-    );
+    println!("idle, 128 nodes: {bytes} B, {messages} messages in 10 s, {} B/s per node", bytes / 1_280);
 }

@@ -1,4 +1,4 @@
-//! Clusters of replicas in virtual time.
+//! Tests of clusters of metadata replicas in virtual time.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
 

@@ -1,4 +1,4 @@
-//! What outlives a stop of the whole cluster, what must not, and who is not believed.
+//! Tests of which records survive a restart of the whole cluster and which must not, and of rejected writes.
 
 use std::time::Duration;
 
@@ -38,8 +38,8 @@ fn a_stop_of_the_whole_cluster_loses_nothing_however_long_it_is() {
     cluster.tell();
     cluster.run_for(2 * LISTEN + Duration::from_secs(10));
     assert!(cluster.agrees());
-    assert_eq!(cluster.seen_by("c"), before, "with their stamps");
-    assert!(cluster.core("c").status().records <= 30, "not each of them writes everything");
+    assert_eq!(cluster.seen_by("c"), before, "the records must keep their timestamps");
+    assert!(cluster.core("c").status().records <= 30, "the nodes must not each rewrite every record");
 }
 
 #[test]
@@ -54,7 +54,7 @@ fn a_clock_that_is_far_ahead_owns_nothing_and_is_named() {
     assert_eq!(cluster.seen_by("a")[0].stamp.writer, id("a"));
     assert!(cluster.refused[0].contains("set the clocks"), "{:?}", cluster.refused);
     cluster.run_for(Duration::from_secs(3_700));
-    assert!(cluster.agrees(), "what was ahead is taken when its time has come");
+    assert!(cluster.agrees(), "a future record must be accepted once its time has come");
 }
 
 #[test]
@@ -89,8 +89,8 @@ fn what_is_removed_right_after_a_stop_of_the_whole_cluster_stays_so() {
     ["a", "b"].iter().for_each(|name| cluster.start(name, 2, 0));
     cluster.with("a", |core, now, unix_ms| core.restore(now, unix_ms, &stored)).unwrap();
     cluster.tell();
-    assert_eq!(names(&cluster, "a"), ["kept", "removed"], "from the first moment on");
-    // By one that has not seen it itself.
+    assert_eq!(names(&cluster, "a"), ["kept", "removed"], "restored records must be visible at once");
+    // The key is removed by a node that has not seen it.
     assert!(cluster.seen_by("b").is_empty());
     let removed = cluster.with("b", |core, now, unix_ms| core.remove(now, unix_ms, &key("jobs", "removed")));
     assert!(removed.unwrap().is_some());
@@ -128,23 +128,23 @@ fn after_a_stop_of_the_whole_cluster_everything_is_there_at_once_and_a_write_cha
     cluster.run_for(Duration::from_secs(5));
     let before = cluster.seen_by("a");
     cluster.restart_all(2, Duration::from_secs(3));
-    // This one's clock is behind what it remembers.
+    // This node's clock is behind the timestamps of its restored records.
     cluster.set_clock("b", -60_000);
     for name in ["a", "b", "c"] {
-        assert_eq!(cluster.seen_by(name), before, "{name} remembers it");
-        assert!(!cluster.core(name).is_whole(), "it has asked no other node");
+        assert_eq!(cluster.seen_by(name), before, "{name} must have restored its records");
+        assert!(!cluster.core(name).is_whole(), "the node has not synced with any peer yet");
     }
     let first = before[0].key.clone();
     cluster.with("b", |core, now, unix_ms| core.set(now, unix_ms, &first, Bytes::from_static(b"y"))).unwrap();
     cluster.tell();
     let all_know = |cluster: &Cluster| ["a", "b", "c"].iter().all(|name| cluster.core(name).is_whole());
     let took = cluster.run_until(LISTEN, all_know).unwrap();
-    assert!(took < Duration::from_millis(100), "no node waits for more than the answers: {took:?}");
+    assert!(took < Duration::from_millis(100), "no node may wait longer than the responses take: {took:?}");
     cluster.run_for(LISTEN);
     assert!(cluster.agrees(), "{}", cluster.describe());
     assert_eq!(cluster.seen_by("c")[0].value, Bytes::from_static(b"y"));
-    assert_eq!(cluster.seen_by("c")[1..], before[1..], "with their stamps");
-    assert!(cluster.core("c").status().records <= 25, "not each of them writes everything");
+    assert_eq!(cluster.seen_by("c")[1..], before[1..], "the records must keep their timestamps");
+    assert!(cluster.core("c").status().records <= 25, "the nodes must not each rewrite every record");
 }
 
 #[test]
@@ -166,7 +166,10 @@ fn who_was_away_for_long_is_whole_once_it_knows_what_was_removed() {
         assert!(took < Duration::from_secs(1), "{took:?}");
         assert_eq!(names(&cluster, "c"), ["kept"], "after {hours} h");
         cluster.run_for(2 * LISTEN);
-        assert!(cluster.agrees() && names(&cluster, "a") == ["kept"], "an old store brings nothing back");
+        assert!(
+            cluster.agrees() && names(&cluster, "a") == ["kept"],
+            "an old snapshot must not resurrect a key"
+        );
     }
 }
 
@@ -209,8 +212,8 @@ fn a_node_that_hears_nobody_is_whole_in_the_end_and_one_that_is_alone_is_so_at_o
     assert!(alone.core("a").is_whole());
 }
 
-/// Nodes that start one after the other: the second one, whose store is older, or which finds no other node at first, waits until the first one
-/// has told what it remembers.
+/// Two nodes start one after the other. The second has an older snapshot, and may be alone at first. It waits
+/// until the first has shared its restored records.
 #[test]
 fn who_starts_later_is_whole_once_it_has_heard_what_others_remember() {
     for is_alone_at_first in [false, true] {
@@ -238,7 +241,7 @@ fn who_starts_later_is_whole_once_it_has_heard_what_others_remember() {
             cluster.run_for(Duration::from_secs(1));
         }
         cluster.tell();
-        assert!(!cluster.core("b").has_asked(), "it has met another one");
+        assert!(!cluster.core("b").has_asked(), "the node must sync again after it meets a peer");
         let took = cluster.run_until(LISTEN, |cluster| cluster.core("b").is_whole()).unwrap();
         assert!(took < Duration::from_secs(3), "{took:?}");
         assert_eq!(names(&cluster, "b").len(), 21, "after {took:?}");
@@ -250,13 +253,13 @@ fn a_node_that_stood_still_hears_first_what_the_others_have_written() {
     let mut cluster = pair();
     cluster.run_for(Duration::from_secs(20));
     assert!(cluster.core("b").has_asked());
-    // Its links are up all the time: nothing else tells it.
+    // The node's links stay up, so only the time gap reveals the suspension.
     let still = cluster.nodes.remove(&id("b")).unwrap();
     set(&mut cluster, "a", "meanwhile");
     cluster.run_for(Duration::from_secs(28));
     cluster.nodes.insert(id("b"), still);
     cluster.with("b", Metadata::handle_timeout);
-    assert!(!cluster.core("b").has_asked(), "it knows that it stood still");
+    assert!(!cluster.core("b").has_asked(), "the node must detect that it was suspended");
     let took = cluster.run_until(LISTEN, |cluster| cluster.core("b").has_asked()).unwrap();
     assert_eq!(cluster.seen_by("b").len(), 1, "after {took:?}");
     assert!(took < Duration::from_secs(4), "{took:?}");

@@ -1,5 +1,6 @@
-//! A cluster of real cores in virtual time, over a network that loses, repeats, overtakes and splits.
-#![allow(clippy::unwrap_used, dead_code, reason = "a test fails by panicking, and no test uses all of it")]
+//! A cluster of real cores in virtual time, on a network that drops, duplicates and reorders messages and can
+//! be partitioned.
+#![allow(clippy::unwrap_used, dead_code, reason = "a test fails by panicking, and no test uses every helper")]
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -11,33 +12,33 @@ use phalanx_metadata::{
     Table,
 };
 
-/// When all tests begin, in milliseconds since the Unix epoch.
+/// The wall time at which all tests begin, in milliseconds since the Unix epoch.
 pub(crate) const START_UNIX_MS: u64 = 1_700_000_000_000;
 
-/// What the network does to messages.
+/// The faults that the network injects.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Faults {
     pub(crate) loss_percent: u64,
     pub(crate) repeat_percent: u64,
-    /// Each message takes up to so long, at random: they overtake each other.
+    /// The maximum random latency of a message in milliseconds. It causes reordering.
     pub(crate) latency_ms_max: u64,
 }
 
 pub(crate) struct Node {
     pub(crate) core: Metadata,
-    /// How far its wall clock is ahead.
+    /// How far the node's wall clock is ahead of the true time.
     pub(crate) skew_ms: i64,
     side: u8,
 }
 
-/// What was sent, to whom, when it comes.
+/// A message in flight: its arrival time, serial number, sender, recipient and bytes.
 type Flight = (Duration, u64, NodeId, NodeId, Bytes);
 
 pub(crate) struct Cluster {
     pub(crate) config: MetadataConfig,
     pub(crate) faults: Faults,
     pub(crate) nodes: BTreeMap<NodeId, Node>,
-    /// The nodes that the roster names, with their generations.
+    /// The nodes in the roster, with their generations.
     pub(crate) roster: BTreeMap<NodeId, Generation>,
     pub(crate) bytes_sent: u64,
     pub(crate) messages_sent: u64,
@@ -68,7 +69,7 @@ pub(crate) fn config() -> MetadataConfig {
     MetadataConfig { tables, limits: Limits::default() }
 }
 
-/// A winning entry.
+/// An owned copy of a winning entry.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Seen {
     pub(crate) key: Key,
@@ -125,7 +126,7 @@ impl Cluster {
         (START_UNIX_MS + self.elapsed.as_millis() as u64).saturating_add_signed(skew)
     }
 
-    /// Starts a node and puts it into the roster. The others are not told before [`Self::tell`].
+    /// Starts a node and adds it to the roster. No node learns of that before [`Self::notify`].
     pub(crate) fn start(&mut self, name: &str, generation: u64, skew_ms: i64) {
         let boot = Boot { node: id(name), generation: Generation::from_u64(generation) };
         self.roster.insert(boot.node.clone(), boot.generation);
@@ -140,12 +141,13 @@ impl Cluster {
         self.tell();
     }
 
-    /// Sets the wall clock of a node so far ahead of the true time.
+    /// Sets a node's wall clock `skew_ms` ahead of the true time.
     pub(crate) fn set_clock(&mut self, name: &str, skew_ms: i64) {
         self.nodes.get_mut(&id(name)).unwrap().skew_ms = skew_ms;
     }
 
-    /// Stops all nodes, and starts them anew with what they have stored. None is told before [`Self::tell`].
+    /// Stops all nodes, and restarts them from their snapshots. They get no roster or links before
+    /// [`Self::notify`].
     pub(crate) fn restart_all(&mut self, generation: u64, stopped_for: Duration) {
         let names: Vec<NodeId> = self.nodes.keys().cloned().collect();
         let stored =
@@ -159,13 +161,13 @@ impl Cluster {
         }
     }
 
-    /// A node is gone from one moment to the next; the roster still names it.
+    /// Stops a node abruptly, and leaves it in the roster.
     pub(crate) fn kill(&mut self, name: &str) {
         self.nodes.remove(&id(name));
         self.tell();
     }
 
-    /// Puts nodes on a side of the network each. Links across end.
+    /// Partitions the network by `side_of`, and closes the links between different sides.
     pub(crate) fn split(&mut self, side_of: impl Fn(&NodeId) -> u8) {
         self.nodes.iter_mut().for_each(|(id, node)| node.side = side_of(id));
         self.tell();
@@ -175,7 +177,7 @@ impl Cluster {
         matches!((self.nodes.get(a), self.nodes.get(b)), (Some(a), Some(b)) if a.side == b.side)
     }
 
-    /// Tells all nodes the roster, who is alive on their side, and the links there are.
+    /// Gives every node the roster, the live nodes on its side, and its links.
     pub(crate) fn tell(&mut self) {
         let known: Vec<Boot> = self
             .roster
@@ -197,7 +199,7 @@ impl Cluster {
         self.flush(&ids);
     }
 
-    /// Does something with a running node's core, and sends what follows.
+    /// Calls `act` on a running node's core, and sends the resulting messages.
     pub(crate) fn with<T>(&mut self, name: &str, act: impl FnOnce(&mut Metadata, Instant, u64) -> T) -> T {
         let (now, unix_ms) = (self.now(), self.unix_ms(&id(name)));
         let result = act(&mut self.nodes.get_mut(&id(name)).unwrap().core, now, unix_ms);
@@ -241,7 +243,7 @@ impl Cluster {
         self.elapsed = end;
     }
 
-    /// Runs until something holds, and says how long it took; `None` when it does not come to it.
+    /// Runs until `holds` is true, and returns the time that took, or `None` after `limit`.
     pub(crate) fn run_until(&mut self, limit: Duration, holds: impl Fn(&Self) -> bool) -> Option<Duration> {
         let (begin, end) = (self.elapsed, self.elapsed + limit);
         loop {
@@ -274,7 +276,7 @@ impl Cluster {
                 if node.core.poll_timeout().is_some_and(|at| at <= now) {
                     let unix_ms = START_UNIX_MS + self.elapsed.as_millis() as u64;
                     node.core.handle_timeout(now, unix_ms.saturating_add_signed(node.skew_ms));
-                    assert!(node.core.poll_timeout().unwrap() > now, "time goes on");
+                    assert!(node.core.poll_timeout().unwrap() > now, "the core's timeout does not advance");
                     touched.push(id.clone());
                 }
             }
@@ -303,7 +305,7 @@ impl Cluster {
             .collect()
     }
 
-    /// Whether all that run know and see the same.
+    /// Returns whether all running nodes have the same digest and the same values.
     pub(crate) fn agrees(&self) -> bool {
         let names: Vec<&str> = self.nodes.keys().map(NodeId::as_str).collect();
         names.windows(2).all(|pair| {
@@ -312,7 +314,7 @@ impl Cluster {
         })
     }
 
-    /// What each node knows and sees, for a test that fails.
+    /// Describes each node's digest and values, for the message of a failed assertion.
     pub(crate) fn describe(&self) -> String {
         let one = |name: &NodeId| {
             format!("{name}: {:?}\n  {:?}", self.core(name.as_str()).digest(), self.seen_by(name.as_str()))
