@@ -1,4 +1,5 @@
-//! What writers, readers and keepers need of the cluster: workers to ask, and where the copies are.
+//! The interface that clients and the repair coordinator need from the cluster: handles to workers, and set
+//! metadata.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,58 +15,58 @@ use crate::places::Orders;
 use crate::policy::Policy;
 use crate::wire::{Copies, CopyAnswer, CopyError, CopyQuestion};
 
-/// How long a copy may take to answer: its disk may be busy.
+/// The deadline of a request to a replica, which allows for a busy disk.
 const ANSWER_WITHIN: Duration = Duration::from_secs(10);
 
-/// How long a worker is waited for that is not there. The others are asked meanwhile.
+/// How long a request to an unreachable worker is retried. The other replicas are queried in parallel.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// A set as the control nodes know it.
+/// The control nodes' metadata for a set: its policy and the configuration of its shards.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KnownSet {
-    /// What was asked for.
+    /// The set's replication policy.
     pub policy: Policy,
-    /// The orders of each part, in the order of their numbers. The places of a new set are empty for a moment.
+    /// The configuration of each shard, indexed by shard number. A new set's replica sets are briefly empty.
     pub parts: Vec<Orders>,
 }
 
 impl KnownSet {
-    /// The orders of a part.
+    /// Returns the configuration of a shard: its replica set, floor and retention.
     #[must_use]
     pub fn orders(&self, part: Part) -> Orders {
         self.parts.get(usize::from(part.number())).cloned().unwrap_or_default()
     }
 }
 
-/// The cluster, seen from a control node or from a program that is connected to one.
+/// Access to the cluster from a control node, or from an application that is connected to one.
 pub trait Cluster: Send + Sync + 'static {
-    /// A worker, by its name.
+    /// Returns a handle to the named worker.
     fn worker(&self, worker: &NodeId) -> WorkerHandle;
 
-    /// What is known of a set; `None` where there is none.
+    /// Returns a set's metadata, or `None` if the set does not exist.
     fn set<'a>(&'a self, set: &'a SetName) -> BoxFuture<'a, Result<Option<Arc<KnownSet>>, String>>;
 
-    /// Milliseconds since the Unix epoch.
+    /// Returns the current time in milliseconds since the Unix epoch.
     fn now_ms(&self) -> u64;
 
-    /// A random number.
+    /// Returns a random number.
     fn lot(&self) -> u64;
 
-    /// Lets work go on that no caller waits for.
+    /// Runs a future in the background.
     fn spawn(&self, work: BoxFuture<'static, ()>);
 }
 
-/// Why a worker gave no answer.
+/// The reason why a request to a replica failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NoAnswer {
-    /// It says why.
+    /// The worker returned an error.
     #[error(transparent)]
     Copy(#[from] CopyError),
-    /// It was not reached, or has no data.
+    /// The call failed, for example because the worker is unreachable or has no replica store.
     #[error("{0}")]
     Call(Reason),
-    /// It answers something else.
-    #[error("it answers in words of another version")]
+    /// The worker's reply does not match the request.
+    #[error("unexpected reply from the worker, which may run an incompatible version")]
     Unexpected,
 }
 
@@ -80,15 +81,15 @@ impl From<CallError<CopyError>> for NoAnswer {
     }
 }
 
-/// Options of calls to copies. To ask any of them twice is the same as once.
+/// Returns the options for calls to replicas. All these calls are idempotent.
 pub(crate) fn options() -> CallOptions {
     CallOptions { deadline: ANSWER_WITHIN, patience: PATIENCE, idempotent: true }
 }
 
-/// Asks a copy.
+/// Sends a request to a worker's replica store and returns the reply.
 ///
 /// # Errors
-/// [`NoAnswer`] says why it gave none.
+/// [`NoAnswer`] if the call fails or the worker returns an error.
 pub async fn ask(
     cluster: &dyn Cluster,
     worker: &NodeId,

@@ -1,4 +1,4 @@
-//! The hash by which bytes are known.
+//! The content hash of an object.
 
 use std::fmt;
 use std::str::FromStr;
@@ -10,13 +10,13 @@ use serde::{Deserialize, Serialize};
 pub struct ObjectDigest([u8; 32]);
 
 impl ObjectDigest {
-    /// That of these bytes.
+    /// Computes the digest of `bytes`.
     #[must_use]
     pub fn of(bytes: &[u8]) -> Self {
         blake3::hash(bytes).into()
     }
 
-    /// Its bytes.
+    /// Returns the 32 bytes of the digest.
     #[must_use]
     pub fn as_bytes(&self) -> &[u8; 32] {
         &self.0
@@ -39,7 +39,7 @@ impl FromStr for ObjectDigest {
     type Err = &'static str;
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let hash = blake3::Hash::from_hex(text.trim().to_ascii_lowercase());
-        hash.map(Self::from).map_err(|_| "not a BLAKE3 hash: it has 64 hexadecimal digits")
+        hash.map(Self::from).map_err(|_| "invalid BLAKE3 hash: expected 64 hexadecimal digits")
     }
 }
 

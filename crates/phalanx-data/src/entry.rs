@@ -1,4 +1,4 @@
-//! What is known of one name.
+//! Entries: the metadata that a replica stores for each object name.
 
 use serde::{Deserialize, Serialize};
 
@@ -6,42 +6,44 @@ use crate::digest::ObjectDigest;
 use crate::name::ObjectName;
 use crate::stamp::Stamp;
 
-/// Up to this size an object travels in a message and lies in a worker's index; a larger one is a transfer and a file.
+/// The maximum size of a small object, which is sent inside a message and stored in the worker's index. A
+/// larger object is sent as a transfer and stored as a file.
 pub const SMALL_BYTES_MAX: usize = 64 << 10;
 
-/// The last word on a name. It lies in stores and travels between nodes, so its form is fixed.
+/// The metadata of one write to an object name. Entries are stored on disk and sent between nodes, so their
+/// format is fixed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Entry {
-    /// When it was written.
+    /// The timestamp of the write.
     pub stamp: Stamp,
-    /// What was written.
+    /// The kind of write, with the size and hash of its content.
     pub what: What,
 }
 
-/// What a name has.
+/// The kind of an entry: a tombstone, an object, or a batch of records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum What {
-    /// Nothing any more.
+    /// A tombstone: the object was removed.
     Removed,
-    /// These bytes.
+    /// An object with this size and hash.
     Object {
-        /// How many.
+        /// The size of the object in bytes.
         bytes: u64,
-        /// Their hash.
+        /// The hash of the object's bytes.
         digest: ObjectDigest,
     },
-    /// Records for an [engine](crate::Engine), which are never changed.
+    /// An immutable batch of records for an [engine](crate::Engine).
     Records {
-        /// How many bytes they have.
+        /// The size of the encoded records in bytes.
         bytes: u64,
-        /// Their hash.
+        /// The hash of the encoded records.
         digest: ObjectDigest,
     },
 }
 
 impl Entry {
-    /// How many bytes belong to it.
+    /// Returns the size of the entry's content in bytes, or 0 for a tombstone.
     #[must_use]
     pub fn bytes(&self) -> u64 {
         match self.what {
@@ -50,7 +52,7 @@ impl Entry {
         }
     }
 
-    /// The hash of its bytes, if it has any.
+    /// Returns the hash of the entry's content, or `None` for a tombstone.
     #[must_use]
     pub fn digest(&self) -> Option<ObjectDigest> {
         match self.what {
@@ -59,12 +61,12 @@ impl Entry {
         }
     }
 
-    /// Whether its bytes travel and lie with it.
+    /// Whether the content is small enough to be sent and stored together with the entry.
     pub(crate) fn is_small(&self) -> bool {
         self.bytes() <= SMALL_BYTES_MAX as u64
     }
 
-    /// What it adds to the sum by which copies are compared.
+    /// Returns the value that this entry adds to the sum by which replicas are compared.
     pub(crate) fn fingerprint(&self, name: &ObjectName) -> u128 {
         let mut hasher = blake3::Hasher::new();
         hasher.update(name.as_str().as_bytes());
@@ -84,7 +86,7 @@ impl Entry {
     }
 }
 
-/// The first sixteen bytes of a hash.
+/// Returns the first 16 bytes of a hash as an integer.
 pub(crate) fn first_half(hash: blake3::Hash) -> u128 {
     let mut half = [0; 16];
     half.copy_from_slice(&hash.as_bytes()[..16]);

@@ -1,4 +1,4 @@
-//! The bytes of a large object from one copy.
+//! Downloads the bytes of a large object from one replica.
 
 use std::sync::Arc;
 
@@ -12,16 +12,16 @@ use crate::name::ObjectName;
 use crate::part::PartOf;
 use crate::wire::{Copies, CopyAnswer, CopyCommand, CopyQuestion, CopyTask};
 
-/// How the bytes come.
+/// The method by which an object's bytes are downloaded.
 enum Way {
     NotBegun,
-    /// As a transfer, which ends at the object's end.
+    /// A streaming transfer, which ends at the end of the object.
     Transfer(TaskHandle<Copies>, Box<Fetch>),
-    /// By a question each: a worker that takes no new tasks, since it is drained, goes on to answer.
+    /// One request per chunk. A drained worker starts no new tasks, but still answers requests.
     Pieces,
 }
 
-/// Which object, and at which worker.
+/// The object version to download, and the worker that has it.
 struct Object {
     cluster: Arc<dyn Cluster>,
     worker: NodeId,
@@ -30,7 +30,7 @@ struct Object {
     entry: Entry,
 }
 
-/// Reads one object from one worker, from some place on.
+/// Reads one object from one worker, starting at an offset.
 pub(crate) struct Fetching {
     object: Object,
     at: u64,
@@ -48,7 +48,7 @@ impl Fetching {
         Self { object: Object { cluster, worker, of, name, entry }, at, way: Way::NotBegun }
     }
 
-    /// The next bytes; `None` at the end.
+    /// Returns the next chunk, or `None` at the end of the object.
     pub(crate) async fn next(&mut self) -> Result<Option<Bytes>, String> {
         if self.at >= self.object.entry.bytes() {
             return Ok(None);
@@ -64,7 +64,7 @@ impl Fetching {
             Way::Pieces | Way::NotBegun => self.object.piece(self.at).await?,
         };
         if piece.is_empty() {
-            return Err("its file is too short".to_owned());
+            return Err("the replica's file is too short".to_owned());
         }
         self.at += piece.len() as u64;
         Ok(Some(piece))
@@ -90,14 +90,16 @@ impl Object {
         let question = CopyQuestion::Piece { of, name, entry: self.entry, from: at };
         match ask(self.cluster.as_ref(), &self.worker, question).await {
             Ok(CopyAnswer::Piece(piece)) => Ok(piece),
-            Ok(_) => Err("it answers in words of another version".to_owned()),
+            Ok(_) => {
+                Err("unexpected reply from the worker, which may run an incompatible version".to_owned())
+            }
             Err(error) => Err(error.to_string()),
         }
     }
 }
 
 impl Drop for Fetching {
-    /// Lets the task end. Where it does not hear of it, it ends by itself a little later.
+    /// Asks the worker's task to end. If the command is lost, the task times out shortly afterwards.
     fn drop(&mut self) {
         if let Way::Transfer(task, _) = std::mem::replace(&mut self.way, Way::NotBegun) {
             self.object.cluster.spawn(Box::pin(async move { drop(task.command(CopyCommand::Done).await) }));

@@ -26,7 +26,7 @@ pub struct SetHealth {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct ShardHealth {
-    /// The shard.
+    /// The shard that these replicas belong to.
     pub part: Part,
     /// Every replica that may hold an acknowledged write.
     pub replicas: Vec<ReplicaHealth>,
@@ -38,7 +38,7 @@ pub struct ShardHealth {
 pub struct ReplicaHealth {
     /// The worker that holds the replica.
     pub worker: NodeId,
-    /// Whether the replica takes writes. Otherwise it is waiting to be released.
+    /// Whether the replica accepts writes. Otherwise it is waiting to be released.
     pub is_present: bool,
     /// The replica's state; `None` if the worker is unreachable.
     pub state: Option<ReplicaState>,
@@ -84,13 +84,13 @@ impl ReplicaHealth {
 }
 
 impl ShardHealth {
-    /// The size of the replica with the most entries.
+    /// Returns the size of the replica with the most entries.
     #[must_use]
     pub fn size(&self) -> Size {
         self.replicas.iter().map(|replica| replica.size).max_by_key(|size| size.entries).unwrap_or_default()
     }
 
-    /// The number of replicas that take writes, are filled and undamaged, and have every entry.
+    /// Returns the number of replicas that accept writes, are filled and undamaged, and have every entry.
     #[must_use]
     pub fn complete_replicas(&self) -> usize {
         let sum = self.size().sum;
@@ -105,7 +105,8 @@ impl ShardHealth {
         let present = || self.replicas.iter().filter(|replica| replica.is_present);
         let mut missing = present().filter(|replica| !replica.is_filled()).count();
         if self.replicas.iter().all(|replica| replica.state.is_some()) {
-            // During a move, each former replica answers for the replica that is filled in its place.
+            // During a move, each former replica substitutes for the replica that is being filled in its
+            // place.
             let former = self.replicas.iter().filter(|replica| !replica.is_present && replica.is_filled());
             missing = missing.saturating_sub(former.count());
         }
@@ -142,7 +143,7 @@ impl SetHealth {
         Self { policy, shards: parts.into_iter().map(shard).collect() }
     }
 
-    /// The shards that have no read quorum.
+    /// Returns the shards that have no read quorum.
     pub fn unavailable(&self) -> impl Iterator<Item = &ShardHealth> {
         self.shards.iter().filter(|shard| shard.is_unavailable(&self.policy))
     }

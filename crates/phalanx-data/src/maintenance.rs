@@ -1,7 +1,8 @@
 //! Maintenance requests to a worker's replica store: replica states, quarantine and verification.
 //!
-//! Programs that embed a worker register only the job class [`Copies`](crate::Copies), whose messages are frozen. A request is therefore
-//! sent as a tombstone with content. No valid write has that form, so an earlier version rejects it and changes nothing.
+//! Applications that embed a worker register only the job class [`Copies`](crate::Copies), whose messages are
+//! frozen. A maintenance request is therefore encoded as a tombstone with content. No valid write looks like
+//! that, so an earlier version rejects it and changes nothing.
 
 use bytes::Bytes;
 use phalanx_base::NodeId;
@@ -29,37 +30,37 @@ pub enum Request {
     },
     /// Persists whether replicas are filled.
     Mark {
-        /// The set.
+        /// The name of the set.
         set: SetName,
-        /// Its shards.
+        /// The shards whose replicas are marked.
         parts: Vec<Part>,
         /// `true` makes the replicas in sync, `false` makes them filling.
         filled: bool,
     },
     /// Starts a fill. The store forgets the token when the replica loses data or the process ends.
     BeginFill {
-        /// The shard.
+        /// The shard whose replica is filled.
         of: PartOf,
         /// A random number that identifies the fill.
         token: u64,
     },
     /// Marks the replica as filled if the store still has the token.
     EndFill {
-        /// The shard.
+        /// The shard whose replica was filled.
         of: PartOf,
         /// The token of [`BeginFill`](Self::BeginFill).
         token: u64,
     },
     /// Lists the first [`NAMES_MAX`](crate::wire::NAMES_MAX) quarantined objects of a shard.
     Damaged {
-        /// The shard.
+        /// The shard to inspect.
         of: PartOf,
     },
     /// Verifies the next objects of a shard, and quarantines the damaged ones.
     Verify {
-        /// The shard.
+        /// The shard to verify.
         of: PartOf,
-        /// Where the previous request stopped.
+        /// The position at which the previous request stopped.
         after: Option<Cursor>,
     },
     /// Acknowledges a lost index: deletes the damaged index file and the object files that no entry refers to.
@@ -79,9 +80,9 @@ pub enum Reply {
         /// The state of every shard that no page lists.
         others: ReplicaState,
     },
-    /// Whether the replica is now in sync.
+    /// Whether the replica is in sync after [`Request::EndFill`].
     Filled(bool),
-    /// Quarantined objects.
+    /// The quarantined objects of a shard, with their entries.
     Damaged(Vec<(ObjectName, Entry)>),
     /// The result of one verification step.
     Verified(Verified),
@@ -91,15 +92,16 @@ pub enum Reply {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cursor {
     pub(crate) name: ObjectName,
-    /// The offset in this version of the object; `None` if the object is done.
+    /// The timestamp of the version being verified and the offset reached in it; `None` if the object is
+    /// done.
     pub(crate) within: Option<(Stamp, u64)>,
 }
 
-/// The result of verifying a shard, or some of it.
+/// The result of verifying all or part of a shard.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Verified {
-    /// Where to continue; `None` at the end of the shard.
+    /// The position at which to continue; `None` at the end of the shard.
     pub next: Option<Cursor>,
     /// The number of objects checked.
     pub objects: u64,
@@ -132,7 +134,7 @@ pub async fn request(
 /// Verifies every object of one replica. Returns `None` if the worker's version cannot verify.
 ///
 /// # Errors
-/// As [`request`].
+/// Fails like [`request`].
 pub async fn verify(
     cluster: &dyn Cluster,
     worker: &NodeId,
@@ -163,7 +165,7 @@ fn wrap(now_ms: u64, request: &Request) -> Option<CopyQuestion> {
     Some(CopyQuestion::Write { of, orders: Orders::default(), entries })
 }
 
-/// The request that a message carries, and the sender's time.
+/// Extracts the sender's time and the maintenance request from a message, if it carries one.
 pub(crate) fn unwrap(question: &CopyQuestion) -> Option<(u64, Request)> {
     let CopyQuestion::Write { entries, .. } = question else { return None };
     let [EntrySent { name, entry, content: Some(content), .. }] = entries.as_slice() else { return None };

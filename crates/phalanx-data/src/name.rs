@@ -1,4 +1,4 @@
-//! How sets and objects are called.
+//! The validated names of sets and objects.
 
 use std::fmt;
 use std::str::FromStr;
@@ -6,53 +6,55 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-/// The name of a set: 1 to 64 of `a-z A-Z 0-9 . _ -`, the first of them a letter or a digit. Cheap to clone.
+/// The name of a set: 1 to 64 characters from `a-z A-Z 0-9 . _ -`, starting with a letter or a digit. Cheap
+/// to clone.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct SetName(Arc<str>);
 
-/// The name of an object in its set: up to 1 KiB of text, with `/` between its steps. Cheap to clone.
+/// The name of an object within its set: up to 1 KiB of text, with segments separated by `/`. Cheap to clone.
 ///
-/// It can be the path of a file below any folder: no step is empty, `.` or `..`, and there is no control character.
+/// Every name is a valid relative file path: no segment is empty, `.` or `..`, and there are no control
+/// characters.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct ObjectName(Arc<str>);
 
-/// Why a text is not the name of a set or an object.
+/// The reason why a set name or object name is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum DataNameError {
-    /// It is empty or too long.
-    #[error("a name of {length} bytes: give it 1 to {length_max}")]
+    /// The name is empty or too long.
+    #[error("the name must be 1 to {length_max} bytes long, not {length}")]
     Length {
-        /// Its length in bytes.
+        /// The length of the name in bytes.
         length: usize,
-        /// The greatest length.
+        /// The maximum length in bytes.
         length_max: usize,
     },
-    /// It holds a character that no such name may have.
-    #[error("{found:?} at byte {at} of {name:?}: {allowed}")]
+    /// The name contains a forbidden character.
+    #[error("invalid character {found:?} at byte {at} of {name:?}: {allowed}")]
     Forbidden {
-        /// The name, shortened.
+        /// The invalid name, truncated to 80 characters.
         name: String,
-        /// The character.
+        /// The forbidden character.
         found: char,
-        /// Its position in bytes.
+        /// The byte offset of the character.
         at: usize,
-        /// What may be there.
+        /// A description of the allowed characters.
         allowed: &'static str,
     },
-    /// A step of it is empty, `.` or `..`.
-    #[error("{name:?} has the step {step:?}: name an object as a file below a folder, such as 2026/cat.jpg")]
+    /// A path segment of the object name is empty, `.` or `..`.
+    #[error("{name:?} has the invalid segment {step:?}: use a relative path such as 2026/cat.jpg")]
     Step {
-        /// The name, shortened.
+        /// The invalid name, truncated to 80 characters.
         name: String,
-        /// The step.
+        /// The invalid segment.
         step: String,
     },
 }
 
-/// How much of a wrong name an error repeats.
+/// The maximum number of characters of an invalid name that an error quotes.
 const SHOWN_CHARS_MAX: usize = 80;
 
 fn shown(name: &str) -> String {
@@ -70,7 +72,8 @@ fn check_length(name: &str, length_max: usize) -> Result<(), DataNameError> {
     }
 }
 
-/// Accepts the usual object names in one pass, which matters for long lists: printable ASCII, and no step that is empty or starts with a dot.
+/// The fast path for validating object names, which matters for long listings. Accepts printable ASCII with
+/// no segment that is empty or starts with a dot.
 fn is_plain(mut name: &[u8]) -> bool {
     let mut previous = b'/';
     while let [byte @ b' '..=b'~', rest @ ..] = name {
@@ -83,25 +86,25 @@ fn is_plain(mut name: &[u8]) -> bool {
 }
 
 impl SetName {
-    /// The greatest length in bytes.
+    /// The maximum length of a set name in bytes.
     pub const LENGTH_MAX: usize = 64;
 
-    /// Checks a name and takes it.
+    /// Validates a set name.
     ///
     /// # Errors
-    /// [`DataNameError`] says what is wrong and where.
+    /// [`DataNameError`] if the name is empty, too long, or contains a forbidden character.
     pub fn new(name: &str) -> Result<Self, DataNameError> {
         check_length(name, Self::LENGTH_MAX)?;
         let is_allowed =
             |(at, c): &(usize, char)| c.is_ascii_alphanumeric() || (*at > 0 && matches!(c, '.' | '_' | '-'));
-        let allowed = "a set's name has a-z, A-Z, 0-9, and behind the first also '.', '_' and '-'";
+        let allowed = "a set name may contain a-z, A-Z, 0-9 and, after the first character, '.', '_' and '-'";
         match name.char_indices().find(|found| !is_allowed(found)) {
             Some(found) => Err(forbidden(name, found, allowed)),
             None => Ok(Self(name.into())),
         }
     }
 
-    /// The name.
+    /// Returns the name as a string slice.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
@@ -109,20 +112,21 @@ impl SetName {
 }
 
 impl ObjectName {
-    /// The greatest length in bytes.
+    /// The maximum length of an object name in bytes.
     pub const LENGTH_MAX: usize = 1 << 10;
 
-    /// Checks a name and takes it.
+    /// Validates an object name.
     ///
     /// # Errors
-    /// [`DataNameError`] says what is wrong and where.
+    /// [`DataNameError`] if the name is empty or too long, or contains a control character or an invalid
+    /// segment.
     pub fn new(name: &str) -> Result<Self, DataNameError> {
         check_length(name, Self::LENGTH_MAX)?;
         if is_plain(name.as_bytes()) {
             return Ok(Self(name.into()));
         }
         if let Some(found) = name.char_indices().find(|(_, c)| c.is_control()) {
-            return Err(forbidden(name, found, "an object's name has no control characters"));
+            return Err(forbidden(name, found, "an object name must not contain control characters"));
         }
         match name.split('/').find(|step| matches!(*step, "" | "." | "..")) {
             Some(step) => Err(DataNameError::Step { name: shown(name), step: step.to_owned() }),
@@ -130,14 +134,14 @@ impl ObjectName {
         }
     }
 
-    /// The name.
+    /// Returns the name as a string slice.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
     }
 }
 
-/// What both kinds of names have in common.
+/// Implements the string conversions and formatting traits for a name type.
 macro_rules! text {
     ($name:ident) => {
         impl FromStr for $name {
@@ -193,7 +197,7 @@ mod tests {
         let error = ObjectName::new("a/../b").unwrap_err().to_string();
         assert_eq!(
             error,
-            r#""a/../b" has the step "..": name an object as a file below a folder, such as 2026/cat.jpg"#
+            r#""a/../b" has the invalid segment "..": use a relative path such as 2026/cat.jpg"#
         );
     }
 

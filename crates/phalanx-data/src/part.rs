@@ -1,4 +1,4 @@
-//! The slices of a set: what is copied, moved and repaired as one.
+//! Shards: the slices of a set that are replicated, moved and repaired as a unit.
 
 use std::fmt;
 
@@ -6,27 +6,27 @@ use serde::{Deserialize, Serialize};
 
 use crate::name::{ObjectName, SetName};
 
-/// How many parts each set has.
+/// The number of shards in every set.
 pub const PARTS: u8 = 64;
 
-/// One of the [`PARTS`] slices of a set. A name belongs to one of them for good.
+/// A shard: one of the [`PARTS`] slices of a set. An object name always maps to the same shard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "u8", into = "u8")]
 pub struct Part(u8);
 
 impl Part {
-    /// The part that a name belongs to.
+    /// Returns the shard that an object name hashes to.
     #[must_use]
     pub fn of(name: &ObjectName) -> Self {
         Self(blake3::hash(name.as_str().as_bytes()).as_bytes()[0] % PARTS)
     }
 
-    /// Every part of a set.
+    /// Returns all shards of a set, in order.
     pub fn all() -> impl Iterator<Item = Self> + Clone {
         (0..PARTS).map(Self)
     }
 
-    /// Its number, below [`PARTS`].
+    /// Returns the shard's number, which is less than [`PARTS`].
     #[must_use]
     pub fn number(self) -> u8 {
         self.0
@@ -36,7 +36,7 @@ impl Part {
 impl TryFrom<u8> for Part {
     type Error = &'static str;
     fn try_from(number: u8) -> Result<Self, Self::Error> {
-        if number < PARTS { Ok(Self(number)) } else { Err("there is no such part") }
+        if number < PARTS { Ok(Self(number)) } else { Err("shard number out of range") }
     }
 }
 
@@ -52,17 +52,17 @@ impl fmt::Display for Part {
     }
 }
 
-/// A part of a certain set: what a worker keeps a copy of.
+/// A shard of a specific set: the unit of which a worker holds a replica.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct PartOf {
-    /// The set.
+    /// The set that the shard belongs to.
     pub set: SetName,
-    /// The part of it.
+    /// The shard within the set.
     pub part: Part,
 }
 
 impl PartOf {
-    /// Where an object of a set is.
+    /// Returns the shard of `set` that holds the named object.
     #[must_use]
     pub fn holding(set: &SetName, name: &ObjectName) -> Self {
         Self { set: set.clone(), part: Part::of(name) }

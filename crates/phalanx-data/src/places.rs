@@ -1,4 +1,4 @@
-//! On which workers the copies of a part are.
+//! Replica sets: the workers that hold the replicas of a shard.
 
 use std::collections::BTreeSet;
 
@@ -7,33 +7,34 @@ use serde::{Deserialize, Serialize};
 
 use crate::stamp::Stamp;
 
-/// Orders the places that one part has had. Greater ones replace smaller ones, wherever these meet.
+/// The version number of a shard's replica set. A replica set with a higher number replaces one with a lower
+/// number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct PlacesNumber {
-    /// Above each that the keeper has seen.
+    /// A counter that exceeds every count that the repair coordinator has seen.
     pub count: u64,
-    /// For two keepers that act at one time.
+    /// A random tiebreaker, for two repair coordinators that act at once.
     pub lot: u64,
 }
 
-/// The workers that have copies of a part.
+/// A replica set: the workers that hold replicas of a shard.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Places {
-    /// Which places these are.
+    /// The version number of this replica set.
     pub number: PlacesNumber,
-    /// The workers that take each write.
+    /// The current members: the workers that receive every write.
     pub present: BTreeSet<NodeId>,
-    /// Workers that take no write any more, and may still have something to give.
+    /// The former members: workers that no longer accept writes, but may still have data to pass on.
     pub former: BTreeSet<NodeId>,
 }
 
 impl Places {
-    /// Everybody who may have something, those first that take writes.
+    /// Returns all workers that may hold data of the shard, the current members first.
     pub fn readers(&self) -> impl Iterator<Item = &NodeId> {
         self.present.iter().chain(&self.former)
     }
 
-    /// The places after these.
+    /// Returns the successor of this replica set, with the given members and random tiebreaker.
     #[must_use]
     pub fn next(&self, lot: u64, present: BTreeSet<NodeId>, former: &BTreeSet<NodeId>) -> Self {
         let former = former.difference(&present).cloned().collect();
@@ -45,7 +46,8 @@ impl Places {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum ReplicaState {
-    /// The replica is new, its disk was emptied, or its index was rebuilt. It takes writes, but does not count for a read quorum.
+    /// The replica is new, its disk was emptied, or its index was rebuilt. It accepts writes, but does not
+    /// count for a read quorum.
     Filling,
     /// The replica was filled, but has not been compared with the others since its worker started. Its disk may have been rolled back.
     Restarted,
@@ -53,20 +55,21 @@ pub enum ReplicaState {
     InSync,
 }
 
-/// What each order to a copy brings: so the newest places reach every worker that is asked for anything, also where the metadata
-/// is late.
+/// A shard's configuration: its replica set, floor and retention. Writes and repair requests carry it, so
+/// workers learn the newest replica set even if the metadata lags.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Orders {
-    /// Where the copies are.
+    /// The shard's replica set.
     pub places: Places,
-    /// Up to here everything is dead: the set was removed then.
+    /// The time at which the set was last removed. Entries up to this timestamp are discarded.
     pub floor: Stamp,
-    /// How long entries are kept after their stamp, in milliseconds; `None`: until they are removed.
+    /// How long entries are kept after their timestamp, in milliseconds; `None` keeps them until they are
+    /// removed.
     pub keep_ms: Option<u64>,
 }
 
 impl Orders {
-    /// Takes what is newer in others. Says whether anything was.
+    /// Merges in whatever is newer in another configuration. Returns whether anything changed.
     pub fn learn(&mut self, other: &Self) -> bool {
         let before = self.clone();
         if other.places.number > self.places.number {

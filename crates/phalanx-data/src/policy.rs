@@ -1,4 +1,4 @@
-//! What was asked for of a set: how many copies, and where.
+//! The replication policy of a set: how many replicas, where, and for how long.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -9,60 +9,63 @@ use serde::{Deserialize, Serialize};
 
 use crate::stamp::Stamp;
 
-/// The policy of a set. It lies in the metadata of all control nodes, so its form is fixed.
+/// The replication policy of a set. It is stored in the metadata of all control nodes, so its format is
+/// fixed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Policy {
-    /// How many copies each part has, from 1 to [`COPIES_MAX`](Self::COPIES_MAX).
+    /// The number of replicas of each shard, from 1 to [`COPIES_MAX`](Self::COPIES_MAX).
     pub copies: u8,
-    /// The label over whose values the copies of a part are spread, such as `zone`.
+    /// The label over whose values a shard's replicas are spread, such as `zone`.
     pub spread: Option<LabelPath>,
-    /// By what workers are ranked: the emptiest first.
+    /// The metric by which workers are ranked for new replicas, the least loaded first.
     pub rank: Metric,
-    /// Which workers may keep the set.
+    /// The selector that workers must match to store the set.
     pub selector: Selector,
-    /// How long an object is kept after it was written, in milliseconds; `None`: until it is removed.
+    /// How long an object is kept after it was written, in milliseconds; `None` keeps it until it is removed.
     pub keep_ms: Option<u64>,
-    /// How long a worker may be away before another one is filled in its place, in milliseconds.
+    /// How long a worker may be unreachable before its replicas are rebuilt on other workers, in
+    /// milliseconds.
     pub replace_after_ms: u64,
-    /// Workers that are to keep the set no longer.
+    /// The workers that must no longer store the set.
     pub avoided: BTreeSet<NodeId>,
-    /// Everything up to here was removed with the set.
+    /// The time at which the set was last removed. Entries up to this timestamp are discarded.
     pub floor: Stamp,
-    /// Whether the set was removed, and not made again.
+    /// Whether the set was removed and has not been created again.
     pub is_removed: bool,
 }
 
-/// Why a policy cannot be.
+/// The reason why a replication policy is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum PolicyError {
-    /// No set has so many copies.
-    #[error("{copies} copies: a set has 1 to {}", Policy::COPIES_MAX)]
+    /// The replica count is out of range.
+    #[error("invalid replica count {copies}: must be 1 to {}", Policy::COPIES_MAX)]
     Copies {
-        /// How many were asked for.
+        /// The requested number of replicas.
         copies: u8,
     },
-    /// It is larger than the metadata takes.
+    /// The encoded policy is too large for the metadata.
     #[error(
-        "the policy of the set has {bytes} bytes of names and selectors, more than {}",
+        "the set's policy takes {bytes} bytes, but the limit is {}: shorten its selector or avoid fewer \
+         workers",
         Policy::BYTES_MAX
     )]
     Length {
-        /// Its size.
+        /// The size of the encoded policy in bytes.
         bytes: usize,
     },
 }
 
 impl Policy {
-    /// The most copies of a part.
+    /// The maximum number of replicas of a shard.
     pub const COPIES_MAX: u8 = 7;
-    /// The greatest size of a policy: what all control nodes know of a set has 64 KiB at most.
+    /// The maximum size of an encoded policy in bytes. A set's whole metadata record must fit into 64 KiB.
     pub const BYTES_MAX: usize = 48 << 10;
-    /// How long a worker may be away unless something else is said.
+    /// The default time for which a worker may be unreachable before it is replaced.
     pub const REPLACE_AFTER: Duration = Duration::from_secs(5 * 60);
 
-    /// With as many copies, on any workers that keep data.
+    /// Creates a policy with this many replicas, on any workers that have a replica store.
     #[must_use]
     pub fn new(copies: u8) -> Self {
         Self {
@@ -78,16 +81,17 @@ impl Policy {
         }
     }
 
-    /// How many workers have a write on the disk before it counts.
+    /// Returns the write quorum: the number of workers that must have a write on disk before it is
+    /// acknowledged.
     #[must_use]
     pub fn needed(&self) -> usize {
         usize::from(self.copies.clamp(1, 2))
     }
 
-    /// Whether it can be.
+    /// Validates the policy.
     ///
     /// # Errors
-    /// [`PolicyError`] says what is wrong.
+    /// [`PolicyError`] if the replica count is out of range or the policy is too large.
     pub fn check(&self) -> Result<(), PolicyError> {
         if !(1..=Self::COPIES_MAX).contains(&self.copies) {
             return Err(PolicyError::Copies { copies: self.copies });

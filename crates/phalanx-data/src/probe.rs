@@ -1,8 +1,9 @@
 //! Carries a replica's status inside a [`CopyQuestion::Read`], so that a read learns in one round trip whether to trust the answer.
 //!
-//! A probe asks for the version with a reserved digest, which no content has. Workers before 0.1.13 answer that there is no such version.
-//! Later ones answer with the status in place of the content, and thereby promise to verify bytes before they send them. The
-//! timestamp of the answer's entry is the worker's time.
+//! A probe asks for the version with a reserved digest, which no content has. Workers older than 0.1.13
+//! answer that there is no such version. Newer ones answer with the status in place of the content, and
+//! thereby promise to verify bytes before they send them. The timestamp of the answer's entry is the worker's
+//! time.
 //!
 //! [`CopyQuestion::Read`]: crate::wire::CopyQuestion::Read
 
@@ -17,7 +18,7 @@ use crate::part::{Part, PartOf};
 use crate::places::{Orders, ReplicaState};
 use crate::stamp::Stamp;
 
-/// Which replicas a probe asks about. The values are part of the wire format.
+/// The replicas whose status a probe requests. The values are part of the wire format.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Probe {
     /// The shard that the request names.
@@ -35,7 +36,7 @@ pub(crate) struct ReplicaStatus {
 }
 
 impl ReplicaStatus {
-    /// Stands in for a worker before 0.1.13, which tracks no state.
+    /// Returns the status to assume for a worker older than 0.1.13, which tracks no replica state.
     pub(crate) fn assumed(size: Size) -> Self {
         Self { state: ReplicaState::InSync, orders: Orders::default(), size }
     }
@@ -46,17 +47,18 @@ impl Probe {
         [self as u8; 32].into()
     }
 
-    /// The item to put first in the request's names, so that the worker reads the status before the entries.
+    /// Returns the item to put first in a read request's names, so that the worker reads the status before
+    /// the entries.
     pub(crate) fn request(self) -> (ObjectName, Option<ObjectDigest>) {
         (ObjectName::new("probe").expect("a valid object name"), Some(self.digest()))
     }
 
-    /// The probe that this digest stands for, if any.
+    /// Returns the probe that a reserved digest stands for, if any.
     pub(crate) fn of(digest: ObjectDigest) -> Option<Self> {
         [Self::Shard, Self::Set].into_iter().find(|probe| probe.digest() == digest)
     }
 
-    /// The worker's answer.
+    /// Builds the worker's answer to this probe.
     pub(crate) fn answer(self, depot: &Depot, of: &PartOf, now_ms: u64) -> Result<Found, DepotError> {
         let parts = match self {
             Self::Shard => vec![of.part],
@@ -65,7 +67,7 @@ impl Probe {
         Ok(encode(&depot.statuses(&of.set, &parts)?, now_ms))
     }
 
-    /// Decodes the answer to [`request`](Self::request). Returns `None` for a worker before 0.1.13.
+    /// Decodes the answer to [`request`](Self::request). Returns `None` for a worker older than 0.1.13.
     pub(crate) fn decode(found: Option<&Found>) -> Result<Option<Vec<ReplicaStatus>>, NoAnswer> {
         let content = found.map(|found| found.content.as_deref().unwrap_or_default());
         content.map(postcard::from_bytes).transpose().map_err(|_| NoAnswer::Unexpected)

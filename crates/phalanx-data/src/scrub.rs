@@ -11,10 +11,10 @@ use crate::maintenance::{Reply, Request, request, verify};
 use crate::name::ObjectName;
 use crate::part::{Part, PartOf};
 
-/// The number of workers that verify at once. Each one verifies one shard at a time.
+/// The maximum number of workers that verify concurrently. Each one verifies one shard at a time.
 const WORKERS_AT_ONCE: usize = 8;
 
-/// The number of damaged objects that are named per worker.
+/// The maximum number of damaged objects that are named per worker.
 const NAMES_MAX: usize = 100;
 
 /// The result of verifying one worker's replicas of a set.
@@ -23,13 +23,13 @@ const NAMES_MAX: usize = 100;
 pub struct Scrubbed {
     /// The number of objects checked.
     pub objects: u64,
-    /// Their size.
+    /// The total size of the checked objects in bytes.
     pub bytes: u64,
     /// The number of damaged objects. They are in quarantine until they are repaired.
     pub damaged: u64,
     /// The names of the first damaged objects.
     pub names: Vec<ObjectName>,
-    /// Why the worker did not verify all of its replicas.
+    /// The error that stopped the worker from verifying all of its replicas, if any.
     pub error: Option<String>,
 }
 
@@ -37,7 +37,7 @@ impl DataSet {
     /// Verifies every replica of every object against its hash. Returns `None` if the set does not exist.
     ///
     /// # Errors
-    /// The reason why the control node did not answer.
+    /// Returns a message if the set's metadata cannot be fetched from a control node.
     #[doc(hidden)]
     pub async fn scrub(&self) -> Result<Option<BTreeMap<NodeId, Scrubbed>>, String> {
         let cluster = self.cluster().as_ref();

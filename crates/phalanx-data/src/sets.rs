@@ -1,4 +1,5 @@
-//! What is asked of a control node about sets, as bytes. A released form never changes: the first byte says which one it is.
+//! The requests about sets that a control node answers, and their encoding. The first byte identifies the
+//! format, and a released format never changes.
 
 use bytes::Bytes;
 use phalanx_base::NodeId;
@@ -18,79 +19,79 @@ const FORM: u8 = 1;
 /// The format of [`SetRequest`] and [`SetReply`].
 const REQUEST_FORM: u8 = 2;
 
-/// A question about sets.
+/// A request to a control node about sets.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SetQuestion {
-    /// Which sets are there? Those after this name, [`SETS_MAX`] at most.
+    /// Lists up to [`SETS_MAX`] sets whose names sort after this one.
     List(Option<SetName>),
-    /// What is known of a set?
+    /// Fetches a set's policy and shard configurations.
     Known(SetName),
-    /// Make a set, or change its policy where that is allowed.
+    /// Creates a set, or changes an existing set's policy if `may_change` is set.
     Create {
-        /// Its name.
+        /// The name of the set.
         set: SetName,
-        /// What is asked for.
+        /// The replication policy for the set.
         policy: Policy,
-        /// Whether one that is there may be changed.
+        /// Whether the policy of an existing set may be changed.
         may_change: bool,
     },
-    /// Remove a set with all that is in it.
+    /// Removes a set with all its contents.
     Remove(SetName),
-    /// Keep a set on a worker no longer, or allow it again.
+    /// Moves a set's replicas off a worker, or allows the worker again.
     Avoid {
-        /// The set.
+        /// The name of the set.
         set: SetName,
-        /// The worker.
+        /// The worker to avoid or allow.
         worker: NodeId,
-        /// Whether it is to be avoided.
+        /// `true` to avoid the worker, `false` to allow it again.
         avoid: bool,
     },
-    /// How are the copies of a set?
+    /// Fetches the status of a set's replicas.
     Status(SetName),
 }
 
-/// How many sets one answer has.
+/// The maximum number of sets in one reply.
 pub const SETS_MAX: usize = 100;
 
-/// The answer of a control node.
+/// A control node's reply to a [`SetQuestion`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SetAnswer {
-    /// Sets in the order of their names.
+    /// Sets with their policies, sorted by name.
     List(Vec<(SetName, Policy)>),
-    /// What is known; `None` where there is no such set.
+    /// The set's metadata; `None` if the set does not exist.
     Known(Option<KnownSet>),
-    /// It is written down.
+    /// The change was persisted.
     Done,
-    /// It is not: there is no such set.
+    /// The request failed because the set does not exist.
     NoSet,
-    /// It is not, for this reason.
+    /// The request was rejected for this reason.
     Refused(String),
-    /// How the copies are.
+    /// The status of each shard's replicas.
     Status(Vec<PartStatus>),
 }
 
-/// How one part of a set is.
+/// The status of one shard's replicas.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PartStatus {
-    /// Which part.
+    /// The shard that the replicas belong to.
     pub part: Part,
-    /// Its copies.
+    /// The status of each replica.
     pub copies: Vec<CopyStatus>,
 }
 
-/// How one copy is.
+/// The status of one replica.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CopyStatus {
-    /// Its worker.
+    /// The worker that holds the replica.
     pub worker: NodeId,
-    /// Whether it takes writes.
+    /// Whether the replica accepts writes.
     pub is_present: bool,
-    /// What it comes to; `None` where the worker does not answer.
+    /// The replica's size; `None` if the worker is unreachable.
     pub size: Option<Size>,
 }
 
 impl PartStatus {
-    /// How many copies take writes and have all that any copy has.
+    /// Returns the number of replicas that accept writes and equal the replica with the most entries.
     #[must_use]
     pub fn whole_copies(&self) -> usize {
         let sizes = || self.copies.iter().filter_map(|copy| Some((copy, copy.size?)));
@@ -111,7 +112,7 @@ pub enum SetRequest {
     Orphans,
     /// Records an orphaned set in the metadata.
     Adopt {
-        /// The set.
+        /// The name of the orphaned set.
         set: SetName,
         /// Whether to adopt the set although workers or shards are missing, or workers hold a removed set of its name.
         force: bool,
@@ -142,19 +143,19 @@ fn encode<T: Serialize>(form: u8, value: &T) -> Bytes {
     encoded.expect("names, numbers and bytes always encode").into()
 }
 
-/// Returns `None` for a message of another format.
+/// Decodes a message, or returns `None` if it has another format.
 fn decode<T: DeserializeOwned>(form: u8, bytes: &[u8]) -> Option<T> {
     postcard::from_bytes(bytes.strip_prefix(&[form])?).ok()
 }
 
 impl SetQuestion {
-    /// Its bytes.
+    /// Serializes the request.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         encode(FORM, self)
     }
 
-    /// A question from its bytes; `None` for one of another version.
+    /// Parses a request; `None` for one of another version.
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         decode(FORM, bytes)
@@ -162,13 +163,13 @@ impl SetQuestion {
 }
 
 impl SetAnswer {
-    /// Its bytes.
+    /// Serializes the reply.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         encode(FORM, self)
     }
 
-    /// An answer from its bytes; `None` for one of another version.
+    /// Parses a reply; `None` for one of another version.
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         decode(FORM, bytes)

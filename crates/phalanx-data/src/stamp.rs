@@ -1,25 +1,27 @@
-//! Which of two writes of one name wins.
+//! Timestamps, which decide between conflicting writes to a name.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// When something was written: the later one wins, at every copy.
+/// The timestamp of a write. Of two conflicting writes, the later one wins on every replica.
 ///
-/// The lot is drawn once a write, so that two writers of one millisecond do not differ in what they see.
+/// Each write draws a random tiebreaker, so that all replicas order writes of the same millisecond
+/// identically.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct Stamp {
-    /// Milliseconds since the Unix epoch, by the writer's clock, or more.
+    /// Milliseconds since the Unix epoch by the writer's clock, or later if the write had to supersede
+    /// another.
     pub ms: u64,
-    /// A random number.
+    /// A random number that breaks ties within a millisecond.
     pub lot: u64,
 }
 
 impl Stamp {
-    /// Before every write.
+    /// The timestamp that precedes every write.
     pub const ZERO: Self = Self { ms: 0, lot: 0 };
 
-    /// The same write again, later than one that it has met.
+    /// Returns this timestamp, raised if necessary to a later millisecond than `other`.
     #[must_use]
     pub fn above(self, met: Self) -> Self {
         if phalanx_base::planted!("data-stamp-stays") {
@@ -28,7 +30,7 @@ impl Stamp {
         Self { ms: self.ms.max(met.ms.saturating_add(1)), ..self }
     }
 
-    /// Its minute, by which copies are compared.
+    /// Returns the timestamp's minute since the Unix epoch. Replicas are compared minute by minute.
     #[must_use]
     pub fn minute(self) -> u64 {
         self.ms / 60_000

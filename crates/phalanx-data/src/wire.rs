@@ -1,6 +1,7 @@
-//! What a worker with copies is asked and told: the messages of the job class [`Copies`].
+//! The messages of the job class [`Copies`], through which a worker's replicas are read, written and
+//! repaired.
 //!
-//! Their forms are fixed once they are released. What comes later gets a class of its own.
+//! A released message format never changes. New messages need a new job class.
 
 use bytes::Bytes;
 use phalanx_jobs::{JobClass, Nothing};
@@ -14,7 +15,8 @@ use crate::part::{Part, PartOf};
 use crate::places::{Orders, PlacesNumber};
 use crate::stamp::Stamp;
 
-/// The job class of copies. A worker has it once its program has registered a [`DataServer`](crate::DataServer).
+/// The job class of replicated storage. A worker offers it once the application has registered a
+/// [`DataServer`](crate::DataServer).
 #[derive(Debug)]
 pub enum Copies {}
 
@@ -31,247 +33,248 @@ impl JobClass for Copies {
     type Error = CopyError;
 }
 
-/// How many names one answer has.
+/// The maximum number of names in one reply.
 pub const NAMES_MAX: usize = 1_000;
 
-/// How many sums one answer has.
+/// The maximum number of sums in one reply.
 pub const SUMS_MAX: usize = 4_096;
 
-/// How many bytes of small objects one message carries.
+/// The maximum total size in bytes of the small objects in one message.
 pub const CONTENT_BYTES_MAX: usize = 512 << 10;
 
-/// How many bytes of a large object one answer has.
+/// The maximum number of bytes of a large object in one reply.
 pub const PIECE_BYTES_MAX: usize = 256 << 10;
 
-/// One name's new word on its way.
+/// An entry as it is sent in a write request, with its content.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EntrySent {
-    /// The name.
+    /// The name of the object.
     pub name: ObjectName,
-    /// What is written.
+    /// The entry to write: an object's metadata or a tombstone.
     pub entry: Entry,
     /// The bytes of a small object.
     pub content: Option<Bytes>,
-    /// The number under which the bytes of a large one have arrived.
+    /// The ID under which the bytes of a large object were uploaded.
     pub arrived: Option<u128>,
 }
 
-/// What a copy is asked.
+/// A request to a worker's replica store.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CopyQuestion {
-    /// Write these, all in one part.
+    /// Writes entries that all belong to one shard.
     Write {
-        /// The part.
+        /// The shard to write to.
         of: PartOf,
-        /// Where its copies are.
+        /// The shard's configuration, as the writer knows it.
         orders: Orders,
-        /// The entries.
+        /// The entries to write.
         entries: Vec<EntrySent>,
     },
-    /// What are the last words on these names, or the versions that have certain bytes?
+    /// Reads the current entry of each name, or its version with a given digest.
     Read {
-        /// The part.
+        /// The shard to read from.
         of: PartOf,
-        /// The names.
+        /// The object names, each with the digest of the wanted version, or `None` for the current one.
         names: Vec<(ObjectName, Option<ObjectDigest>)>,
     },
-    /// What are the bytes of a large object from some place on? [`PIECE_BYTES_MAX`] at most.
+    /// Reads up to [`PIECE_BYTES_MAX`] bytes of a large object from an offset.
     Piece {
-        /// The part.
+        /// The shard that holds the object.
         of: PartOf,
-        /// The object.
+        /// The name of the object.
         name: ObjectName,
-        /// Which version of it.
+        /// The version of the object to read.
         entry: Entry,
-        /// The place.
+        /// The byte offset at which to start.
         from: u64,
     },
-    /// Which versions of a name are there?
+    /// Lists the stored versions of an object.
     History {
-        /// The part.
+        /// The shard that holds the object.
         of: PartOf,
-        /// The name.
+        /// The name of the object.
         name: ObjectName,
     },
-    /// Which objects are there?
+    /// Lists a page of a shard's objects.
     List {
-        /// The part.
+        /// The shard to list.
         of: PartOf,
-        /// How their names begin.
+        /// The prefix that the listed names must have.
         prefix: String,
-        /// The last name of the page before.
+        /// The last name of the previous page.
         after: Option<ObjectName>,
-        /// How many at most; no answer has more than [`NAMES_MAX`].
+        /// The maximum number of objects to return, capped at [`NAMES_MAX`].
         count_max: u32,
     },
-    /// What do the entries of some minutes come to? [`SUMS_MAX`] at most.
+    /// Fetches up to [`SUMS_MAX`] checksums of a replica's entries over a range of minutes.
     Sums {
-        /// The part.
+        /// The shard to summarize.
         of: PartOf,
-        /// Where its copies are.
+        /// The shard's configuration, which the worker persists first.
         orders: Orders,
-        /// The first minute, and the one after the last.
+        /// The range of minutes since the Unix epoch; the end is exclusive.
         minutes: (u64, u64),
-        /// How many minutes one sum has.
+        /// The number of minutes that each sum covers.
         step: u64,
     },
-    /// Which entries are of these minutes? [`NAMES_MAX`] at most.
+    /// Lists up to [`NAMES_MAX`] entries whose timestamps lie in a range of minutes.
     WrittenIn {
-        /// The part.
+        /// The shard to list.
         of: PartOf,
-        /// The first minute, and the one after the last.
+        /// The range of minutes since the Unix epoch; the end is exclusive.
         minutes: (u64, u64),
-        /// The last entry of the page before.
+        /// The timestamp and name of the previous page's last entry.
         after: Option<(Stamp, ObjectName)>,
     },
-    /// Let the copy go, which has nothing left to give under these places.
+    /// Deletes a former replica whose entries the current replicas all have.
     Release {
-        /// The part.
+        /// The shard of the replica.
         of: PartOf,
-        /// The places.
+        /// The number of the replica set under which the release was decided.
         number: PlacesNumber,
     },
-    /// What do the copies of a set come to?
+    /// Fetches the sizes of the worker's replicas of a set.
     Sizes {
-        /// The set.
+        /// The name of the set.
         set: SetName,
     },
-    /// Hold an object for a task that is about to start here, under this number. Its last word must not be older than a stamp.
+    /// Pins an object as the input of a task that is about to start on this worker.
     Hold {
-        /// The part.
+        /// The shard that holds the object.
         of: PartOf,
-        /// The object.
+        /// The name of the object.
         name: ObjectName,
-        /// The stamp.
+        /// The timestamp of the oldest acceptable version.
         since: Stamp,
-        /// The number, at random.
+        /// A random ID by which the task claims the pin.
         number: u128,
     },
-    /// Which copies are here? [`NAMES_MAX`] at most.
+    /// Lists up to [`NAMES_MAX`] of the worker's replicas.
     Report {
-        /// The last copy of the page before.
+        /// The last shard of the previous page.
         after: Option<PartOf>,
     },
 }
 
-/// What a copy answers.
+/// A replica store's reply to a [`CopyQuestion`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CopyAnswer {
-    /// What has become of each write, in their order.
+    /// The result of each write, in request order.
     Written(Vec<Written>),
-    /// What is known of each name, in their order, and of fewer where they would not fit into one message.
+    /// The version found for each name, in request order. The list ends early if the rest would not fit into
+    /// one message.
     Read(Vec<Option<Found>>),
-    /// The bytes; none at the end.
+    /// A chunk of a large object; empty at the end of the object.
     Piece(Bytes),
-    /// The versions, the last word first.
+    /// The versions of an object, the newest first.
     History(Vec<Version>),
-    /// Objects in the order of their names.
+    /// A page of objects, sorted by name.
     List(Vec<(ObjectName, Entry)>),
-    /// The sums, and the orders that the copy knows.
+    /// The requested sums, and the shard configuration that the replica knows.
     Sums(Vec<Sum>, Orders),
-    /// Entries in the order of their stamps.
+    /// A page of entries, sorted by timestamp.
     WrittenIn(Vec<(ObjectName, Entry)>),
-    /// What has become of the copy.
+    /// The result of releasing the replica.
     Released(Released),
-    /// Each copy of the set that is here.
+    /// The size of each of the worker's replicas of the set.
     Sizes(Vec<(Part, Size)>),
-    /// What has become of the wish to hold an object.
+    /// The result of pinning the object.
     Held(Held),
-    /// The copies in the order of their names, and how many bytes all of them take and may take.
+    /// A page of the worker's replicas, with the store's usage and capacity.
     Report {
-        /// The copies.
+        /// The replicas, sorted by set and shard.
         copies: Vec<CopyReport>,
-        /// How many bytes all copies of the worker take.
+        /// The bytes that the worker's store uses on disk.
         bytes: u64,
-        /// How many they may take.
+        /// The store's capacity in bytes.
         bytes_max: u64,
     },
 }
 
-/// What a worker says of a copy.
+/// A worker's report on one of its replicas.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CopyReport {
-    /// Of which part.
+    /// The shard of the replica.
     pub of: PartOf,
-    /// Where the others are, as it knows it.
+    /// The shard's configuration, as this worker knows it.
     pub orders: Orders,
-    /// What it comes to.
+    /// The replica's size and checksum.
     pub size: Size,
 }
 
-/// Bytes of a large object to a worker, or from it.
+/// A task that uploads a large object to a worker, or downloads one from it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CopyTask {
-    /// They come as a transfer, from where they broke off.
+    /// Receives an upload as a transfer, resuming where an earlier attempt was interrupted.
     Take {
-        /// The number by which another try finds them.
+        /// The upload ID, by which a retry finds the bytes received so far.
         id: u128,
-        /// How many they are.
+        /// The size of the object in bytes.
         bytes: u64,
     },
-    /// They are fetched, each time from the place in the note on.
+    /// Serves fetches of an object, each starting at the offset in the fetch's note.
     Give {
-        /// The part.
+        /// The shard that holds the object.
         of: PartOf,
-        /// The object.
+        /// The name of the object.
         name: ObjectName,
-        /// Which version of it.
+        /// The version of the object to send.
         entry: Entry,
     },
 }
 
-/// What a task with bytes is told.
+/// A command to an upload or download task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CopyCommand {
-    /// How far have the bytes arrived?
+    /// Reports how many bytes have been uploaded so far.
     SoFar,
-    /// Forget them: the source has others now.
+    /// Discards the bytes uploaded so far, because the source has changed.
     Restart,
-    /// Nothing more is fetched.
+    /// Ends a download task, because no more fetches will follow.
     Done,
 }
 
-/// How far bytes have arrived.
+/// The progress of an upload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CopySoFar {
-    /// How many.
+    /// The number of bytes received so far.
     pub bytes: u64,
-    /// Their hash.
+    /// The hash of the bytes received so far.
     pub digest: ObjectDigest,
 }
 
-/// What a task with bytes has come to.
+/// The output of an upload or download task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CopyTaskEnd {
-    /// All bytes are on the disk, and have this hash.
+    /// The upload is complete on disk, and has this hash.
     Taken(ObjectDigest),
-    /// They were fetched, or no caller wants them any more.
+    /// The caller has ended the download.
     Given,
 }
 
-/// Why a worker with copies does not do what it is asked.
+/// An error returned by a worker's replica store.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 pub enum CopyError {
-    /// Its disk refuses.
-    #[error("its disk refuses: {0}")]
+    /// The worker's disk or index failed, or the object is damaged.
+    #[error("storage error: {0}")]
     Disk(String),
-    /// It has no room.
-    #[error("it has no room for {bytes} bytes")]
+    /// The worker has no space for the data.
+    #[error("the worker has no space for {bytes} bytes")]
     Full {
-        /// How many bytes were announced.
+        /// The declared size of the upload in bytes.
         bytes: u64,
     },
-    /// The same bytes come from another caller.
-    #[error("another caller sends the same bytes")]
+    /// Another caller is uploading the same bytes, or the replica set changed during a repair.
+    #[error("another caller is uploading the same bytes")]
     Busy,
-    /// It does not have the object any more.
-    #[error("it does not have this object any more")]
+    /// The worker no longer has this version of the object.
+    #[error("the worker no longer has this object")]
     Gone,
-    /// The bytes are not those that were announced.
-    #[error("the bytes are not those that were announced")]
+    /// The received bytes do not match their declared size or hash.
+    #[error("the bytes do not match their declared size or hash")]
     Corrupt,
-    /// The transfer broke off. What has arrived stays for another try.
-    #[error("the transfer broke off")]
+    /// The transfer was interrupted. The bytes received so far are kept for a retry.
+    #[error("the transfer was interrupted")]
     Interrupted,
 }
 
@@ -289,7 +292,7 @@ impl CopyError {
         matches!(self, Self::Disk(text) if text == DAMAGED)
     }
 
-    /// Whether another try at the same worker may go otherwise.
+    /// Whether the error is transient, so that a retry on the same worker may succeed.
     #[must_use]
     pub fn may_pass(&self) -> bool {
         matches!(self, Self::Busy | Self::Interrupted | Self::Corrupt)

@@ -1,7 +1,7 @@
-//! What a worker has stored in each format opens whole in this version.
+//! Tests that this version fully reads a replica store written in each released format.
 //!
-//! `tests/stored/format-N` was written by the first version that had format N. With `PHALANX_WRITE_STORED=1` this test writes the present
-//! one anew: do so before a format is released, and never after.
+//! `tests/stored/format-N` was written by the first version that had format N. With `PHALANX_WRITE_STORED=1`,
+//! this test regenerates the current format's fixture. Do that before a format is released, never after.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -15,7 +15,7 @@ use phalanx_data::{
     Stamp, What, Write, Written,
 };
 
-/// The day on which the sample was written, in milliseconds since the Unix epoch.
+/// The time at which the fixture was written, in milliseconds since the Unix epoch.
 const THEN_MS: u64 = 1_766_300_000_000;
 
 fn stored() -> PathBuf {
@@ -26,7 +26,7 @@ fn config() -> DepotConfig {
     DepotConfig { cluster: "media".to_owned(), bytes_max: 1 << 30 }
 }
 
-/// A large object: it is a file.
+/// Returns the content of an object that is large enough to be stored as a file.
 fn film() -> Vec<u8> {
     (0..70_000_u32).map(|at| (at / 1_000) as u8).collect()
 }
@@ -52,7 +52,7 @@ fn write(name: &str, later_ms: u64, content: Option<&[u8]>) -> Write {
     }
 }
 
-/// What the sample has, in the order in which it was written.
+/// Returns the writes that the fixture contains, in order.
 fn writes() -> Vec<Write> {
     let mut film = write("2026/film", 3, Some(&film()));
     film.content = Content::Arrived(77);
@@ -79,7 +79,7 @@ fn copy(from: &Path, to: &Path) {
 
 fn write_anew() {
     let folder = stored();
-    // There may be none yet.
+    // The fixture may not exist yet.
     let _ = fs::remove_dir_all(&folder);
     let depot = Arc::new(Depot::open(&folder, config()).unwrap());
     let mut arrival = depot.arrive(77, film().len() as u64).unwrap();
@@ -113,7 +113,7 @@ fn what_format_1_has_stored_opens_whole() {
     assert_eq!(former.content.unwrap(), "meow");
     let (_, orders) = depot.copies().unwrap().into_iter().find(|(of, _)| *of == cat.of).unwrap();
     assert_eq!(orders, cat.orders);
-    // It goes on from there.
+    // The opened store accepts new writes.
     let later = write("cat.jpg", 9, Some(b"hiss"));
     assert_eq!(depot.write(THEN_MS + 9, &"disk-1".parse().unwrap(), &[later]).unwrap(), [Written::Kept]);
 }

@@ -1,4 +1,4 @@
-//! Why an object was not written, read or removed.
+//! Errors from writing, reading or removing objects.
 
 use std::fmt;
 
@@ -8,12 +8,12 @@ use crate::cluster::NoAnswer;
 use crate::name::{DataNameError, ObjectName, SetName};
 use crate::part::{PARTS, Part};
 
-/// What a worker said instead of what was wanted.
+/// The failure of a request at one worker.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Refusal {
-    /// The worker.
+    /// The worker at which the request failed.
     pub worker: NodeId,
-    /// Its reason.
+    /// The reason for the failure.
     pub why: String,
 }
 
@@ -29,7 +29,7 @@ impl From<(NodeId, NoAnswer)> for Refusal {
     }
 }
 
-/// The refusals in one line.
+/// Formats a list of worker failures on one line.
 struct Listed<'r>(&'r [Refusal]);
 
 impl fmt::Display for Listed<'_> {
@@ -41,32 +41,33 @@ impl fmt::Display for Listed<'_> {
     }
 }
 
-/// Why something was not done with the objects of a set.
+/// An error from an operation on a set's objects or records.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum DataError {
-    /// The name cannot be.
+    /// The set name or object name is invalid.
     #[error(transparent)]
     Name(#[from] DataNameError),
-    /// There is no such set.
+    /// The set does not exist.
     #[error(
-        "there is no set {0}: make it with `phalanx data create {0}`, unless `phalanx data adopt` lists it for recovery"
+        "there is no set {0}: create it with `phalanx data create {0}`, unless `phalanx data adopt` \
+         lists it for recovery"
     )]
     NoSet(SetName),
-    /// It is not known where the set is.
-    #[error("the cluster does not say where the set {set} is: {why}")]
+    /// The set's metadata could not be fetched from a control node.
+    #[error("cannot look up the set {set}: {why}")]
     NotKnown {
-        /// The set.
+        /// The name of the set.
         set: SetName,
-        /// Why not.
+        /// The reason why the lookup failed.
         why: String,
     },
-    /// No worker keeps the part of the set yet.
-    #[error("no worker keeps the set {set}: {}", no_places(*.waited_s))]
+    /// A shard of the set has not been assigned to any worker yet.
+    #[error("no worker stores the set {set}: {}", no_places(*.waited_s))]
     NoPlaces {
-        /// The set.
+        /// The name of the set.
         set: SetName,
-        /// How many seconds it was waited for.
+        /// How long the client waited for a placement, in seconds.
         waited_s: u64,
     },
     /// A read quorum confirms that there is no such object.
@@ -75,7 +76,7 @@ pub enum DataError {
     /// The replicas that answer do not have the object, but they are too few to confirm that it does not exist.
     #[error("cannot tell whether the object {name} exists: too few in-sync replicas answer ({}); retry later", Listed(.silent))]
     NotFoundYet {
-        /// The object.
+        /// The name of the object.
         name: ObjectName,
         /// The replicas that do not answer, or are still being filled.
         silent: Vec<Refusal>,
@@ -87,7 +88,7 @@ pub enum DataError {
     )]
     #[non_exhaustive]
     Unreadable {
-        /// The object.
+        /// The name of the object.
         name: ObjectName,
         /// How each replica failed.
         failures: Vec<Refusal>,
@@ -100,7 +101,7 @@ pub enum DataError {
     )]
     #[non_exhaustive]
     Incomplete {
-        /// The set.
+        /// The name of the set.
         set: SetName,
         /// The shards without a read quorum, each with the replicas that it lacks.
         shards: Vec<(Part, Vec<Refusal>)>,
@@ -109,54 +110,59 @@ pub enum DataError {
     #[error("the upload's input failed, so nothing was written: {why}")]
     #[non_exhaustive]
     Input {
-        /// How it failed.
+        /// The reason why the stream failed.
         why: String,
     },
-    /// Fewer disks have it than have to. What is there will spread.
-    #[error("{} of {needed} disks have {name}: it counts once more of them do ({})", .kept.len(), Listed(.refused))]
+    /// Too few replicas acknowledged the write. If any replica stored it, repair will still copy it to the
+    /// others.
+    #[error("the write of {name} reached only {} of {needed} required replicas, but may still take effect ({})", .kept.len(), Listed(.refused))]
     NotKept {
-        /// The object.
+        /// The name of the object.
         name: ObjectName,
-        /// Which workers have it.
+        /// The workers that stored the write.
         kept: Vec<NodeId>,
-        /// How many must.
+        /// The number of replicas that must store a write before it is acknowledged.
         needed: usize,
-        /// Why the others have not.
+        /// The reason why each other worker did not store the write.
         refused: Vec<Refusal>,
     },
-    /// A record cannot be written.
-    #[error("the record is not written: {why}")]
+    /// A record could not be encoded, is too large, or was still queued when the node stopped.
+    #[error("cannot write the record: {why}")]
     Record {
-        /// Why not.
+        /// The reason why the write failed.
         why: String,
     },
-    /// A worker does not give the object to a task.
-    #[error("{worker} does not hold the object {name} for a task: {why}")]
+    /// A worker could not pin the object as a task's input.
+    #[error("cannot pin the object {name} for a task on {worker}: {why}")]
     NotHeld {
-        /// The object.
+        /// The name of the object.
         name: ObjectName,
-        /// Which worker.
+        /// The worker that was asked to pin the object.
         worker: NodeId,
-        /// Why not.
+        /// The reason why pinning failed.
         why: String,
     },
-    /// The set was removed meanwhile, or keeps nothing so old.
-    #[error("the set {0} was removed meanwhile, or keeps nothing that is so old")]
+    /// The set was removed during the write, or the write is older than the set's retention period.
+    #[error(
+        "the set {0} was removed during the write, or the write is older than the set's retention period"
+    )]
     Dead(SetName),
-    /// The file that is sent has changed meanwhile.
-    #[error("{0} changes while it is read: nothing of it is visible; write it again once it rests")]
+    /// The source file changed during the upload.
+    #[error(
+        "{0} changed during the upload, so nothing was written: retry when the file has stopped changing"
+    )]
     SourceChanged(String),
-    /// A file of this machine cannot be read or written.
+    /// A local file cannot be read or written.
     #[error("{path}: {why}")]
     File {
-        /// Which.
+        /// The path of the file.
         path: String,
-        /// What the system says.
+        /// The operating system's error message.
         why: String,
     },
 }
 
-/// One reason for each worker, however many shards it concerns.
+/// Collects one failure per worker, however many shards the worker affects.
 fn by_worker(shards: &[(Part, Vec<Refusal>)]) -> Vec<Refusal> {
     let mut reasons: Vec<Refusal> = shards.iter().flat_map(|(_, reasons)| reasons.clone()).collect();
     reasons.sort_by(|one, other| one.worker.cmp(&other.worker));
@@ -165,5 +171,5 @@ fn by_worker(shards: &[(Part, Vec<Refusal>)]) -> Vec<Refusal> {
 }
 
 fn no_places(waited_s: u64) -> String {
-    format!("for {waited_s} s no worker was found for it; `phalanx data show` says which workers it may have")
+    format!("none was assigned within {waited_s} s; `phalanx data show` shows which workers are allowed")
 }

@@ -25,13 +25,13 @@ const PAGE_NAMES_MIN: u32 = 16;
 const ATTEMPT_TIMEOUTS: [Duration; 4] =
     [Duration::from_secs(1), Duration::from_secs(30), Duration::from_secs(30), Duration::from_secs(30)];
 
-/// An object in a list.
+/// An object in a listing, with its metadata.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ObjectInfo {
     /// The object's name.
     pub name: ObjectName,
-    /// Its size, hash and timestamp.
+    /// The object's size, hash and timestamp.
     pub entry: Entry,
 }
 
@@ -61,10 +61,10 @@ impl DataSet {
         self.list_after(prefix, None).await
     }
 
-    /// As [`list`](Self::list), but only the objects whose names sort after `after`.
+    /// Lists the objects whose names start with `prefix` and sort after `after`.
     ///
     /// # Errors
-    /// As [`list`](Self::list).
+    /// Fails like [`list`](Self::list).
     pub async fn list_after(&self, prefix: &str, after: Option<&ObjectName>) -> Result<Listing, DataError> {
         Ok(Listing {
             set: self.clone(),
@@ -89,7 +89,7 @@ impl Listing {
         self
     }
 
-    /// The next object, or `None` at the end of a complete list.
+    /// Returns the next object, or `None` at the end of a complete list.
     ///
     /// # Errors
     /// [`DataError::Incomplete`] as soon as a shard has too few in-sync replicas.
@@ -99,8 +99,9 @@ impl Listing {
         Ok(self.next().await)
     }
 
-    /// The next object that any replica has, to salvage what is left of a degraded set. The list may be incomplete: call
-    /// [`check_complete`](Self::check_complete) at its end, or use [`try_next`](Self::try_next).
+    /// Returns the next object that any replica has, to salvage what is left of a degraded set. The list may
+    /// be incomplete: call [`check_complete`](Self::check_complete) at its end, or use
+    /// [`try_next`](Self::try_next).
     pub async fn next(&mut self) -> Option<ObjectInfo> {
         if self.ready == 0 {
             self.fill().await;
@@ -120,7 +121,8 @@ impl Listing {
         }
     }
 
-    /// The shards that have too few in-sync replicas. Their objects may be missing from the list, or stale.
+    /// Returns the shards that have too few in-sync replicas. Their objects may be missing from the list, or
+    /// stale.
     #[must_use]
     pub fn silent(&self) -> &[(Part, Vec<Refusal>)] {
         &self.silent
@@ -150,7 +152,8 @@ impl Listing {
         }
     }
 
-    /// The shards with less than a page waiting. Fetching them together saves round trips, and bounds memory at two pages per shard.
+    /// Returns the shards with less than a page buffered. Fetching them together saves round trips, and
+    /// bounds memory at two pages per shard.
     fn running_low(&self) -> Vec<Part> {
         let mut waiting = BTreeMap::<Part, u32>::new();
         for object in &self.fetched {
@@ -178,7 +181,8 @@ impl Listing {
         }
     }
 
-    /// Returns the shards to try again, and adds the workers that returned an error to `failed`.
+    /// Tries once to fetch a page of each shard. Returns the shards to retry, and adds the workers that
+    /// returned an error to `failed`.
     async fn attempt(
         &mut self,
         parts: &[Part],
@@ -195,7 +199,8 @@ impl Listing {
         }
         let pages = join_all(pages).await;
 
-        // A page does not say in which state its replica was. One that was emptied or released since the survey lists nothing.
+        // A page does not include its replica's state, so check it again: a replica that was emptied or
+        // released since the survey lists nothing.
         let listed: BTreeSet<NodeId> = sources.iter().flatten().map(|source| source.worker.clone()).collect();
         let request = |worker: NodeId| async move {
             let status =

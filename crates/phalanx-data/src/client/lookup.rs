@@ -20,10 +20,11 @@ use crate::places::Orders;
 use crate::probe::{Probe, ReplicaStatus};
 use crate::wire::{CopyAnswer, CopyQuestion};
 
-/// How long a request that profits from every replica's answer waits for the slow ones, once it has enough answers.
+/// How long a request that benefits from every replica's answer waits for slow replicas, once it has enough
+/// answers.
 pub(super) const STRAGGLER_WAIT: Duration = Duration::from_secs(1);
 
-/// One replica's answer about one name.
+/// One replica's answer to the lookup of an object name.
 pub(super) struct ReplicaEntry {
     status: ReplicaStatus,
     /// Whether the worker verifies bytes before it sends them.
@@ -46,9 +47,9 @@ impl ReplicaEntry {
 #[derive(Debug, Clone)]
 pub(super) struct Holder {
     pub(super) worker: NodeId,
-    /// Whether it answered with the entry. Otherwise it has not answered, or is behind.
+    /// Whether the worker answered with the wanted entry. Otherwise it has not answered, or is behind.
     pub(super) has_entry: bool,
-    /// Whether it is known to verify bytes before it sends them.
+    /// Whether the worker is known to verify bytes before it sends them.
     pub(super) verifies: bool,
 }
 
@@ -58,12 +59,13 @@ pub(super) struct Located {
     pub(super) entry: Entry,
     /// The verified bytes of a small object.
     pub(super) content: Option<Bytes>,
-    /// The most promising worker first.
+    /// The workers to read from, the most promising first.
     pub(super) holders: Vec<Holder>,
     pub(super) may_be_stale: bool,
 }
 
-/// The newest entry in the answers. Entries up to the floor belong to a removed set, and workers delete them lazily.
+/// Returns the newest entry in the answers. Ignores entries up to the floor: they belong to a removed set,
+/// and workers delete them lazily.
 fn newest(replies: &Replies<ReplicaEntry>, orders: &Orders) -> Option<Entry> {
     replies
         .answers
@@ -130,7 +132,8 @@ impl DataSet {
         })
     }
 
-    /// Puts the workers that have the entry first, among them those that verify, and spreads readers over equal ones.
+    /// Orders the workers for reading: first those that have the entry, and among them those that verify
+    /// bytes. Ties rotate at random to spread the load.
     fn rank_holders(&self, quorum: &Quorum, replies: &Replies<ReplicaEntry>, entry: Entry) -> Vec<Holder> {
         let holder = |worker: NodeId| {
             let answer = replies.answers.get(&worker);
@@ -177,7 +180,8 @@ impl DataSet {
         })
     }
 
-    /// Finds out which version is damaged at a replica. Its entry still counts, or an older version elsewhere would pass for the newest.
+    /// Finds out which version of an object is damaged at a replica. That entry must still count, or an older
+    /// version elsewhere would be mistaken for the newest.
     async fn damaged_entry(
         &self,
         worker: &NodeId,
@@ -198,7 +202,8 @@ impl DataSet {
         Some(ReplicaEntry { status, verifies: true, entry: Some(entry), content: None, is_damaged: true })
     }
 
-    /// A worker's answer to [`Probe::Shard`] alone; `None` from a worker before 0.1.13.
+    /// Sends only a [`Probe::Shard`] to a worker and returns the answer. A worker older than 0.1.13 answers
+    /// `None`.
     pub(super) async fn probe(&self, worker: &NodeId, of: &PartOf) -> Result<Option<Found>, NoAnswer> {
         let question = CopyQuestion::Read { of: of.clone(), names: vec![Probe::Shard.request()] };
         match ask(self.cluster.as_ref(), worker, question).await? {
@@ -207,7 +212,8 @@ impl DataSet {
         }
     }
 
-    /// The entries of a name at the replicas that take writes, without waiting for more of them than a write does.
+    /// Reads an object's entry from the replicas that accept writes, waiting only for enough answers to
+    /// overlap a write quorum.
     pub(super) async fn current_entries(
         &self,
         of: &PartOf,
@@ -221,10 +227,10 @@ impl DataSet {
         gather(present, request, |replies| replies.answers.len() >= enough, ready(())).await
     }
 
-    /// All versions of an object that the replicas have kept, the newest first.
+    /// Returns all versions of an object that the replicas have kept, the newest first.
     ///
     /// # Errors
-    /// As [`get`](Self::get).
+    /// Fails like [`get`](Self::get).
     pub async fn history(&self, name: &str) -> Result<Vec<Version>, DataError> {
         let name = ObjectName::new(name)?;
         let (known, of, orders) = self.place(&name).await?;
@@ -256,7 +262,7 @@ impl DataSet {
     }
 }
 
-/// A sleep that starts when it is first polled, and needs no timer tick if it is zero.
+/// Sleeps for `duration` from the first poll on. A zero duration completes without waiting for a timer tick.
 pub(super) async fn pause(duration: Duration) {
     if !duration.is_zero() {
         sleep(duration).await;

@@ -1,4 +1,4 @@
-//! The objects of a set, for programs: written to all replicas at once, and read from a quorum of them.
+//! The client API for a set's objects: writes go to all replicas in parallel, and reads use a quorum.
 
 mod error;
 mod listing;
@@ -35,19 +35,19 @@ use crate::places::Orders;
 use together::Together;
 use worker_clocks::WorkerClocks;
 
-/// How long a new set is waited for until it has workers.
+/// How long to wait for a new set's shards to be assigned to workers.
 const PLACES_WITHIN: Duration = Duration::from_secs(10);
 
-/// How long a set is waited for that is not there.
+/// How long to wait for an unknown set to appear in the metadata.
 const KNOWN_WITHIN: Duration = Duration::from_millis(500);
 
-/// How often it is looked for them.
+/// The interval at which the metadata is polled while waiting for a set or its placement.
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The objects of one set. Cheap to clone; making and dropping it does nothing.
+/// A client for the objects of one set. Cheap to clone; creating or dropping it has no effect on the cluster.
 ///
-/// A write counts once two workers have it on the disk; of two writes of one name the later one wins, at every copy. There is no lock and
-/// no condition: for these take a database.
+/// A write is acknowledged once two workers have it on disk. Of two writes to the same name, the later one
+/// wins on every replica. There are no locks or conditional writes: use a database if you need them.
 #[derive(Clone)]
 pub struct DataSet {
     cluster: Arc<dyn Cluster>,
@@ -58,30 +58,31 @@ pub struct DataSet {
 }
 
 impl DataSet {
-    /// The set of this name, whether it is there or not.
+    /// Creates a client for the named set, without checking that the set exists.
     #[must_use]
     pub fn new(cluster: Arc<dyn Cluster>, set: SetName) -> Self {
         Self { cluster, set, tell: None, together: Together::default(), clocks: WorkerClocks::default() }
     }
 
-    /// Its name.
+    /// Returns the name of the set.
     #[must_use]
     pub fn name(&self) -> &SetName {
         &self.set
     }
 
-    /// Where it is.
+    /// Returns the cluster that stores the set.
     pub(crate) fn cluster(&self) -> &Arc<dyn Cluster> {
         &self.cluster
     }
 
-    /// The same, and a function that hears how far large objects are.
+    /// Sets a callback that receives the progress of large uploads and downloads.
     #[must_use]
     pub fn on_progress(self, tell: impl Fn(DataProgress) + Send + Sync + 'static) -> Self {
         Self { tell: Some(Arc::new(tell)), ..self }
     }
 
-    /// What is known of the set. One that was made a moment ago may not have come to the control node that is asked.
+    /// Fetches the set's metadata. Retries briefly, since a newly created set may not have reached the
+    /// queried control node yet.
     pub(crate) async fn known(&self) -> Result<Arc<KnownSet>, DataError> {
         let begun = Instant::now();
         loop {
@@ -95,7 +96,8 @@ impl DataSet {
         }
     }
 
-    /// Where an object is, once that is decided.
+    /// Returns the set's metadata, and the shard of an object with its configuration. Waits until that shard
+    /// has workers.
     async fn place(&self, name: &ObjectName) -> Result<(Arc<KnownSet>, PartOf, Orders), DataError> {
         let of = PartOf::holding(&self.set, name);
         let known = self.placed(&[of.part]).await?;
@@ -103,7 +105,7 @@ impl DataSet {
         Ok((known, of, orders))
     }
 
-    /// What is known of the set, once these shards have workers.
+    /// Returns the set's metadata once all the given shards are assigned to workers.
     async fn placed(&self, parts: &[Part]) -> Result<Arc<KnownSet>, DataError> {
         let begun = Instant::now();
         loop {

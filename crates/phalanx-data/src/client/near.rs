@@ -1,4 +1,5 @@
-//! Tasks beside an object: which workers have it whole, and how one of them holds it for a task.
+//! Data locality for tasks: finds the workers that hold an object, and pins it on one of them as a task's
+//! input.
 
 use phalanx_base::NodeId;
 
@@ -10,30 +11,31 @@ use crate::entry::Entry;
 use crate::name::{DataNameError, ObjectName, SetName};
 use crate::wire::{CopyAnswer, CopyQuestion};
 
-/// Where an object is whole.
+/// The workers that hold a complete replica of an object.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Whereabouts {
-    /// The last word on it that any copy knows.
+    /// The newest entry that any replica has for the object.
     pub entry: Entry,
-    /// The workers that have it.
+    /// The workers that have this version of the object.
     pub workers: Vec<NodeId>,
 }
 
-/// The set and the object in it that a text such as `photos/2026/cat.jpg` names.
+/// Splits a path such as `photos/2026/cat.jpg` into a set name and an object name.
 ///
 /// # Errors
-/// [`DataNameError`] says what is wrong, and where.
+/// [`DataNameError`] if either name is invalid.
 pub fn object_of(text: &str) -> Result<(SetName, ObjectName), DataNameError> {
     let (set, name) = text.split_once('/').unwrap_or((text, ""));
     Ok((SetName::new(set)?, ObjectName::new(name)?))
 }
 
 impl DataSet {
-    /// The workers that have an object whole, as its last word is: a task beside it can start there.
+    /// Returns the workers that have the newest version of an object, so that a task can be started next to
+    /// it.
     ///
     /// # Errors
-    /// As [`get`](Self::get).
+    /// Fails like [`get`](Self::get).
     pub async fn whereabouts(&self, name: &str) -> Result<Whereabouts, DataError> {
         let located = self.locate(&ObjectName::new(name)?, None, STRAGGLER_WAIT).await?;
         let holders = located.holders.into_iter().filter(|holder| holder.has_entry);
@@ -42,11 +44,14 @@ impl DataSet {
         Ok(Whereabouts { entry: located.entry, workers })
     }
 
-    /// Lets a worker hold an object for one task that is about to start there: give the number to
-    /// [`WorkerHandle::beside`](phalanx_jobs::WorkerHandle::beside) within ten minutes. `since` is the version that the task needs at least.
+    /// Pins an object on a worker as the input of one task that is about to start there. `since` is the
+    /// oldest version that the task accepts.
+    ///
+    /// Pass the returned pin ID to [`WorkerHandle::beside`](phalanx_jobs::WorkerHandle::beside) within ten
+    /// minutes.
     ///
     /// # Errors
-    /// [`DataError::NotHeld`] says why the worker does not: another one may.
+    /// [`DataError::NotHeld`] if this worker cannot pin the object. Another worker may be able to.
     pub async fn hold(&self, name: &str, since: &Entry, worker: &NodeId) -> Result<u128, DataError> {
         let name = ObjectName::new(name)?;
         let of = crate::part::PartOf::holding(&self.set, &name);
@@ -55,10 +60,13 @@ impl DataSet {
         let why = match ask(self.cluster.as_ref(), worker, question).await {
             Ok(CopyAnswer::Held(Held::Yes)) => return Ok(number),
             Ok(CopyAnswer::Held(Held::Gone)) => {
-                "it does not have it any more: start the task again".to_owned()
+                "the worker no longer has it: start the task again".to_owned()
             }
             Ok(CopyAnswer::Held(Held::Full)) => {
-                format!("it has no room for {} bytes more: make room in its folder of data", since.bytes())
+                format!(
+                    "the worker has no space for {} more bytes: free up space in its data directory",
+                    since.bytes()
+                )
             }
             Ok(_) => NoAnswer::Unexpected.to_string(),
             Err(error) => error.to_string(),

@@ -1,4 +1,4 @@
-//! One page of one shard's objects, as a read quorum has them.
+//! Fetches one page of a shard's objects from a read quorum.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,17 +13,17 @@ use crate::name::ObjectName;
 use crate::part::PartOf;
 use crate::wire::{CopyAnswer, CopyQuestion};
 
-/// The most names in a page, so that the longest names still fit into one message.
+/// The maximum number of names in a page, chosen so that the longest names still fit into one message.
 pub(super) const PAGE_NAMES_MAX: u32 = 400;
 
-/// Which page to fetch.
+/// The name prefix, start and size of a page to fetch.
 pub(super) struct PageRequest<'a> {
     pub(super) prefix: &'a str,
     pub(super) after: Option<ObjectName>,
     pub(super) count: u32,
 }
 
-/// Objects in the order of their names.
+/// One page of a shard's objects, sorted by name.
 #[derive(Default)]
 pub(super) struct Page {
     pub(super) objects: Vec<ObjectInfo>,
@@ -31,7 +31,8 @@ pub(super) struct Page {
     pub(super) resume_after: Option<ObjectName>,
 }
 
-/// The replicas to list. Replicas with equal sums have equal entries, so one stands for all, and usually only one is listed.
+/// Chooses the replicas to list. Replicas with equal sums have equal entries, so one represents them all, and
+/// usually only one is listed.
 pub(super) fn sources(view: &ShardView) -> Vec<Replica> {
     let mut replicas = view.replicas.clone();
     if phalanx_base::planted!("data-list-one-replica") {

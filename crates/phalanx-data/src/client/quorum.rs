@@ -13,10 +13,10 @@ use crate::cluster::KnownSet;
 use crate::part::Part;
 use crate::places::{Orders, ReplicaState};
 
-/// How often one request follows a shard to a newer replica set.
+/// The maximum number of times that one request follows a shard to a newer replica set.
 pub(super) const REDIRECTS_MAX: usize = 3;
 
-/// What several workers have replied to one request so far.
+/// The answers and failures received so far for a request that was sent to several workers.
 pub(super) struct Replies<T> {
     pub(super) answers: BTreeMap<NodeId, T>,
     pub(super) failures: BTreeMap<NodeId, String>,
@@ -50,7 +50,7 @@ pub(super) async fn gather<T, E: Display, F: Future<Output = Result<T, E>>>(
     }
 }
 
-/// The workers that may hold a write to one shard, and how many of them acknowledge it.
+/// The workers that may hold a write to one shard, and how many of them must acknowledge it.
 #[derive(Debug, Clone)]
 pub(super) struct Quorum {
     pub(super) orders: Orders,
@@ -66,7 +66,8 @@ impl Quorum {
         self.orders.places.readers().cloned().collect()
     }
 
-    /// Takes over what a worker knows. Returns whether the replica set changed, so that the request must be repeated.
+    /// Merges a shard configuration that a worker reported. Returns whether the replica set changed, so that
+    /// the request must be repeated.
     pub(super) fn learn(&mut self, orders: &Orders) -> bool {
         let before = self.orders.places.number;
         self.orders.learn(orders);
@@ -81,7 +82,7 @@ impl Quorum {
             places.readers().all(|worker| has_answered(worker) || replies.failures.contains_key(worker));
         let counts = |worker: &&NodeId| match replies.answers.get(*worker).map(&state) {
             Some(ReplicaState::InSync) => true,
-            // Its disk may have been rolled back, so it counts only when no better answer can come.
+            // The replica's disk may have been rolled back, so it counts only when no better answer can come.
             Some(ReplicaState::Restarted) => have_all_replied,
             Some(ReplicaState::Filling) => phalanx_base::planted!("data-filling-believed"),
             None => false,
@@ -95,7 +96,7 @@ impl Quorum {
         missing < self.write_quorum.min(places.present.len()) + stand_ins
     }
 
-    /// Why the quorum is not met, by holder. Returns `None` if it is met.
+    /// Returns the reason why each replica does not count towards the quorum, or `None` if the quorum is met.
     pub(super) fn shortfall<T>(
         &self,
         replies: &Replies<T>,

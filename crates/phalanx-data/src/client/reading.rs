@@ -20,7 +20,7 @@ use crate::fetching::Fetching;
 use crate::name::ObjectName;
 use crate::part::PartOf;
 
-/// How often each replica may fail without any progress in between.
+/// The maximum number of failures per replica without any progress in between.
 const FAILURES_PER_REPLICA_MAX: usize = 2;
 
 /// An object that is read chunk by chunk. Dropping it ends the transfer.
@@ -30,7 +30,7 @@ pub struct Reading {
     name: ObjectName,
     entry: Entry,
     may_be_stale: bool,
-    /// The first one is being read.
+    /// The workers to read from. The first one is the current source.
     holders: VecDeque<Holder>,
     /// The verified bytes of a small object.
     small: Option<Bytes>,
@@ -43,16 +43,17 @@ pub struct Reading {
     hasher: Option<blake3::Hasher>,
     /// The failures since the last progress.
     failures: Vec<Refusal>,
-    /// Repeated on every later call, so that a failed read never looks finished.
+    /// The error that ended the read. It is returned again on every later call, so that a failed read never
+    /// looks finished.
     error: Option<DataError>,
-    /// How often the whole object has arrived with a wrong hash.
+    /// The number of times that the whole object has arrived with a wrong hash.
     mismatches: usize,
     tell: Option<Tell>,
 }
 
 impl DataSet {
-    /// The bytes of an object, as of the last acknowledged write or a later one. For large objects use [`open`](Self::open) or
-    /// [`get_file`](Self::get_file).
+    /// Returns the bytes of an object, as of the last acknowledged write or a later one. For large objects
+    /// use [`open`](Self::open) or [`get_file`](Self::get_file).
     ///
     /// If too few in-sync replicas answer, this logs a warning and returns the newest version that it finds: see [`Reading::may_be_stale`].
     ///
@@ -63,26 +64,26 @@ impl DataSet {
         self.open(name).await?.into_bytes().await
     }
 
-    /// The bytes of the version that has this hash, also of one that was overwritten up to a day ago.
+    /// Returns the bytes of the version that has this hash, even if it was overwritten up to a day ago.
     ///
     /// # Errors
-    /// As [`get`](Self::get).
+    /// Fails like [`get`](Self::get).
     pub async fn get_version(&self, name: &str, digest: ObjectDigest) -> Result<Bytes, DataError> {
         self.open_version(name, Some(digest)).await?.into_bytes().await
     }
 
-    /// Begins to read an object.
+    /// Opens an object for reading chunk by chunk.
     ///
     /// # Errors
-    /// As [`get`](Self::get).
+    /// Fails like [`get`](Self::get).
     pub async fn open(&self, name: &str) -> Result<Reading, DataError> {
         self.open_version(name, None).await
     }
 
-    /// Begins to read an object, or the version of it that has this hash.
+    /// Opens the version of an object that has this hash, or the newest version if `digest` is `None`.
     ///
     /// # Errors
-    /// As [`get`](Self::get).
+    /// Fails like [`get`](Self::get).
     pub async fn open_version(&self, name: &str, digest: Option<ObjectDigest>) -> Result<Reading, DataError> {
         let name = ObjectName::new(name)?;
         let located = self.locate(&name, digest, Duration::ZERO).await?;
@@ -111,14 +112,14 @@ impl DataSet {
     /// Writes an object into a file, which appears once it is complete and has the right hash.
     ///
     /// # Errors
-    /// As [`get`](Self::get); the file is unchanged.
+    /// Fails like [`get`](Self::get), leaving the file unchanged.
     pub async fn get_file(&self, name: &str, path: impl AsRef<Path>) -> Result<Entry, DataError> {
         self.open(name).await?.into_file(path).await
     }
 }
 
 impl Reading {
-    /// The size, hash and timestamp of the version that is read.
+    /// Returns the size, hash and timestamp of the version that is being read.
     #[must_use]
     pub fn entry(&self) -> &Entry {
         &self.entry
@@ -145,8 +146,8 @@ impl Reading {
         (self.at, self.wanted, self.fetching) = (wanted.start, wanted, None);
     }
 
-    /// The next bytes, or `None` at the end. The last chunk is withheld until everything is verified, so a caller that has received
-    /// the full length has the right bytes.
+    /// Returns the next chunk, or `None` at the end. The last chunk is withheld until everything is verified,
+    /// so a caller that has received the full length has the right bytes.
     ///
     /// # Errors
     /// [`DataError::Unreadable`]: discard the bytes received so far.
@@ -188,7 +189,7 @@ impl Reading {
         Ok(chunk)
     }
 
-    /// The next bytes from any replica. Advances `at` past them.
+    /// Fetches the next chunk from any replica, and advances `at` past it.
     async fn fetch(&mut self) -> Result<Bytes, DataError> {
         while self.failures.len() < self.holders.len() * FAILURES_PER_REPLICA_MAX {
             let Holder { worker, verifies, .. } = self.holders[0].clone();
@@ -218,7 +219,8 @@ impl Reading {
         Err(self.unreadable())
     }
 
-    /// Only the hash of the whole object can vouch for a range from a worker that does not verify.
+    /// Restarts the read at offset 0 with hashing on. A range from a worker that does not verify can only be
+    /// checked against the hash of the whole object.
     fn restart_hashed(&mut self) {
         (self.at, self.hasher) = (0, Some(blake3::Hasher::new()));
     }
@@ -235,8 +237,8 @@ impl Reading {
         DataError::Unreadable { name: self.name.clone(), failures }
     }
 
-    /// Starts over at the next replica if the last error was a hash mismatch. Only workers before 0.1.13 cause one; later ones report
-    /// damage before they send it.
+    /// Starts over at the next replica if the last error was a hash mismatch. Only workers older than 0.1.13
+    /// cause one; newer ones report damage before they send it.
     fn may_retry(&mut self, mismatches_before: usize, wanted: &Range<u64>) -> bool {
         let may_retry = self.mismatches > mismatches_before && self.mismatches < self.holders.len();
         if may_retry {
@@ -265,10 +267,10 @@ impl Reading {
     /// Writes the remaining bytes into a file, which appears once it is complete and verified.
     ///
     /// # Errors
-    /// As [`next`](Self::next); the file is unchanged.
+    /// Fails like [`next`](Self::next), leaving the file unchanged.
     pub async fn into_file(mut self, path: impl AsRef<Path>) -> Result<Entry, DataError> {
         let (path, wanted) = (path.as_ref(), self.wanted.clone());
-        // The name does not contain the target's, which may already have the maximum length.
+        // The temporary name does not include the target's name, which may already have the maximum length.
         let partial = path.with_file_name(format!(".phalanx-{:016x}.part", self.cluster.lot()));
         loop {
             let mismatches = self.mismatches;
@@ -299,7 +301,7 @@ impl Reading {
     }
 }
 
-/// The part of `chunk`, which starts at `offset` of the object, that lies in `wanted`.
+/// Returns the bytes of `chunk` that lie in the range `wanted`. The chunk starts at `offset` in the object.
 fn overlap(chunk: &Bytes, offset: u64, wanted: &Range<u64>) -> Bytes {
     let index = |at: u64| usize::try_from(at.saturating_sub(offset)).unwrap_or(usize::MAX).min(chunk.len());
     chunk.slice(index(wanted.start)..index(wanted.end))

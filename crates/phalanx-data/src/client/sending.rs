@@ -1,4 +1,4 @@
-//! Large objects on their way to the copies: each takes the bytes from where they broke off.
+//! Resumable uploads of large objects: each replica continues from the offset at which it was interrupted.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -27,28 +27,29 @@ use crate::wire::{Copies, CopyCommand, CopyTask, CopyTaskEnd, EntrySent};
 /// The longest wait for a replica that makes no progress, once enough others have the bytes.
 const STALL_MAX: Duration = Duration::from_secs(5);
 
-/// How often the bytes go to a worker again that has not got all of them.
+/// The maximum number of attempts to upload an object to one worker.
 const TRIES_MAX: u32 = 5;
 
-/// The pause before another try, times its number.
+/// The backoff between upload attempts, which is multiplied by the attempt number.
 const TRY_PAUSE: Duration = Duration::from_millis(200);
 
-/// How often a worker hears of a caller that reads what was sent before.
+/// The interval of keepalive commands to a worker while the client hashes the bytes that an earlier attempt
+/// sent.
 const SIGN_INTERVAL: Duration = Duration::from_secs(3);
 
-/// How far a large object is.
+/// The progress of a large object's upload or download.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct DataProgress {
-    /// The worker to which the bytes go, or from which they come.
+    /// The worker that receives or sends the bytes.
     pub worker: NodeId,
-    /// How many are there.
+    /// The number of bytes transferred so far.
     pub bytes: u64,
-    /// Of how many.
+    /// The size of the object in bytes.
     pub bytes_total: u64,
 }
 
-/// Whom to tell how far a large object is.
+/// A callback that receives the progress of large transfers.
 pub(super) type Tell = Arc<dyn Fn(DataProgress) + Send + Sync>;
 
 /// The progress of one object's uploads to all replicas.
@@ -64,7 +65,7 @@ impl Progress {
         Self { tell: set.tell.clone(), bytes_total, begun: Instant::now(), chunks_sent: Arc::default() }
     }
 
-    /// The function to call with the number of bytes sent to a worker.
+    /// Returns a function to call with the number of bytes sent to `worker` so far.
     pub(super) fn reporter(&self, worker: NodeId) -> impl Fn(u64) + Clone + Send + 'static + use<> {
         let (tell, bytes_total, chunks_sent) =
             (self.tell.clone(), self.bytes_total, self.chunks_sent.clone());
@@ -91,10 +92,11 @@ impl Progress {
 }
 
 impl DataSet {
-    /// Writes a file as an object. One that broke off goes on where it stopped, if the file is the same.
+    /// Writes a file as an object. An interrupted upload resumes where it stopped, if the file is unchanged.
     ///
     /// # Errors
-    /// As [`put`](Self::put); [`DataError::SourceChanged`] where the file has changed while it was read.
+    /// Fails like [`put`](Self::put), or with [`DataError::SourceChanged`] if the file changed while it was
+    /// read.
     pub async fn put_file(&self, name: &str, path: impl AsRef<Path>) -> Result<Kept, DataError> {
         let (name, path) = (ObjectName::new(name)?, path.as_ref().to_owned());
         let read = {
@@ -113,7 +115,8 @@ impl DataSet {
         self.put(name.as_str(), content).await
     }
 
-    /// Prepares the write of bytes that will arrive under `id`. The digest is filled in once they have.
+    /// Prepares the write of a large object whose bytes will be uploaded under `id`. The digest is filled in
+    /// after the upload.
     pub(super) async fn begin_large(
         &self,
         name: ObjectName,
@@ -170,7 +173,8 @@ impl DataSet {
         }
         loop {
             match writing.round(&self.cluster, &self.together).await {
-                // Another writer came between. The bytes are sent anew to copies that have not kept them.
+                // A concurrent write is newer. The bytes are uploaded again to the replicas that discarded
+                // them.
                 Round::Above(stamp) => writing.go_above(stamp),
                 Round::Dead => return Err(DataError::Dead(self.set.clone())),
                 round => return Ok(round),
@@ -178,7 +182,7 @@ impl DataSet {
         }
     }
 
-    /// All copies have the same bytes, and the source still has them.
+    /// Checks that all replicas received the same bytes, and that the source file has not changed.
     async fn check_source(&self, source: &Source, arrived: &[ObjectDigest]) -> Result<(), DataError> {
         let Source::File(file) = source else { return Ok(()) };
         let (file, path) = (file.clone(), file.path.display().to_string());
@@ -190,7 +194,8 @@ impl DataSet {
     }
 }
 
-/// Sends the bytes to one worker, over lost links. Says their hash there.
+/// Uploads an object to one worker, retrying if the link is lost. Returns the hash of the bytes that the
+/// worker received.
 async fn send(
     cluster: &dyn Cluster,
     worker: &NodeId,
@@ -234,7 +239,8 @@ async fn try_to_send(
     taken(&task, source.chunks(from, tell)).await
 }
 
-/// Sends the chunks, and waits until the worker has them on disk. An error says whether another try may succeed.
+/// Sends the chunks, and waits until the worker has them on disk. The flag in an error is whether a retry may
+/// succeed.
 pub(super) async fn taken(
     task: &TaskHandle<Copies>,
     chunks: impl Stream<Item = io::Result<Bytes>> + Send,
@@ -244,17 +250,19 @@ pub(super) async fn taken(
     }
     match task.output().await {
         Ok(CopyTaskEnd::Taken(digest)) => Ok(digest),
-        Ok(CopyTaskEnd::Given) => Err(("it answers in words of another version".to_owned(), false)),
+        Ok(CopyTaskEnd::Given) => {
+            Err(("unexpected reply from the worker, which may run an incompatible version".to_owned(), false))
+        }
         Err(error) => Err(ended(&error)),
     }
 }
 
-/// Does something that may take long, and lets the task know meanwhile that its caller is there.
+/// Runs `work` while sending keepalive commands, so that the upload task does not time out.
 async fn meanwhile<T>(task: &TaskHandle<Copies>, work: impl Future<Output = T>) -> T {
     let signs = async {
         loop {
             tokio::time::sleep(SIGN_INTERVAL).await;
-            // A task that has ended says so when the bytes are sent.
+            // If the task has ended, sending the bytes reports the error.
             let _ = task.command(CopyCommand::SoFar).await;
         }
     };
@@ -265,7 +273,8 @@ async fn meanwhile<T>(task: &TaskHandle<Copies>, work: impl Future<Output = T>) 
     }
 }
 
-/// What the task says itself, rather than what its caller has seen.
+/// Returns the upload task's own error if it arrives in time, or else the error `seen` by the client. The
+/// flag is whether a retry may succeed.
 async fn last_word(task: &TaskHandle<Copies>, seen: String) -> (String, bool) {
     match tokio::time::timeout(Duration::from_secs(2), task.output()).await {
         Ok(Err(error)) => ended(&error),

@@ -14,10 +14,10 @@ use crate::digest::ObjectDigest;
 use crate::entry::first_half;
 use crate::name::ObjectName;
 
-/// How many bytes are read and sent at one time.
+/// The number of bytes in each chunk of an upload.
 pub(super) const PIECE_BYTES: usize = 256 << 10;
 
-/// Where the bytes of an object come from. Each copy reads them by itself.
+/// The source of an object's bytes. The upload to each replica reads it independently.
 #[derive(Clone)]
 pub(super) enum Source {
     Memory(Bytes),
@@ -26,7 +26,7 @@ pub(super) enum Source {
     Spool(Arc<Mutex<File>>, u64),
 }
 
-/// A file that is to be the same when it was read.
+/// A file to upload, with the size and modification time that detect a change during the upload.
 pub(super) struct FileSource {
     pub(super) path: PathBuf,
     pub(super) bytes: u64,
@@ -37,7 +37,7 @@ pub(super) fn file_error(path: &Path, error: &dyn std::fmt::Display) -> DataErro
     DataError::File { path: path.display().to_string(), why: error.to_string() }
 }
 
-/// Runs work that may block.
+/// Runs blocking work on tokio's blocking thread pool.
 pub(super) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> io::Result<T> {
     tokio::task::spawn_blocking(work).await.map_err(io::Error::other)
 }
@@ -46,7 +46,7 @@ impl FileSource {
     pub(super) fn open(path: &Path) -> io::Result<Self> {
         let facts = File::open(path)?.metadata()?;
         if !facts.is_file() {
-            return Err(io::Error::new(io::ErrorKind::InvalidInput, "this is no file"));
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, "not a regular file"));
         }
         Ok(Self { path: path.into(), bytes: facts.len(), changed: facts.modified()? })
     }
@@ -65,7 +65,8 @@ impl Source {
         }
     }
 
-    /// The number by which copies know a try to send it again. Equal numbers do not mean equal bytes: these are compared.
+    /// Returns the upload ID, by which replicas recognize a retry. Equal IDs do not imply equal bytes, so
+    /// hashes are compared before resuming.
     pub(super) fn id(&self, name: &ObjectName, lot: u64) -> u128 {
         let mut hasher = blake3::Hasher::new();
         hasher.update(name.as_str().as_bytes()).update(&[0]);
@@ -105,7 +106,7 @@ impl Source {
                         file
                     }
                 };
-                // A file that grows is read no further than it was at first.
+                // If the file grows, read only up to its original size.
                 let left = source.bytes.saturating_sub(at).min(PIECE_BYTES as u64);
                 let mut piece = Vec::with_capacity(PIECE_BYTES);
                 file.take(left).read_to_end(&mut piece)?;
@@ -114,7 +115,7 @@ impl Source {
         }
     }
 
-    /// The hash of the first bytes.
+    /// Returns the hash of the first `upto` bytes.
     pub(super) async fn digest_upto(&self, upto: u64) -> io::Result<ObjectDigest> {
         let source = self.clone();
         blocking(move || {

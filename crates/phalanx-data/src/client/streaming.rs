@@ -23,7 +23,7 @@ use crate::entry::What;
 use crate::name::ObjectName;
 use crate::wire::{Copies, CopyTask};
 
-/// How many chunks wait for one replica before the stream is held up.
+/// The maximum number of chunks queued for one replica before backpressure pauses the stream.
 const QUEUED_CHUNKS_MAX: usize = 32;
 
 /// The caller's stream, checked against its announced length.
@@ -41,7 +41,10 @@ impl Input<'_> {
         match self.length {
             Some(length) if self.received > length || chunk.is_none() && self.received < length => {
                 Err(DataError::Input {
-                    why: format!("{length} bytes were announced, but {} came", self.received),
+                    why: format!(
+                        "the declared length is {length} bytes, but the stream delivered {}",
+                        self.received
+                    ),
                 })
             }
             _ => Ok(chunk),
@@ -50,7 +53,7 @@ impl Input<'_> {
 }
 
 impl DataSet {
-    /// How many bytes of a stream [`put_stream`](Self::put_stream) collects in memory.
+    /// The maximum number of bytes of a stream that [`put_stream`](Self::put_stream) buffers in memory.
     pub const STREAM_BUFFER_BYTES: usize = 32 << 20;
 
     /// Writes an object of any size from a stream. The object appears only if the stream ends without an error, and with `length` bytes
@@ -61,7 +64,8 @@ impl DataSet {
     /// space before they accept bytes.
     ///
     /// # Errors
-    /// As [`put`](Self::put); [`DataError::Input`] if the stream fails or has another length.
+    /// Fails like [`put`](Self::put), or with [`DataError::Input`] if the stream fails or its length differs
+    /// from `length`.
     pub async fn put_stream(
         &self,
         name: &str,
@@ -85,7 +89,8 @@ impl DataSet {
         self.put(name.as_str(), buffer.freeze()).await
     }
 
-    /// Keeps a caller whom the workers refuse from filling the temporary directory.
+    /// Checks that at least one replica answers this caller, so that a caller without access cannot fill the
+    /// temporary directory.
     async fn check_writable(&self, name: &ObjectName) -> Result<(), DataError> {
         let mut writing = self.begin_large(name.clone(), 0, 0).await?;
         let replies = self.current_entries(&writing.of, &writing.orders, name, 1).await;
@@ -129,7 +134,7 @@ impl DataSet {
         match self.commit(writing).await? {
             Round::Kept => return Ok(true),
             Round::NotArrived(workers) => {
-                let why = "a concurrent write or a move displaced the upload: send it again";
+                let why = "a concurrent write or a replica move discarded the upload: send it again";
                 writing.refused.extend(workers.into_iter().map(|worker| (worker, why.to_owned())));
             }
             _ => {}

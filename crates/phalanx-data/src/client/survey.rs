@@ -31,11 +31,11 @@ pub(crate) struct Replica {
     pub(crate) worker: NodeId,
     pub(crate) state: ReplicaState,
     pub(crate) size: Size,
-    /// Whether it takes writes.
+    /// Whether the replica accepts writes.
     pub(crate) is_present: bool,
 }
 
-/// What a survey has found out about one shard.
+/// The result of a survey for one shard: the replicas that answered, and whether they form a read quorum.
 pub(crate) struct ShardView {
     pub(crate) part: Part,
     pub(crate) replicas: Vec<Replica>,
@@ -61,7 +61,8 @@ impl Surveyor {
         })
     }
 
-    /// Surveys these shards, and waits up to `linger` for the workers beyond the quorums. Workers in `failed` are not asked.
+    /// Surveys these shards, and waits up to `linger` for the workers beyond the quorums. Skips the workers
+    /// in `failed`.
     pub(crate) async fn survey(
         &mut self,
         parts: &[Part],

@@ -1,5 +1,5 @@
-//! Writes to one copy go together: those that come while it writes go with the next question. So thousands of writers have one call under
-//! way for each copy.
+//! Batches writes per replica: writes that arrive while a request is in flight go into the next one.
+//! Thousands of writers thus need only one call in flight per replica.
 
 use std::collections::btree_map::Entry as Place;
 use std::collections::{BTreeMap, VecDeque};
@@ -14,41 +14,45 @@ use crate::part::PartOf;
 use crate::places::Orders;
 use crate::wire::{CONTENT_BYTES_MAX, CopyAnswer, CopyError, CopyQuestion, EntrySent, NAMES_MAX};
 
-/// What has become of a write at one copy.
+/// The result of a write at one replica.
 pub(super) type Told = Result<Written, NoAnswer>;
 
-/// Which copy.
+/// A replica, identified by its worker and shard.
 type To = (NodeId, PartOf);
 
-/// A write that waits for its turn.
+/// A write that is queued for the next request to its replica.
 struct Waiting {
     orders: Orders,
     sent: EntrySent,
     reply: oneshot::Sender<Told>,
 }
 
-/// What waits for one copy, while that is asked.
+/// The writes that wait for one replica while a request to it is in flight.
 type Line = VecDeque<Waiting>;
 
-/// All copies that are asked, by the writers of one set. Its clones are the same.
+/// The write queues of one set's client, one for each replica with a request in flight. Clones share the
+/// queues.
 #[derive(Clone, Default)]
 pub(super) struct Together(Arc<Mutex<BTreeMap<To, Line>>>);
 
-/// Asks one copy until nothing waits. If it is dropped before, those that wait are told, and the next write begins anew.
+/// Sends one replica's queued writes until the queue is empty. If it is dropped early, the queued writes
+/// fail, and the next write starts a new sender.
 struct Asking {
     together: Together,
     to: To,
-    /// Nothing waits: another one may ask it from now on.
+    /// Whether the queue was drained and removed, so that another sender may already have taken over the
+    /// replica.
     is_over: bool,
 }
 
-/// How much of a message it takes: a name may be longer than what it names.
+/// Returns the bytes that a write adds to a request. The name counts too, since it may be longer than the
+/// content.
 fn sent_bytes(waiting: &Waiting) -> usize {
     waiting.sent.name.as_str().len() + waiting.sent.content.as_ref().map_or(0, bytes::Bytes::len)
 }
 
 impl Together {
-    /// Writes an entry to one copy. It may be written even if the receiver is dropped.
+    /// Queues the write of an entry to one replica. The entry may be written even if the receiver is dropped.
     pub(super) fn write(
         &self,
         cluster: &Arc<dyn Cluster>,
@@ -62,7 +66,8 @@ impl Together {
             Place::Occupied(line) => {
                 let line = line.into_mut();
                 line.push_back(waiting);
-                // No writer waits for these: their writes count already. A slow copy gets them by repair.
+                // Drop the writes that nobody waits for, since other replicas have acknowledged them. A slow
+                // replica gets them through repair.
                 if line.iter().map(sent_bytes).sum::<usize>() > CONTENT_BYTES_MAX {
                     line.retain(|waiting| !waiting.reply.is_closed());
                 }
@@ -96,13 +101,14 @@ impl Asking {
                     Ok(written) => written.next().ok_or(NoAnswer::Unexpected),
                     Err(error) => Err(error.clone()),
                 };
-                // A writer that is gone has what it wanted.
+                // A writer that has stopped waiting does not need the result.
                 let _ = reply.send(one);
             }
         }
     }
 
-    /// What waits, as much as fits into one question. The copy is asked no more if there is nothing.
+    /// Takes as many queued writes as fit into one request. If there are none, removes the queue and returns
+    /// `None`.
     fn next(&mut self) -> Option<(Orders, Vec<EntrySent>, Vec<oneshot::Sender<Told>>)> {
         let mut lines = self.together.lines();
         let line = lines.get_mut(&self.to)?;
@@ -135,7 +141,7 @@ impl Drop for Asking {
     }
 }
 
-/// What a write was told; a copy that is asked no more tells nothing.
+/// Waits for the result of a queued write. Fails with `Interrupted` if the batch sender was dropped.
 pub(super) async fn told(told: oneshot::Receiver<Told>) -> Told {
     told.await.unwrap_or(Err(NoAnswer::Copy(CopyError::Interrupted)))
 }
@@ -153,16 +159,16 @@ mod tests {
     use crate::name::{ObjectName, SetName};
     use crate::stamp::Stamp;
 
-    /// Keeps the work that it is given, and never does it.
+    /// A mock cluster that stores spawned futures and never runs them.
     #[derive(Default)]
     struct Idle(Mutex<Vec<BoxFuture<'static, ()>>>);
 
     impl Cluster for Idle {
         fn worker(&self, _: &NodeId) -> WorkerHandle {
-            unreachable!("no question goes out")
+            unreachable!("the test sends no requests")
         }
         fn set<'a>(&'a self, _: &'a SetName) -> BoxFuture<'a, Result<Option<Arc<KnownSet>>, String>> {
-            unreachable!("the caller knows the set")
+            unreachable!("the test does not look up the set")
         }
         fn now_ms(&self) -> u64 {
             0
@@ -193,11 +199,11 @@ mod tests {
         let cluster: Arc<dyn Cluster> = idle.clone();
         let write = |name: &str| together.write(&cluster, to(), Orders::default(), sent(name, 10 << 10));
         let mut told: Vec<_> = (0..100).map(|number| write(&number.to_string())).collect();
-        assert_eq!(idle.0.lock().unwrap().len(), 1, "one copy is asked once at a time");
+        assert_eq!(idle.0.lock().unwrap().len(), 1, "only one request per replica is in flight");
         let mut asking = Asking { together: together.clone(), to: to(), is_over: false };
         let (_, entries, _) = asking.next().unwrap();
-        assert_eq!(entries.len(), 51, "as many as fit into one message");
-        // No writer waits for these any more: they go once the copy is too far behind.
+        assert_eq!(entries.len(), 51, "a batch should fill one message");
+        // Abandon these writes. They are dropped once the replica is too far behind.
         told.drain(60..);
         assert_eq!(together.lines()[&to()].len(), 49);
         told.extend((100..110).map(|number| write(&number.to_string())));
@@ -230,6 +236,6 @@ mod tests {
             assert_eq!(super::told(waiting).await, Err(NoAnswer::Copy(CopyError::Interrupted)));
         }
         drop(together.write(&cluster, to(), Orders::default(), sent("c", 1)));
-        assert_eq!(idle.0.lock().unwrap().len(), 1, "the next write begins anew");
+        assert_eq!(idle.0.lock().unwrap().len(), 1, "the next write should start a new sender");
     }
 }

@@ -1,4 +1,5 @@
-//! The workers' time, which keeps a writer with a slow clock from writing objects that expire at once.
+//! Samples the workers' clocks, so that a writer with a slow clock does not write objects that expire
+//! immediately.
 
 use std::future::ready;
 use std::sync::{Arc, OnceLock};
@@ -14,23 +15,24 @@ use crate::cluster::NoAnswer;
 use crate::part::{Part, PartOf};
 use crate::places::Orders;
 
-/// How long a sample is reused.
+/// How long a sample of the workers' clocks is reused.
 const SAMPLE_LIFETIME: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Copy)]
 struct Sample {
     taken: Instant,
-    /// `None` if too few replicas answered.
+    /// The workers' time in milliseconds since the Unix epoch; `None` if too few replicas answered.
     workers_ms: Option<u64>,
 }
 
-/// The last sample of each shard. Concurrent writers share one request. Clones share the samples.
+/// The last sample of the workers' clocks for each shard. Concurrent writers share one request. Clones share
+/// the samples.
 #[derive(Clone, Default)]
 pub(super) struct WorkerClocks(Arc<OnceLock<Vec<Mutex<Option<Sample>>>>>);
 
 impl DataSet {
-    /// A time that the clocks of `needed` replicas have reached, so that a single fast clock does not count. Returns `None` if too few
-    /// replicas answer.
+    /// Returns a time that the clocks of `needed` replicas have reached, so that a single fast clock has no
+    /// effect. Returns `None` if too few replicas answer.
     pub(super) async fn workers_ms(&self, of: &PartOf, orders: &Orders, needed: usize) -> Option<u64> {
         let begun = Instant::now();
         let samples = self.clocks.0.get_or_init(|| Part::all().map(|_| Mutex::default()).collect());
@@ -43,7 +45,7 @@ impl DataSet {
             let elapsed_ms = u64::try_from(sample.taken.elapsed().as_millis()).unwrap_or_default();
             return sample.workers_ms.map(|ms| ms.saturating_add(elapsed_ms));
         }
-        // A worker before 0.1.13 reports no time. It refuses an expired write by its own clock.
+        // A worker older than 0.1.13 reports no time. It rejects an expired write by its own clock.
         let request = |worker: NodeId| async move {
             Ok::<_, NoAnswer>(self.probe(&worker, of).await?.map_or(0, |found| found.entry.stamp.ms))
         };

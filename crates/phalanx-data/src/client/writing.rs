@@ -1,4 +1,4 @@
-//! One write to all copies of a part.
+//! Quorum writes: sends one entry to all replicas of a shard.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -22,27 +22,28 @@ use crate::places::Orders;
 use crate::stamp::Stamp;
 use crate::wire::EntrySent;
 
-/// How often a write goes out again: above a later word, or to other places.
+/// The maximum number of rounds of a write. A round is repeated with a higher timestamp, or for a new replica
+/// set.
 const ROUNDS_MAX: u32 = 8;
 
-/// How long a round that must be repeated waits for each further replica.
+/// How long to wait for each further replica's answer in a round that already has to be repeated.
 const REPEAT_AFTER: Duration = Duration::from_millis(250);
 
-/// For how long records are written again that too few disks have, and the pause before each time.
+/// How long a write of records is retried while too few replicas store it, and the backoff between attempts.
 const RECORDS_WITHIN: Duration = Duration::from_secs(10);
 const RECORDS_PAUSE: Duration = Duration::from_millis(100);
 
-/// A write that counts.
+/// The result of an acknowledged write.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Kept {
-    /// What was written.
+    /// The entry that was written, with its final timestamp.
     pub entry: Entry,
-    /// The workers that have it on the disk by now. Others may follow.
+    /// The workers that have the write on disk so far. Others may follow.
     pub workers: Vec<NodeId>,
 }
 
-/// What is written, and how far it is.
+/// A write in progress, with the replicas that have stored or refused it.
 pub(super) struct Writing {
     pub(super) of: PartOf,
     pub(super) orders: Orders,
@@ -52,26 +53,26 @@ pub(super) struct Writing {
     pub(super) refused: BTreeMap<NodeId, String>,
 }
 
-/// What a round has come to.
+/// The outcome of sending a write to all replicas once.
 pub(super) enum Round {
     Kept,
-    /// A copy knows a later word.
+    /// A replica has a newer write, with this timestamp.
     Above(Stamp),
-    /// The copies are elsewhere.
+    /// The shard has moved to a newer replica set.
     Moved,
-    /// The bytes are not at these workers.
+    /// These workers do not have the uploaded bytes.
     NotArrived(Vec<NodeId>),
     NotKept,
     Dead,
 }
 
 impl DataSet {
-    /// Writes an object. Returns once two workers have it on the disk (one, if the set has one copy).
+    /// Writes an object. Returns once two workers have it on disk (one, if the set has one replica).
     ///
-    /// Dropping the future may leave it written or not.
+    /// If the future is dropped, the object may or may not be written.
     ///
     /// # Errors
-    /// [`DataError`] says whether it may be there all the same.
+    /// Returns a [`DataError`]. After [`DataError::NotKept`], the write may still take effect.
     pub async fn put(&self, name: &str, content: impl Into<Bytes>) -> Result<Kept, DataError> {
         let (name, content) = (ObjectName::new(name)?, content.into());
         if content.len() > SMALL_BYTES_MAX {
@@ -81,10 +82,11 @@ impl DataSet {
         self.write(name, what, Some(content)).await
     }
 
-    /// Removes an object. One that is not there is removed all the same: a copy that was away may have it.
+    /// Removes an object. Writes a tombstone even if the object is not found, since an unreachable replica
+    /// may have it.
     ///
     /// # Errors
-    /// As [`put`](Self::put).
+    /// Fails like [`put`](Self::put).
     pub async fn remove(&self, name: &str) -> Result<Kept, DataError> {
         self.write(ObjectName::new(name)?, What::Removed, None).await
     }
@@ -104,7 +106,8 @@ impl DataSet {
         Err(writing.failed())
     }
 
-    /// Writes records under a name of their own. What fails is tried again under the same name, so that they count once.
+    /// Writes a batch of records under a random name. Retries use the same name, so the records are not
+    /// duplicated.
     pub(crate) async fn write_records(&self, content: Bytes) -> Result<Kept, DataError> {
         let name = format!("{:016x}{:016x}", self.cluster.lot(), self.cluster.lot());
         let what = What::Records { bytes: content.len() as u64, digest: ObjectDigest::of(&content) };
@@ -118,7 +121,7 @@ impl DataSet {
                 _ if begun.elapsed() > RECORDS_WITHIN => return Err(writing.failed()),
                 _ => sleep(RECORDS_PAUSE).await,
             }
-            // Its copies may be elsewhere by now.
+            // The shard may have moved in the meantime.
             let (_, _, orders) = self.place(&writing.sent.name).await?;
             writing.orders.learn(&orders);
         }
@@ -130,13 +133,13 @@ impl DataSet {
 
     pub(super) async fn begin(&self, mut sent: EntrySent) -> Result<Writing, DataError> {
         let (known, of, orders) = self.place(&sent.name).await?;
-        // The set was removed and created again, by a clock that is ahead of this one.
+        // The set was removed and created again by a node whose clock is ahead of ours.
         if sent.entry.stamp <= orders.floor {
             sent.entry.stamp.ms = orders.floor.ms.saturating_add(1);
         }
         let needed = known.policy.needed();
-        // A slow clock must not cost an object more than a tenth of its retention. A smaller lag is left alone, so that the writes of
-        // one writer keep the order of its clock.
+        // A slow clock must not cost an object more than a tenth of its retention. A smaller lag is not
+        // corrected, so that one writer's writes stay in the order of its clock.
         if let Some(keep_ms) = orders.keep_ms
             && let Some(workers_ms) = self.workers_ms(&of, &orders, needed).await
             && workers_ms.saturating_sub(sent.entry.stamp.ms) > keep_ms / 10
@@ -148,7 +151,8 @@ impl DataSet {
 }
 
 impl Writing {
-    /// Writes to all copies at once. Returns as soon as it counts: the others have it sooner than by repair.
+    /// Sends the write to all replicas in parallel, and returns as soon as a quorum has stored it. The other
+    /// replicas still receive it, which is faster than repair.
     pub(super) async fn round(&mut self, cluster: &Arc<dyn Cluster>, together: &Together) -> Round {
         self.refused.clear();
         let asked = self.orders.places.present.iter().map(|worker| {
@@ -171,7 +175,9 @@ impl Writing {
                 Ok(Written::Elsewhere(orders)) => moved |= self.orders.learn(&orders),
                 Ok(Written::Dead) => return Round::Dead,
                 Ok(Written::NotArrived) => not_arrived.push(worker),
-                Ok(Written::Full) => drop(self.refused.insert(worker, "it has no room".to_owned())),
+                Ok(Written::Full) => {
+                    drop(self.refused.insert(worker, "the worker's replica store is full".to_owned()))
+                }
                 Err(error) => drop(self.refused.insert(worker, error.to_string())),
             }
             let are_kept = self.kept.intersection(&self.orders.places.present).count();
@@ -187,7 +193,8 @@ impl Writing {
         }
     }
 
-    /// Writes anew, later than what a copy knows.
+    /// Raises the write's timestamp above a newer one that a replica has, and discards the acknowledgements
+    /// so far.
     pub(super) fn go_above(&mut self, stamp: Stamp) {
         self.sent.entry.stamp = self.sent.entry.stamp.above(stamp);
         self.kept.clear();

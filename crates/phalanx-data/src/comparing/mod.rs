@@ -17,20 +17,21 @@ use crate::places::{Orders, PlacesNumber, ReplicaState};
 use crate::probe::Probe;
 use crate::wire::{CopyAnswer, CopyError, CopyQuestion, NAMES_MAX, SUMS_MAX};
 
-/// The minutes of a day.
+/// The number of minutes in a day.
 const DAY: u64 = 24 * 60;
 
-/// After every minute of a stamp.
+/// A minute that is later than the minute of any timestamp.
 const END: u64 = u64::MAX / 60_000 + 1;
 
-/// How many entries are compared at one time, unless one minute has more.
+/// The maximum number of entries compared in one batch, unless a single minute has more.
 const ENTRIES_AT_ONCE: u64 = 50_000;
 
-/// More entries than any minute of a part has, and more sums than any copy. A worker that tells more is not believed.
+/// Limits on the entries in one minute of a shard, and on the sums of one replica. A reply that exceeds them
+/// is rejected as invalid.
 const ENTRIES_MAX: usize = 1 << 20;
 const SUMS_OF_COPY_MAX: usize = 1 << 17;
 
-/// Neighbouring minutes together, as far as they have few entries: each run is one question.
+/// Merges adjacent minutes into ranges of a limited number of entries. Each range is compared as one batch.
 fn runs(minutes: &[(u64, u64)]) -> Vec<(u64, u64)> {
     let (mut runs, mut entries) = (Vec::<(u64, u64)>::new(), 0_u64);
     for (minute, count) in minutes {
@@ -59,16 +60,16 @@ pub async fn is_filling(cluster: &dyn Cluster, worker: &NodeId, of: &PartOf) -> 
     Ok(statuses.into_iter().flatten().any(|status| status.state == ReplicaState::Filling))
 }
 
-/// What a comparison has come to.
+/// The result of synchronizing one replica from another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Given {
-    /// How many entries the other copy lacked, and has now.
+    /// The number of entries that were copied to the receiver.
     pub entries: u64,
-    /// The places that both copies knew when they were compared.
+    /// The number of the replica set that both replicas knew during the comparison.
     pub number: PlacesNumber,
 }
 
-/// Two copies of a part, one of which gives.
+/// A one-way synchronization between two replicas of a shard.
 pub struct Comparison {
     cluster: Arc<dyn Cluster>,
     of: PartOf,
@@ -83,20 +84,23 @@ pub struct Comparison {
 }
 
 impl Comparison {
-    /// What the first worker has is given to the second one.
+    /// Prepares to copy missing entries from the worker `from` to the worker `to`.
     #[must_use]
     pub fn new(cluster: Arc<dyn Cluster>, of: PartOf, orders: Orders, (from, to): (NodeId, NodeId)) -> Self {
         Self { cluster, of, orders, from, to, given: 0, skipped: 0, is_healing: false }
     }
 
-    /// Gives the one copy what it lacks of the other one. Both store the places first, so that neither takes a write meanwhile that these
-    /// do not allow. Dropping the future leaves a part of it done.
+    /// Copies the entries that the receiver lacks from the source. Both workers persist the replica set
+    /// first, so that neither accepts a write that it does not allow. If the future is dropped, some entries
+    /// may already be copied.
     ///
     /// # Errors
-    /// [`NoAnswer`] of one of the two: what was given before stays. An object that is damaged at the source is copied from another
-    /// replica. If no replica has it intact, all other entries are copied first, and the error is [`CopyError::Corrupt`].
+    /// [`NoAnswer`] if either worker fails; the entries copied so far remain. An object that is damaged at
+    /// the source is copied from another replica. If no replica has it intact, all other entries are copied
+    /// first, and the error is [`CopyError::Corrupt`].
     pub async fn run(mut self) -> Result<Given, NoAnswer> {
-        // What a set keeps no longer goes at each copy by itself, at its own time.
+        // Skip entries that have expired or expire within a day: each replica deletes them on its own
+        // schedule.
         let keep_minutes = self.orders.keep_ms.map(|keep_ms| keep_ms / 60_000);
         let now = self.cluster.now_ms() / 60_000;
         let begin = keep_minutes.map_or(0, |keep| (now + DAY).saturating_sub(keep).min(now));
@@ -113,7 +117,7 @@ impl Comparison {
     /// Replaces the receiver's quarantined objects with intact bytes from any other replica.
     ///
     /// # Errors
-    /// As [`run`](Self::run).
+    /// Fails like [`run`](Self::run).
     #[doc(hidden)]
     pub async fn heal(mut self) -> Result<Given, NoAnswer> {
         let request = Request::Damaged { of: self.of.clone() };
@@ -134,7 +138,8 @@ impl Comparison {
         }
     }
 
-    /// The first minutes of those steps in which the one copy has something that the other one may lack, and how many entries it has there.
+    /// Finds the intervals of `step` minutes in which the source has entries and the receiver's sum differs.
+    /// Returns each interval's first minute and the source's entry count.
     async fn differing(&self, begin: u64, end: u64, step: u64) -> Result<Vec<(u64, u64)>, NoAnswer> {
         let (ours, theirs) = (self.sums(&self.from, begin, end, step), self.sums(&self.to, begin, end, step));
         let (ours, theirs) = futures_util::future::try_join(ours, theirs).await?;
@@ -157,7 +162,8 @@ impl Comparison {
                 return Err(NoAnswer::Unexpected);
             };
             if known.places.number != self.orders.places.number {
-                // Another keeper was quicker. This one hears of it by the next report.
+                // Another repair coordinator has changed the replica set. This one learns of it from the next
+                // report.
                 return Err(NoAnswer::Copy(CopyError::Busy));
             }
             if page.iter().any(|sum| sum.minute >= end) || sums.len() > SUMS_OF_COPY_MAX {
@@ -173,7 +179,7 @@ impl Comparison {
         }
     }
 
-    /// The entries of some minutes that the one copy has and the other one has not.
+    /// Returns the entries in a range of minutes that the source has and the receiver lacks.
     async fn lacking(&self, minutes: (u64, u64)) -> Result<Vec<(ObjectName, Entry)>, NoAnswer> {
         let (ours, theirs) = (self.written_in(&self.from, minutes), self.written_in(&self.to, minutes));
         let (mut ours, theirs) = futures_util::future::try_join(ours, theirs).await?;

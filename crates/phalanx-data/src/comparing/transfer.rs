@@ -14,10 +14,11 @@ use crate::wire::{
     Copies, CopyAnswer, CopyCommand, CopyError, CopyQuestion, CopyTask, CopyTaskEnd, EntrySent, NAMES_MAX,
 };
 
-/// The number of single objects in flight.
+/// The maximum number of individually copied objects in flight.
 const OBJECTS_AT_ONCE: usize = 4;
 
-/// Whether a small object came with the bytes that its entry names. Workers of earlier versions send bytes unchecked.
+/// Whether a small object's bytes match the digest in its entry. Workers of earlier versions send bytes
+/// without verifying them.
 fn is_intact(found: &Found) -> bool {
     found.entry.is_small()
         && found.content.as_ref().map(|bytes| ObjectDigest::of(bytes)) == found.entry.digest()
@@ -62,7 +63,7 @@ impl Comparison {
         self.give_each(single).await
     }
 
-    /// Copies each object from the first replica that has it intact, and counts those that none has.
+    /// Copies each object from the first replica that has it intact, and counts those that no replica has.
     pub(super) async fn give_each(&mut self, objects: Vec<(ObjectName, Entry)>) -> Result<(), NoAnswer> {
         let (given, skipped) = {
             let comparison = &*self;
@@ -77,7 +78,8 @@ impl Comparison {
         Ok(())
     }
 
-    /// Returns how many entries the receiver stored, or `None` if no replica could supply the object.
+    /// Copies one object. Returns how many entries the receiver stored, or `None` if no replica could supply
+    /// the object.
     async fn give_one(&self, name: ObjectName, entry: Entry) -> Result<Option<u64>, NoAnswer> {
         if !self.is_healing {
             match self.read(&self.to, vec![(name.clone(), None)]).await {
@@ -118,7 +120,8 @@ impl Comparison {
         Ok(None)
     }
 
-    /// Reads at least the first of the names.
+    /// Reads the named objects from a worker. The reply covers at least the first name, but may omit later
+    /// ones.
     async fn read(
         &self,
         worker: &NodeId,
@@ -142,7 +145,7 @@ impl Comparison {
         for written in written {
             match written {
                 Written::Kept => given += 1,
-                // It knows better.
+                // The receiver has a newer write, or the entry has expired there.
                 Written::Later(_) | Written::Dead => {}
                 Written::Full => return Err(NoAnswer::Copy(CopyError::Full { bytes: 0 })),
                 Written::Elsewhere(_) | Written::NotArrived => return Err(NoAnswer::Copy(CopyError::Busy)),

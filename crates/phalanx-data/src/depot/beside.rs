@@ -1,6 +1,8 @@
-//! Objects beside tasks: a name of its own for the file of one, so that it stays until its task ends, whatever becomes of the object.
+//! Pinned task inputs. A pin is a hard link to an object's file, or a copy of a small object, so the input
+//! lasts until its task ends even if the object is overwritten or removed.
 //!
-//! Below `beside` each has a folder with one file. It is called `held-NUMBER` until a task takes it, and `task-TASK-NUMBER` from then on.
+//! Each pin is a subdirectory of `beside` with one file. It is named `held-NUMBER` until a task claims it,
+//! and `task-TASK-NUMBER` from then on.
 
 use std::collections::BTreeSet;
 use std::fs::{self, Permissions};
@@ -17,35 +19,36 @@ use crate::name::ObjectName;
 use crate::part::PartOf;
 use crate::stamp::Stamp;
 
-/// How long an object is held for a task that has not begun: that may wait for an earlier attempt.
+/// How long an unclaimed pin lasts. Its task may have to wait for an earlier attempt to end.
 const HELD_MAX: Duration = Duration::from_secs(10 * 60);
 
-/// How many are held at one time for tasks that have not begun.
+/// The maximum number of pins that no task has claimed yet.
 const HELD_COUNT_MAX: usize = 1_000;
 
-/// The longest name of a file that every file system takes.
+/// The maximum length of a pinned file's name, chosen so that every file system accepts it.
 const FILE_NAME_BYTES_MAX: usize = 200;
 
-/// What has become of the wish to hold an object.
+/// The result of a request to pin an object as a task's input.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum Held {
-    /// It is held.
+    /// The object is pinned.
     Yes,
-    /// The worker does not have it, or has an earlier version.
+    /// The worker does not have the object, or has only an older version.
     Gone,
-    /// There is no room for its bytes, or for one more.
+    /// The worker has no space for the object's bytes, or has too many unclaimed pins.
     Full,
 }
 
-/// A file beside a task, or held for one.
+/// A file that is pinned as a task's input, whether or not a task has claimed it.
 struct Beside {
     folder: String,
-    /// Of which object it is another name; `None` for a file of its own.
+    /// The content ID of the object file that this pin is a hard link to; `None` if the pin takes its own
+    /// space.
     content: Option<u128>,
     bytes: u64,
 }
 
-/// All of them.
+/// All pinned task inputs of a replica store.
 pub(super) struct Shelf {
     path: PathBuf,
     files: Mutex<Vec<Beside>>,
@@ -55,12 +58,13 @@ fn held_name(number: u128) -> String {
     format!("held-{number:032x}")
 }
 
-/// How the names begin of what a task has. `task` is what names it for good.
+/// Returns the prefix of the directory names of a task's pins. `task` is the task's permanent ID.
 fn task_prefix(task: &str) -> String {
     format!("task-{:032x}-", first_half(blake3::hash(task.as_bytes())))
 }
 
-/// The last step of an object's name, which says what it is; of a long one its end, with what stands behind the dot.
+/// Returns the last segment of an object's name. A long segment is cut at the front, to keep the file
+/// extension.
 fn file_name(name: &ObjectName) -> &str {
     let step = name.as_str().rsplit('/').next().unwrap_or_default();
     let mut from = step.len().saturating_sub(FILE_NAME_BYTES_MAX);
@@ -70,18 +74,19 @@ fn file_name(name: &ObjectName) -> &str {
     &step[from..]
 }
 
-/// Whether a file has no other name.
+/// Whether a file has no other hard link.
 #[cfg(unix)]
 fn is_alone(facts: &fs::Metadata) -> bool {
     std::os::unix::fs::MetadataExt::nlink(facts) <= 1
 }
 
 #[cfg(not(unix))]
-fn is_alone(_: &fs::Metadata) -> bool {
+fn has_single_link(_: &fs::Metadata) -> bool {
     true
 }
 
-/// Lets programs of other users in, by a path that they are told: where the agent is root, they may run as such.
+/// Lets other users traverse a directory, but not list it, if root owns it. An agent that runs as root may
+/// run tasks as other users.
 #[cfg(unix)]
 fn let_through(folder: &Path) -> io::Result<()> {
     use std::os::unix::fs::{MetadataExt, PermissionsExt};
@@ -92,11 +97,11 @@ fn let_through(folder: &Path) -> io::Result<()> {
 }
 
 #[cfg(not(unix))]
-fn let_through(_: &Path) -> io::Result<()> {
+fn allow_traversal(_: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Lets programs read a file, and none write to it.
+/// Makes a file read-only for all users.
 fn protect(file: &Path) -> io::Result<()> {
     #[cfg(unix)]
     let permissions = std::os::unix::fs::PermissionsExt::from_mode(0o444);
@@ -115,7 +120,8 @@ impl Shelf {
             let (mut bytes, folder) = (0, entry.file_name().to_string_lossy().into_owned());
             for file in fs::read_dir(entry.path())? {
                 let facts = file?.metadata()?;
-                // The bytes that an object has too are counted there, until the next start.
+                // A file that is still linked to an object is already counted as that object, until the next
+                // start.
                 bytes += if is_alone(&facts) { facts.len() } else { 0 };
             }
             shelf.files().push(Beside { folder, content: None, bytes });
@@ -123,7 +129,7 @@ impl Shelf {
         Ok(shelf)
     }
 
-    /// Without any folder.
+    /// Creates an empty instance for a store that has no directory.
     pub(super) fn none() -> Self {
         Self { path: PathBuf::new(), files: Mutex::default() }
     }
@@ -132,12 +138,12 @@ impl Shelf {
         self.files.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// What they take beside the objects.
+    /// Returns the bytes that pins take in addition to the objects.
     pub(super) fn bytes(&self) -> u64 {
         self.files().iter().filter(|file| file.content.is_none()).map(|file| file.bytes).sum()
     }
 
-    /// The files of these objects go: what tasks have of them is all that is left.
+    /// Records that these objects' files are being deleted, so that their pins now count as taking space.
     pub(super) fn outlive(&self, objects: &[u128]) {
         for file in self.files().iter_mut().filter(|file| file.content.is_some()) {
             file.content = file.content.filter(|content| !objects.contains(content));
@@ -152,7 +158,7 @@ impl Shelf {
             }
             match fs::remove_dir_all(self.path.join(&file.folder)) {
                 Err(error) if error.kind() != ErrorKind::NotFound => {
-                    tracing::warn!(folder = file.folder, %error, "what a task had beside it still takes room");
+                    tracing::warn!(directory = file.folder, %error, "cannot delete a task's pinned input; it still takes disk space");
                     true
                 }
                 _ => false,
@@ -162,7 +168,8 @@ impl Shelf {
 }
 
 impl Depot {
-    /// Holds the last word on an object for a task, unless that is older than a stamp. It costs no room if the object has a file.
+    /// Pins the current version of an object for a task, unless it is older than `since`. Pinning a large
+    /// object takes no extra space, since it is a hard link.
     ///
     /// # Errors
     /// [`DepotError`] if the object is damaged or the disk fails.
@@ -193,23 +200,24 @@ impl Depot {
             return Ok(Held::Full);
         }
         let content = is_file.then(|| content_id(of, name.as_str(), found.entry.stamp));
-        // Noted first, so that a file that goes at this moment is known to leave this name.
+        // Record the pin first, so that a concurrent deletion of the object's file accounts for it.
         self.shelf.files().push(Beside { folder: held.clone(), content, bytes });
         let path = self.shelf.path.join(&held);
         let made = place(&self.objects, &path, file_name(name), content, found.content.as_deref());
         let Err(error) = made else { return Ok(Held::Yes) };
         self.shelf.remove(|folder| folder == held);
         match error.kind() {
-            // It was overwritten at this moment.
+            // The object was overwritten concurrently.
             ErrorKind::NotFound => Ok(Held::Gone),
             _ => Err(refused(&path, error)),
         }
     }
 
-    /// Gives a task what is held under a number. The path is good until [`let_go`](Self::let_go).
+    /// Assigns a pinned object to a task and returns the file's path, which is valid until
+    /// [`let_go`](Self::let_go).
     ///
     /// # Errors
-    /// It is not held any more.
+    /// Fails if the pin no longer exists.
     pub fn take(&self, number: u128, task: &str) -> io::Result<PathBuf> {
         let (held, taken) = (held_name(number), format!("{}{number:032x}", task_prefix(task)));
         let mut files = self.shelf.files();
@@ -221,7 +229,7 @@ impl Depot {
         only_file(&path)
     }
 
-    /// What a task was given, also in an earlier boot.
+    /// Returns the path of a task's pinned input, even if it was assigned before a restart.
     #[must_use]
     pub fn taken(&self, task: &str) -> Option<PathBuf> {
         let prefix = task_prefix(task);
@@ -229,16 +237,16 @@ impl Depot {
         only_file(&self.shelf.path.join(folder)).ok()
     }
 
-    /// A task has ended.
+    /// Deletes the pinned inputs of a task that has ended.
     pub fn let_go(&self, task: &str) {
         let prefix = task_prefix(task);
         self.shelf.remove(|folder| folder.starts_with(&prefix));
     }
 
-    /// Removes what no task has any more: these are all that go on.
+    /// Deletes all pins except those of the given tasks, which are still running.
     pub fn keep_only<'t>(&self, tasks: impl IntoIterator<Item = &'t str>) {
         let kept: BTreeSet<String> = tasks.into_iter().map(task_prefix).collect();
-        // Behind the prefix stands the number.
+        // A directory name is the task's prefix followed by the 32-digit pin ID.
         let is_kept = |folder: &str| {
             let prefix = folder.len().checked_sub(32).and_then(|end| folder.get(..end));
             prefix.is_some_and(|prefix| kept.contains(prefix))
@@ -246,7 +254,7 @@ impl Depot {
         self.shelf.remove(|folder| !is_kept(folder));
     }
 
-    /// Lets go what no task has come for.
+    /// Deletes the pins that no task has claimed in time.
     fn forget_held(&self, now_ms: u64) {
         let is_old = |folder: &str| {
             let made = fs::metadata(self.shelf.path.join(folder)).and_then(|facts| facts.modified());
@@ -260,7 +268,7 @@ impl Depot {
     }
 }
 
-/// Makes the folder and the file in it.
+/// Creates a pin's directory and the file in it.
 fn place(
     objects: &Objects,
     path: &Path,
@@ -282,7 +290,7 @@ fn only_file(folder: &Path) -> io::Result<PathBuf> {
     fs::read_dir(folder)?.next().ok_or(ErrorKind::NotFound)?.map(|file| file.path())
 }
 
-/// What a worker's tasks find beside them, of any class.
+/// Provides the store's pinned inputs to a worker's tasks, of any job class.
 pub(crate) struct Tasks(pub(crate) Arc<Depot>);
 
 impl phalanx_jobs::Shelf for Tasks {

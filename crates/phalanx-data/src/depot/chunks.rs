@@ -19,7 +19,7 @@ use crate::entry::Entry;
 use crate::name::ObjectName;
 use crate::part::PartOf;
 
-/// The size of a chunk. It is part of the stored format.
+/// The size of a chunk in bytes. Changing it would change the stored format.
 pub(super) const CHUNK_BYTES: u64 = 256 << 10;
 
 /// The number of hashes in a row of [`CHUNK_HASHES`], so that a row fits a page.
@@ -28,7 +28,7 @@ const ROW_HASHES: u64 = 120;
 /// Computes the BLAKE3 hash of an object and the hashes of its chunks in one pass.
 #[derive(Default)]
 pub(super) struct ChunkHasher {
-    /// All chunks but the last.
+    /// The hashes of all chunks except the last.
     complete: Vec<ChainingValue>,
     last: blake3::Hasher,
 }
@@ -39,7 +39,7 @@ fn hasher_at(chunk: u64) -> blake3::Hasher {
     hasher
 }
 
-/// The two children of the tree over at least two chunks.
+/// Returns the chaining values of the root's two children in the tree over at least two chunks.
 fn children(hashes: &[ChainingValue]) -> [ChainingValue; 2] {
     let (left, right) = hashes.split_at(hashes.len().next_power_of_two() / 2);
     [left, right].map(|side| match side {
@@ -52,7 +52,7 @@ fn children(hashes: &[ChainingValue]) -> [ChainingValue; 2] {
 }
 
 impl ChunkHasher {
-    /// Hashes the rest of a file.
+    /// Hashes a file from its current position to its end.
     pub(super) fn of(file: &mut File) -> io::Result<Self> {
         let (mut hasher, mut buffer) = (Self::default(), vec![0; CHUNK_BYTES as usize]);
         loop {
@@ -112,7 +112,7 @@ impl Depot {
         name: &ObjectName,
         entry: &Entry,
     ) -> Result<Option<ObjectFile>, DepotError> {
-        // A caller's entry that is not ours must not make a sound file look damaged.
+        // An entry that this store does not have must not make an intact file look damaged.
         let is_stored = || Ok(self.history(of, name)?.iter().any(|version| version.entry == *entry));
         if entry.is_small() || !is_stored()? {
             return Ok(None);
@@ -131,7 +131,8 @@ impl Depot {
         }
     }
 
-    /// The verified bytes from an offset to the end of its chunk; empty at the end of the object.
+    /// Reads and verifies the bytes from an offset to the end of its chunk. Returns no bytes at the end of
+    /// the object.
     pub(crate) fn read_chunk(&self, object: &mut ObjectFile, from: u64) -> Result<Bytes, DepotError> {
         if from >= object.entry.bytes() {
             return Ok(Bytes::new());
@@ -171,7 +172,7 @@ impl Depot {
         }
         object.hashes = self.stored_hashes(object.id, chunk)?;
         if object.hashes.1.is_empty() {
-            // One pass at a time: a caller that timed out and retries then finds the result.
+            // Hash one file at a time, so that a caller that timed out and retries finds the stored result.
             let _hashing = self.hashing.lock().unwrap_or_else(PoisonError::into_inner);
             object.hashes = self.stored_hashes(object.id, chunk)?;
             if object.hashes.1.is_empty() {
@@ -214,7 +215,7 @@ impl Depot {
         Ok(hashes)
     }
 
-    /// Whether the index refers to a file.
+    /// Whether the index refers to the object file with this content ID.
     pub(super) fn has_file(&self, id: u128) -> Result<bool, DepotError> {
         self.read(|transaction| Ok(transaction.open_table(FILES)?.get(id)?.is_some()))
     }

@@ -1,80 +1,82 @@
-//! Why a worker's disk does not keep or give something.
+//! Errors of the replica store.
 
 use std::io;
 use std::path::PathBuf;
 
-/// The error number of a failed access to the medium.
+/// The OS error number for an I/O error of the storage device.
 pub(super) const EIO: i32 = 5;
 
-/// Why a folder cannot keep copies, or did not this time.
+/// An error from opening or using a replica store.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum DepotError {
-    /// Another process has it open.
-    #[error("{}: another process has this folder of data open: end that one, or name another folder", path.display())]
+    /// Another process has the data directory open.
+    #[error("{}: another process is using this data directory: stop that process, or choose another directory", path.display())]
     InUse {
-        /// Which folder.
+        /// The data directory.
         path: PathBuf,
     },
-    /// It belongs to another cluster.
+    /// The data directory belongs to another cluster.
     #[error(
-        "{}: the data in this folder is of the cluster {theirs}, and this node is of {ours}: name another folder, or move this one away",
+        "{}: this data directory belongs to the cluster {theirs}, but this node belongs to {ours}: \
+         choose another directory, or move this one away",
         path.display()
     )]
     OtherCluster {
-        /// Which folder.
+        /// The data directory.
         path: PathBuf,
-        /// This node's cluster.
+        /// The cluster that this node belongs to.
         ours: String,
-        /// The cluster of the data.
+        /// The cluster that the stored data belongs to.
         theirs: String,
     },
-    /// A later version of the program has written it.
-    #[error("{}: this folder of data has format {format}, and this version knows up to {known}: use the later version", path.display())]
+    /// A newer version of Phalanx has written the data directory.
+    #[error("{}: this data directory has format {format}, but this version supports only formats up to \
+         {known}: use a newer version", path.display())]
     Later {
-        /// Which folder.
+        /// The data directory.
         path: PathBuf,
-        /// Its format.
+        /// The format number found in the directory.
         format: u8,
-        /// The greatest that this version knows.
+        /// The highest format number that this version supports.
         known: u8,
     },
-    /// What was written is not there, or not as it was.
+    /// The index is corrupted.
     #[error(
         "{}: the index of this data directory is damaged ({reason}): check the disk; the worker rebuilds the index from the other replicas",
         path.display()
     )]
     Damaged {
-        /// Which folder.
+        /// The data directory.
         path: PathBuf,
-        /// What is wrong.
+        /// A description of the damage.
         reason: String,
     },
-    /// The system refuses to read or write.
+    /// The operating system failed to read or write a file.
     #[error("{}: {error}", path.display())]
     Refused {
-        /// Which file or folder.
+        /// The affected file or directory.
         path: PathBuf,
-        /// What the system says.
+        /// The operating system's error.
         #[source]
         error: io::Error,
     },
     /// The bytes of an object are missing or do not match its hash.
     #[error("this replica of {name} is damaged: read another replica")]
     ObjectDamaged {
-        /// The object.
+        /// The name of the object.
         name: crate::name::ObjectName,
     },
     /// The index is being checked, rebuilt or compacted.
     #[error("{}: the index is being checked, rebuilt or compacted: try again later", path.display())]
     Busy {
-        /// The directory.
+        /// The data directory.
         path: PathBuf,
     },
     /// The index file disappeared while the store was open.
     #[error("{}: the data directory was emptied or unmounted: check the disk, and restart the agent", path.display())]
     Vanished {
-        /// The directory.
+        /// The data directory.
         path: PathBuf,
     },
 }
@@ -86,7 +88,7 @@ impl DepotError {
         is_eio || self.is_full() || matches!(self, Self::Damaged { .. })
     }
 
-    /// Whether there is no room on the disk.
+    /// Whether the error is a lack of disk space, an exceeded quota, or a file size limit.
     #[must_use]
     pub fn is_full(&self) -> bool {
         use io::ErrorKind::{FileTooLarge, QuotaExceeded, StorageFull};

@@ -1,4 +1,4 @@
-//! Former versions: what was overwritten or removed stays for a while, unless its room is needed.
+//! Former versions: overwritten and removed objects are kept for a day, unless their space is needed.
 
 use redb::ReadableTable;
 
@@ -9,14 +9,15 @@ use crate::name::{ObjectName, SetName};
 use crate::part::{Part, PartOf};
 use crate::stamp::Stamp;
 
-/// How long a former version stays.
+/// How long an overwritten or removed version is kept, in milliseconds.
 pub(super) const FORMER_MS: u64 = 24 * 60 * 60 * 1_000;
 
-/// How many go in one change, so that writers do not wait long for it.
+/// The maximum number of deletions in one batch, so that cleanup does not block writers for long.
 pub(super) const GONE_MAX: usize = 1_000;
 
 impl Changing<'_, '_> {
-    /// Keeps an entry that is the last word no more. A removal has no bytes to come back to.
+    /// Keeps a superseded entry as a former version. Tombstones are not kept, since they have no content to
+    /// restore.
     pub(super) fn retire(&mut self, of: &PartOf, name: &ObjectName, entry: &Entry) -> Outcome<()> {
         if entry.what == What::Removed {
             return Ok(());
@@ -28,7 +29,7 @@ impl Changing<'_, '_> {
         self.resize(of, |size| size.former_bytes += entry.bytes() + ENTRY_BYTES)
     }
 
-    /// Whether so many bytes fit. Former versions go for them, the oldest first.
+    /// Deletes former versions, the oldest first, until `bytes` more bytes fit. Returns whether they fit.
     pub(super) fn make_room(&mut self, bytes: u64) -> Outcome<bool> {
         while self.used.saturating_add(bytes) > self.bytes_max {
             if !self.forget_oldest(u64::MAX)? {
@@ -38,7 +39,8 @@ impl Changing<'_, '_> {
         Ok(true)
     }
 
-    /// Forgets the oldest former version, if there is one that became it before then.
+    /// Deletes the oldest former version if it was superseded before `before_ms`. Returns whether one was
+    /// deleted.
     pub(super) fn forget_oldest(&mut self, before_ms: u64) -> Outcome<bool> {
         let oldest = self.tables.former_times.first()?.map(|(key, _)| {
             let (since_ms, set, part, name, ms, lot) = key.value();
@@ -47,7 +49,8 @@ impl Changing<'_, '_> {
         let Some((since_ms, set, part, name, stamp)) = oldest.filter(|oldest| oldest.0 < before_ms) else {
             return Ok(false);
         };
-        let corrupted = || redb::Error::Corrupted("a former version has no name".to_owned());
+        let corrupted =
+            || redb::Error::Corrupted("a former version has an invalid set name or shard number".to_owned());
         let of = PartOf {
             set: SetName::new(&set).map_err(|_| corrupted())?,
             part: Part::try_from(part).map_err(|_| corrupted())?,
@@ -56,7 +59,7 @@ impl Changing<'_, '_> {
         Ok(true)
     }
 
-    /// Forgets a former version and its bytes.
+    /// Deletes a former version and its content.
     pub(super) fn forget_version(
         &mut self,
         of: &PartOf,
@@ -76,7 +79,7 @@ impl Changing<'_, '_> {
         Ok(())
     }
 
-    /// Drops the bytes of an entry that is in no table any more.
+    /// Deletes the content of an entry that no table refers to any longer.
     pub(super) fn drop_content(&mut self, of: &PartOf, name: &str, entry: &Entry) -> Outcome<()> {
         let id = content_id(of, name, entry.stamp);
         if entry.bytes() > SMALL_BYTES_MAX as u64 {

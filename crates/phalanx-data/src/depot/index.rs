@@ -16,22 +16,22 @@ use super::size::Size;
 use super::tables::{FACTS, FILE_BYTES, FILES, FILL_MARKS, FORMAT, FREED_BYTES, SIZES, Tables, optional};
 use super::{Depot, DepotError, Outcome, refused};
 
-/// How much of the index stays in memory. The page cache holds more of it.
+/// The size of redb's cache of the index. The operating system's page cache holds more.
 const CACHE_BYTES: usize = 64 << 20;
 
 /// How long a request waits while the index is checked, rebuilt or compacted.
 const BUSY_WAIT: Duration = Duration::from_secs(5);
 
-/// Opens the caller's index file.
+/// A function that opens a caller-provided index file.
 pub(super) type OpenFile = Box<dyn Fn() -> io::Result<Box<dyn IndexFile>> + Send + Sync>;
 
-/// The database and its state.
+/// The index database, with the state that coordinates its recovery.
 #[derive(Default)]
 pub(super) struct Index {
-    /// `None`: the index is in the store's directory.
+    /// Opens the caller-provided index file; `None` if the index is in the store's directory.
     given: Option<OpenFile>,
     database: RwLock<Option<Database>>,
-    /// The number of threads that have the database to themselves, or wait for that.
+    /// The number of threads that have exclusive access to the database, or are waiting for it.
     exclusive: Mutex<usize>,
     shared_again: Condvar,
     /// Counts successful openings, so that threads that saw the same failure reopen only once.
@@ -39,9 +39,9 @@ pub(super) struct Index {
     /// Whether a page failed its checksum, or the database panicked.
     suspect: Arc<AtomicBool>,
     is_open: AtomicBool,
-    /// Whether the file disappeared while it was open. This lasts until the process ends.
+    /// Whether the index file disappeared while it was open. The flag stays set until the process exits.
     has_vanished: AtomicBool,
-    /// Replaces [`CACHE_BYTES`].
+    /// Overrides [`CACHE_BYTES`], for tests.
     pub(super) cache_bytes: Option<usize>,
 }
 
@@ -54,7 +54,8 @@ impl Index {
         self.exclusive.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Runs long work on the database. Other threads fail after [`BUSY_WAIT`] instead of piling up behind it.
+    /// Runs a long operation with exclusive access to the database. Other threads fail after [`BUSY_WAIT`]
+    /// instead of piling up behind it.
     pub(super) fn exclusively<T>(&self, work: impl FnOnce(&mut Option<Database>) -> T) -> T {
         *self.exclusive_count() += 1;
         let done = work(&mut self.database.write().unwrap_or_else(PoisonError::into_inner));
@@ -79,7 +80,7 @@ pub(super) fn guarded<T>(work: impl FnOnce() -> Outcome<T>) -> Outcome<T> {
     })
 }
 
-/// Closes a database, which commits once more and so may meet damage.
+/// Closes a database and ignores any panic: closing commits once more, and so may hit a damaged page.
 pub(super) fn close(database: Option<Database>) {
     let _ = guarded(|| {
         drop(database);
@@ -160,7 +161,7 @@ impl Depot {
             *database = Some(match &self.index.given {
                 Some(open_file) => self.open_given(open_file)?,
                 None => match self.open_in_folder() {
-                    // Recovery after a crash commits.
+                    // Crash recovery commits a transaction, which needs free space.
                     Err(error) if error.is_full() && self.make_emergency_room() => self.open_in_folder(),
                     opened => opened,
                 }?,
@@ -172,7 +173,7 @@ impl Depot {
         })
     }
 
-    /// A file of the caller's has no page checksums, so it is checked each time.
+    /// Opens a caller-provided index file. It has no page checksums, so its integrity is checked every time.
     fn open_given(&self, open_file: &OpenFile) -> Result<Database, DepotError> {
         let file = || open_file().map_err(|error| refused(&self.folder, error));
         let open = || {
@@ -237,7 +238,7 @@ impl Depot {
         })
     }
 
-    /// Opens a database, checks that it is this cluster's, and reads its totals.
+    /// Opens a database, checks that it belongs to this cluster, and reads its totals.
     fn load(
         &self,
         recount: bool,
@@ -256,7 +257,7 @@ impl Depot {
         loaded.map_err(|error| self.failed(error))?
     }
 
-    /// `Ok(false)` for a new index.
+    /// Checks the index's format and cluster. Returns `Ok(false)` for a new, empty index.
     pub(super) fn is_ours(&self, transaction: &ReadTransaction) -> Outcome<Result<bool, DepotError>> {
         let Some(facts) = optional(transaction, FACTS)? else { return Ok(Ok(false)) };
         let (format, cluster) = (facts.get("format")?, facts.get("cluster")?);
@@ -278,7 +279,7 @@ impl Depot {
     fn initialize(&self, database: &Database) -> Outcome<()> {
         let transaction = database.begin_write()?;
         {
-            // Creates each table for readers.
+            // Opening the tables creates them, so that read transactions find them.
             let mut tables = Tables::open(&transaction)?;
             tables.facts.insert("format", [FORMAT].as_slice())?;
             tables.facts.insert("cluster", self.config.cluster.as_bytes())?;
@@ -287,7 +288,8 @@ impl Depot {
         Ok(transaction.commit()?)
     }
 
-    /// `recount`: an earlier version, which does not maintain [`FILE_BYTES`], may have written the index.
+    /// Loads the space usage from the index. Set `recount` if an earlier version, which does not maintain
+    /// [`FILE_BYTES`], may have written the index.
     fn read_totals(&self, transaction: &ReadTransaction, recount: bool) -> Outcome<()> {
         let mut used = 0_u64;
         for sizes in transaction.open_table(SIZES)?.iter()? {
@@ -297,7 +299,7 @@ impl Depot {
         let total = |name: &str| -> Outcome<Option<u64>> {
             Ok(facts.get(name)?.and_then(|stored| stored.value().try_into().ok()).map(u64::from_le_bytes))
         };
-        // If it is unknown, assume enough for one compaction when space is short.
+        // If the freed space is unknown, assume enough to allow one compaction when space is short.
         self.usage.freed.store(total(FREED_BYTES)?.unwrap_or_else(|| self.index_bytes() / 8), SeqCst);
         let file_bytes = match total(FILE_BYTES)?.filter(|_| !recount) {
             Some(stored) => stored,

@@ -1,52 +1,52 @@
-//! The file under a depot's index, for simulators that lose what was not synced.
+//! An abstraction of the index file, for simulators that lose unsynced writes.
 
 use std::fmt;
 use std::io;
 
 use redb::StorageBackend;
 
-/// A file of bytes. What was written before the last sync outlives a loss of power.
+/// A random-access file that stores an index. Everything written before the last sync survives a power loss.
 pub trait IndexFile: Send + Sync + 'static {
-    /// How long it is.
+    /// Returns the length of the file in bytes.
     ///
     /// # Errors
-    /// What the disk says.
+    /// Returns any I/O error.
     fn len(&self) -> io::Result<u64>;
 
-    /// Whether nothing is in it.
+    /// Returns whether the file is empty.
     ///
     /// # Errors
-    /// What the disk says.
+    /// Returns any I/O error.
     fn is_empty(&self) -> io::Result<bool> {
         Ok(self.len()? == 0)
     }
 
-    /// Reads some bytes, all of which are there.
+    /// Fills `bytes` from the file, starting at `offset`. The range lies within the file.
     ///
     /// # Errors
-    /// What the disk says.
+    /// Returns any I/O error.
     fn read(&self, offset: u64, bytes: &mut [u8]) -> io::Result<()>;
 
-    /// Writes some bytes, all of them within its length.
+    /// Writes `bytes` at `offset`. The range lies within the file.
     ///
     /// # Errors
-    /// What the disk says.
+    /// Returns any I/O error.
     fn write(&self, offset: u64, bytes: &[u8]) -> io::Result<()>;
 
-    /// Makes it longer, with zeroes, or shorter.
+    /// Truncates the file, or extends it with zeros.
     ///
     /// # Errors
-    /// What the disk says.
+    /// Returns any I/O error.
     fn set_len(&self, length: u64) -> io::Result<()>;
 
-    /// Returns when all that was written is on the disk.
+    /// Blocks until all earlier writes are on disk.
     ///
     /// # Errors
-    /// What the disk says.
+    /// Returns any I/O error.
     fn sync(&self) -> io::Result<()>;
 }
 
-/// As the database wants it.
+/// Adapts an [`IndexFile`] to redb's storage backend.
 pub(super) struct Backend(pub(super) Box<dyn IndexFile>);
 
 impl fmt::Debug for Backend {

@@ -1,4 +1,5 @@
-//! What leaves a depot: entries that are too old, sets that were removed, copies that others have.
+//! Deletes data from a replica store: expired entries, removed sets, and replicas that have moved to other
+//! workers.
 
 use std::sync::atomic::Ordering::SeqCst;
 
@@ -15,26 +16,28 @@ use crate::part::PartOf;
 use crate::places::{Orders, PlacesNumber};
 use crate::stamp::Stamp;
 
-/// For how much longer than objects their removals are kept, so that none comes back from a copy that was away.
+/// How much longer tombstones are kept than objects, so that a replica that was offline cannot resurrect a
+/// removed object.
 const REMOVALS_LONGER_MS: u64 = 24 * 60 * 60 * 1_000;
 
-/// What has become of the order to let a copy go.
+/// The result of a request to release a replica.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[non_exhaustive]
 pub enum Released {
-    /// Nothing of it is here any more.
+    /// The replica is completely deleted.
     Gone,
-    /// More is left than goes at one time: order it again.
+    /// Only one batch of the replica was deleted. Repeat the request.
     More,
-    /// This worker knows other places, and keeps it.
+    /// The worker keeps the replica, because it knows a different replica set or is still a current member.
+    /// Holds the worker's shard configuration.
     Elsewhere(Orders),
 }
 
 impl Depot {
-    /// Tells a copy where the others are. Says what it knows then.
+    /// Merges a shard configuration into the one stored for a replica, and returns the result.
     ///
     /// # Errors
-    /// [`DepotError`]; it has learnt nothing.
+    /// [`DepotError`] if the index fails; the stored configuration is unchanged.
     pub fn learn(&self, of: &PartOf, orders: &Orders) -> Result<Orders, DepotError> {
         let known = self.read(|transaction| {
             let known = transaction.open_table(COPIES)?.get((of.set.as_str(), of.part.number()))?;
@@ -46,11 +49,11 @@ impl Depot {
         }
     }
 
-    /// Deletes a copy that has nothing left to give to any other, under the places for which that was found. One that knows greater
-    /// places keeps it: under these it may be the last.
+    /// Deletes a replica whose entries all other replicas have, as determined under the replica set `number`.
+    /// A worker that knows a different replica set keeps the replica, since it may be the last one there.
     ///
     /// # Errors
-    /// [`DepotError`]; the copy is as it was.
+    /// [`DepotError`] if the index fails; the replica is unchanged.
     pub fn release(&self, of: &PartOf, number: PlacesNumber, me: &NodeId) -> Result<Released, DepotError> {
         self.make(0, |changing| {
             let orders = changing.learn(of, &Orders::default())?;
@@ -65,23 +68,24 @@ impl Depot {
             if !is_whole {
                 return Ok(Released::More);
             }
-            // Its orders stay: a writer who does not know of the new places is told, and not served.
+            // Keep the shard configuration, so that a writer with an outdated replica set is redirected
+            // instead of served.
             changing.end_life(of)?;
             changing.tables.sizes.remove((of.set.as_str(), of.part.number()))?;
             Ok(Released::Gone)
         })
     }
 
-    /// Deletes some of what is of no use any more: former versions after a day, what sets keep no longer, removed sets. Says whether
-    /// more is left.
+    /// Deletes one batch of obsolete data: former versions older than a day, expired entries, and removed
+    /// sets. Returns whether more remains.
     ///
     /// # Errors
-    /// [`DepotError`]; nothing was deleted.
+    /// [`DepotError`] if the disk fails; no entry was deleted.
     pub fn tidy(&self, now_ms: u64) -> Result<bool, DepotError> {
         self.tidy_at(now_ms, now_ms)
     }
 
-    /// As [`tidy`](Self::tidy). Objects expire by `agreed_ms`.
+    /// Deletes obsolete data like [`tidy`](Self::tidy), but expires objects by the time `agreed_ms`.
     pub(crate) fn tidy_at(&self, now_ms: u64, agreed_ms: u64) -> Result<bool, DepotError> {
         self.objects.forget_arrivals(now_ms).map_err(|error| refused(&self.folder, error))?;
         let copies = self.copies()?;
@@ -110,7 +114,7 @@ impl Depot {
         })
     }
 
-    /// Whether so many more bytes fit. Former versions are deleted for them first.
+    /// Frees space for `bytes` more bytes, deleting former versions first. Returns whether they fit.
     pub(super) fn free(&self, bytes: u64) -> Result<bool, DepotError> {
         self.wait_for_index()?;
         while self.usage.used.load(SeqCst).saturating_add(bytes) > self.limit(0) {
@@ -132,7 +136,8 @@ impl Depot {
 }
 
 impl Changing<'_, '_> {
-    /// Deletes entries up to a stamp, with their former versions. Says whether none is left.
+    /// Deletes up to `count_max` entries, and as many former versions, with timestamps up to `upto`. Returns
+    /// whether none remain.
     fn delete_upto(&mut self, of: &PartOf, upto: Stamp, count_max: usize) -> Outcome<bool> {
         let found = self.oldest(of, upto, count_max, |_| true)?;
         self.delete(of, &found)?;
@@ -143,7 +148,8 @@ impl Changing<'_, '_> {
         Ok(found.len() < count_max && former.len() < count_max)
     }
 
-    /// Deletes objects from before a moment, and removals that are older by a day. Says whether none is left.
+    /// Deletes one batch of objects written before `before_ms`, and of tombstones that are a day older still.
+    /// Returns whether none remain.
     fn expire(&mut self, of: &PartOf, before_ms: u64) -> Outcome<bool> {
         let removals_before_ms = before_ms.saturating_sub(REMOVALS_LONGER_MS);
         let found = self.oldest(of, Stamp { ms: before_ms, lot: 0 }, GONE_MAX, |entry| {
@@ -161,7 +167,7 @@ impl Changing<'_, '_> {
         Ok(())
     }
 
-    /// The oldest of the wanted entries up to a stamp.
+    /// Returns the oldest entries with timestamps up to `upto` that satisfy `is_wanted`.
     fn oldest(
         &self,
         of: &PartOf,

@@ -1,7 +1,8 @@
 //! The replica store: all replicas that one worker keeps.
 //!
-//! An index (a redb database) holds every entry and the bytes of small objects; many writes share one sync. Larger objects are files
-//! beside it. `writing` decides which of two writes wins, identically on each worker, so that equal writes give equal replicas.
+//! An index (a redb database) holds every entry and the bytes of small objects; many writes share one sync.
+//! Larger objects are separate files. The `write` module resolves conflicting writes identically on each
+//! worker, so that the same writes produce identical replicas.
 
 mod beside;
 mod chunks;
@@ -49,19 +50,20 @@ use beside::Shelf;
 use index::Index;
 use objects::Objects;
 
-/// What an entry takes beside its bytes: its name, its place in each table, and the room between.
+/// The estimated overhead of an entry in bytes: its name, its row in each table, and unused space between
+/// rows.
 const ENTRY_BYTES: u64 = 200;
 
-/// What a depot is told at its start.
+/// The configuration of a replica store.
 #[derive(Debug, Clone)]
 pub struct DepotConfig {
-    /// The cluster that the data belongs to, as text that names it for good.
+    /// The permanent identifier of the cluster that the data belongs to.
     pub cluster: String,
-    /// How many bytes it may take in all.
+    /// The maximum number of bytes that the store may use on disk.
     pub bytes_max: u64,
 }
 
-/// All copies of one worker, in one folder. One process at a time.
+/// The replica store: all replicas of one worker, in one directory. Only one process can open it at a time.
 pub struct Depot {
     folder: PathBuf,
     config: DepotConfig,
@@ -71,7 +73,7 @@ pub struct Depot {
     writer: Mutex<()>,
     usage: space::Usage,
     states: Mutex<states::States>,
-    /// The commits since the allocator state was saved.
+    /// The number of commits since redb's allocator state was last saved.
     unsaved_commits: AtomicU64,
     /// The number of objects in quarantine.
     quarantined: AtomicU64,
@@ -83,9 +85,9 @@ pub struct Depot {
     needs_sweep: AtomicBool,
     /// Held while missing chunk hashes are computed.
     hashing: Mutex<()>,
-    /// When very large objects were last verified for a task.
+    /// The time at which each very large object was last verified for a task, in milliseconds, by content ID.
     recently_verified: Mutex<BTreeMap<u128, u64>>,
-    /// Excludes other processes, also while the index is closed or replaced.
+    /// The lock file that excludes other processes, even while the index is closed or replaced.
     _lock: Option<fs::File>,
 }
 
@@ -95,7 +97,7 @@ pub(crate) struct Health {
     pub(crate) is_index_lost: bool,
     pub(crate) is_full: bool,
     pub(crate) quarantined: u64,
-    /// Damaged objects found since the process started.
+    /// The number of damaged objects found since the process started.
     pub(crate) damage_found: u64,
 }
 
@@ -106,21 +108,22 @@ impl Depot {
     /// Opens or creates the store in a directory. A missing or damaged index is rebuilt; its replicas are then refilled from the others.
     ///
     /// # Errors
-    /// [`DepotError`] says what is wrong with the directory.
+    /// [`DepotError`] if the directory is inaccessible, in use, or belongs to another cluster or a newer
+    /// version.
     pub fn open(folder: impl Into<PathBuf>, config: DepotConfig) -> Result<Self, DepotError> {
         let depot = Self::lock(folder.into(), config)?;
         depot.open_index()?;
         Ok(depot)
     }
 
-    /// Takes the directory for this process, without opening the index.
+    /// Locks the directory for this process, without opening the index.
     pub(crate) fn lock(folder: PathBuf, config: DepotConfig) -> Result<Self, DepotError> {
         let open = || {
             let files = (Objects::open(&folder)?, Shelf::open(&folder)?);
             Ok((files, private(&folder.join("lock"))?, folder.join(salvage::LOSS_MARKER).try_exists()?))
         };
         let (files, lock, is_lost) = open().map_err(|error| refused(&folder, error))?;
-        // On a file system without locks, redb does without too.
+        // If the file system does not support locks, continue without one, as redb does.
         if let Err(fs::TryLockError::WouldBlock) = lock.try_lock() {
             return Err(DepotError::InUse { path: folder });
         }
@@ -129,11 +132,11 @@ impl Depot {
         Ok(depot)
     }
 
-    /// A store for simulators: its index is in a file of the caller's, and it takes no large objects. `open_file` is called again
-    /// after each failure. A damaged index is emptied.
+    /// Opens a store for simulators, with its index in a file that the caller provides. The store accepts no
+    /// large objects. `open_file` is called again after each failure. A damaged index is emptied.
     ///
     /// # Errors
-    /// As [`open`](Self::open).
+    /// Fails like [`open`](Self::open).
     pub fn over(
         config: DepotConfig,
         open_file: impl Fn() -> io::Result<Box<dyn IndexFile>> + Send + Sync + 'static,
@@ -176,7 +179,7 @@ impl Depot {
         &self.folder
     }
 
-    /// `false` for the store of a simulator.
+    /// Whether the store has a directory. A simulator's store does not.
     pub(crate) fn has_folder(&self) -> bool {
         self.objects.are_there
     }
@@ -200,7 +203,7 @@ impl Depot {
         }
     }
 
-    /// Deletes the files of objects that belong to no version any more.
+    /// Deletes object files that no version refers to any longer.
     fn remove_files(&self, ids: &[u128]) {
         if !ids.is_empty() {
             self.shelf.outlive(ids);
@@ -211,7 +214,7 @@ impl Depot {
 
 impl std::fmt::Debug for Depot {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Depot").field("folder", &self.folder).finish_non_exhaustive()
+        f.debug_struct("Depot").field("directory", &self.folder).finish_non_exhaustive()
     }
 }
 
@@ -219,7 +222,7 @@ fn refused(path: &Path, error: io::Error) -> DepotError {
     DepotError::Refused { path: path.into(), error }
 }
 
-/// A file for its owner alone.
+/// Opens or creates a file that only its owner can access.
 fn private(path: &Path) -> io::Result<fs::File> {
     let mut options = fs::OpenOptions::new();
     options.read(true).write(true).create(true).truncate(false);

@@ -1,7 +1,8 @@
-//! Records in the order in which they came to a copy: so an engine is given each of them once.
+//! Sequence numbers for records, in the order of their arrival at a replica, so that an engine receives each
+//! record once.
 //!
-//! A copy that is filled, or is back after it was let go, numbers what comes as any other. Once it was let go it is in another *life*: what an
-//! engine has of an earlier one does not count.
+//! Records that arrive through repair are numbered like any others. Releasing a replica starts a new
+//! *incarnation* (`life`), which invalidates the engine state of the previous one.
 
 use bytes::Bytes;
 use redb::ReadableTable;
@@ -17,33 +18,33 @@ use crate::part::PartOf;
 use crate::places::Orders;
 use crate::stamp::Stamp;
 
-/// What an engine of a copy has to know before it is asked.
+/// The state of a replica's record sequence, which its engine must catch up with before a query.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Numbering {
-    /// How often the copy was let go here.
+    /// The replica's incarnation: the number of times that this worker has released it.
     pub life: u64,
-    /// The number of the last records that have come.
+    /// The sequence number of the last batch of records that arrived.
     pub last: u64,
-    /// What holds for the copy.
+    /// The configuration of the replica's shard.
     pub orders: Orders,
 }
 
-/// Records that an engine has not been given yet.
+/// A batch of records, with its sequence number at one replica.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Numbered {
-    /// Their number.
+    /// The sequence number of the batch.
     pub number: u64,
-    /// When they were written.
+    /// The timestamp of the batch's write.
     pub stamp: Stamp,
-    /// What was written.
+    /// The encoded records.
     pub content: Bytes,
 }
 
 impl Depot {
-    /// How far the records of a copy are numbered; `None` where this worker has no such copy.
+    /// Returns the state of a replica's record sequence, or `None` if this worker has no such replica.
     ///
     /// # Errors
-    /// [`DepotError`]: the disk does not say.
+    /// [`DepotError`] if the index cannot be read.
     pub fn numbering(&self, of: &PartOf) -> Result<Option<Numbering>, DepotError> {
         self.read(|transaction| {
             let key = (of.set.as_str(), of.part.number());
@@ -58,10 +59,11 @@ impl Depot {
         })
     }
 
-    /// The next records after a number, up to so many bytes, and at least one if there is one. What has left the copy is left out.
+    /// Returns the record batches after the sequence number `after`: up to `bytes_max` bytes, but at least
+    /// one batch if any exists. Skips deleted batches.
     ///
     /// # Errors
-    /// [`DepotError::ObjectDamaged`] if one of them is damaged: skipping it would give wrong query results.
+    /// [`DepotError::ObjectDamaged`] if a batch is damaged, since skipping it would give wrong query results.
     pub fn records(&self, of: &PartOf, after: u64, bytes_max: usize) -> Result<Vec<Numbered>, DepotError> {
         let found = self.read(|transaction| {
             let (set, part) = (of.set.as_str(), of.part.number());
@@ -92,7 +94,8 @@ impl Depot {
 }
 
 impl Changing<'_, '_> {
-    /// Gives records the next number of their copy, in the change that brings them.
+    /// Assigns the replica's next sequence number to a batch of records, in the transaction that writes the
+    /// batch.
     pub(super) fn number(&mut self, of: &PartOf, name: &ObjectName) -> Outcome<()> {
         let key = (of.set.as_str(), of.part.number());
         let (life, last) = self.tables.numbers.get(key)?.map(|numbers| numbers.value()).unwrap_or_default();
@@ -101,7 +104,8 @@ impl Changing<'_, '_> {
         Ok(())
     }
 
-    /// Forgets the first numbers, as far as their records have left the copy. Says whether none of those is left.
+    /// Deletes the leading sequence numbers whose records were deleted, up to `count_max`. Returns whether
+    /// none remain to delete.
     pub(super) fn forget_numbers(&mut self, of: &PartOf, count_max: usize) -> Outcome<bool> {
         let (set, part) = (of.set.as_str(), of.part.number());
         let mut gone = Vec::new();
@@ -118,7 +122,7 @@ impl Changing<'_, '_> {
         Ok(gone.len() < count_max)
     }
 
-    /// The copy is let go: what comes later is for another life of it.
+    /// Starts a new incarnation of a released replica, so that its engine is rebuilt if the replica returns.
     pub(super) fn end_life(&mut self, of: &PartOf) -> Outcome<()> {
         let key = (of.set.as_str(), of.part.number());
         let numbers = self.tables.numbers.get(key)?.map(|numbers| numbers.value());

@@ -1,4 +1,4 @@
-//! The files of large objects, and what arrives before it becomes one.
+//! The files of large objects, and the uploads that become such files.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -15,43 +15,43 @@ use super::{Depot, DepotError, private, refused};
 use crate::digest::ObjectDigest;
 use crate::entry::{Entry, What};
 
-/// How long bytes that broke off wait for the rest.
+/// How long an interrupted upload is kept so that it can resume.
 const ARRIVING_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// The bytes of a write.
+/// The content of a write.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Content {
-    /// None, since a name is removed.
+    /// No content: the write is a tombstone.
     None,
-    /// These: an object of [`SMALL_BYTES_MAX`](crate::SMALL_BYTES_MAX) at most.
+    /// The bytes of a small object, at most [`SMALL_BYTES_MAX`](crate::SMALL_BYTES_MAX).
     Small(Bytes),
-    /// Those that have arrived under this number.
+    /// The bytes of a large object, which were uploaded under this ID.
     Arrived(u128),
 }
 
 /// A verified upload that has become the file of an object.
 pub(super) struct Placed {
     pub(super) hashes: Vec<ChainingValue>,
-    /// Whether it replaced a file: that of an earlier try, a damaged one, or an orphan.
+    /// Whether the upload replaced a file: that of an earlier attempt, a damaged one, or an orphan.
     pub(super) has_replaced: bool,
 }
 
-/// The folders below a depot.
+/// The store's directories of object files and of uploads.
 pub(super) struct Objects {
-    /// Whether there are any; else the depot has small objects only.
+    /// Whether the directories exist. Without them, the store holds only small objects.
     pub(super) are_there: bool,
     objects: PathBuf,
     arriving: PathBuf,
     arrivals: Mutex<BTreeMap<u128, State>>,
 }
 
-/// What is known of bytes that arrive.
+/// The state of an upload.
 enum State {
-    /// So many are to come, and a transfer has the file open.
+    /// A transfer has the file open. Holds the number of bytes reserved.
     Open(u64),
-    /// They have broken off.
+    /// The transfer was interrupted. Holds the number of bytes on disk.
     Waiting(u64),
-    /// All of them are on the disk.
+    /// All bytes are on disk. Holds their length, digest and chunk hashes.
     Whole(u64, ObjectDigest, Vec<ChainingValue>),
 }
 
@@ -67,7 +67,7 @@ fn name(id: u128) -> String {
     format!("{id:032x}")
 }
 
-/// Makes a folder for its owner alone.
+/// Creates a directory, and any missing parents, that only its owner can access.
 pub(super) fn folder(path: PathBuf) -> io::Result<PathBuf> {
     let mut builder = fs::DirBuilder::new();
     #[cfg(unix)]
@@ -76,7 +76,7 @@ pub(super) fn folder(path: PathBuf) -> io::Result<PathBuf> {
     Ok(path)
 }
 
-/// Lets the names in a folder outlive a loss of power.
+/// Syncs a directory, so that its entries survive a power loss.
 pub(super) fn sync_folder(path: &Path) -> io::Result<()> {
     if cfg!(unix) { File::open(path)?.sync_all() } else { Ok(()) }
 }
@@ -98,24 +98,24 @@ impl Objects {
         Ok(objects)
     }
 
-    /// Without any folder.
+    /// Creates an instance without directories, for a store that holds only small objects.
     pub(super) fn none() -> Self {
         let nowhere = PathBuf::new;
         Self { are_there: false, objects: nowhere(), arriving: nowhere(), arrivals: Mutex::default() }
     }
 
-    /// Where the file of an object is.
+    /// Returns the path of an object's file.
     pub(super) fn path(&self, id: u128) -> PathBuf {
         let name = name(id);
         self.objects.join(&name[..2]).join(name)
     }
 
-    /// The room that is kept for what arrives.
+    /// Returns the bytes reserved for uploads.
     pub(super) fn arriving_bytes(&self) -> u64 {
         self.arrivals().values().map(|state| state.bytes()).sum()
     }
 
-    /// The part of that space that uploads in progress have yet to write.
+    /// Returns the reserved bytes that uploads in progress have yet to write.
     pub(super) fn unwritten_bytes(&self) -> u64 {
         let written = |id: u128| self.arriving.join(name(id)).metadata().map_or(0, |file| file.len());
         let unwritten = |(id, state): (&u128, &State)| match state {
@@ -125,7 +125,8 @@ impl Objects {
         self.arrivals().iter().map(unwritten).sum()
     }
 
-    /// Makes an upload the file of an object; `None` unless the upload is complete and matches the entry.
+    /// Moves an upload into place as an object's file. Returns `None` unless the upload is complete and
+    /// matches the entry.
     pub(super) fn place(&self, arrival: u128, id: u128, entry: &Entry) -> io::Result<Option<Placed>> {
         let mut arrivals = self.arrivals();
         let hashes = match arrivals.get(&arrival) {
@@ -147,14 +148,14 @@ impl Objects {
         Ok(Some(Placed { hashes, has_replaced }))
     }
 
-    /// Deletes files. One that stays belongs to no entry, and goes at the next start.
+    /// Deletes object files. A file that cannot be deleted is an orphan, and is removed at the next start.
     pub(super) fn remove(&self, ids: &[u128]) {
         for id in ids {
             let path = self.path(*id);
             if let Err(error) = fs::remove_file(&path)
                 && error.kind() != ErrorKind::NotFound
             {
-                tracing::warn!(file = %path.display(), %error, "an object that is gone still takes room");
+                tracing::warn!(file = %path.display(), %error, "cannot delete the file of a removed object; it still takes disk space");
             }
         }
     }
@@ -164,7 +165,7 @@ impl Objects {
         Ok(fs::read_dir(&self.objects)?.next().is_some())
     }
 
-    /// The ids of all object files.
+    /// Returns the content IDs of all object files.
     pub(super) fn ids(&self) -> io::Result<impl Iterator<Item = u128>> {
         let files = fs::read_dir(&self.objects)?.flatten().flat_map(|parent| fs::read_dir(parent.path()));
         Ok(files
@@ -173,7 +174,7 @@ impl Objects {
             .filter_map(|file| u128::from_str_radix(file.file_name().to_str()?, 16).ok()))
     }
 
-    /// Deletes the uploads that broke off, when their space is needed. Returns whether there were any.
+    /// Deletes all interrupted uploads to free their space. Returns whether any was deleted.
     pub(super) fn drop_interrupted(&self) -> bool {
         let mut freed = false;
         self.arrivals().retain(|id, state| {
@@ -184,7 +185,7 @@ impl Objects {
         freed
     }
 
-    /// Deletes what has broken off long ago.
+    /// Deletes the uploads that have been inactive for more than a day.
     pub(super) fn forget_arrivals(&self, now_ms: u64) -> io::Result<()> {
         if !self.are_there {
             return Ok(());
@@ -219,7 +220,8 @@ impl Objects {
     }
 }
 
-/// Bytes that arrive for an object, from where they broke off. Dropped before they are whole, they wait a day for the rest.
+/// A resumable upload of a large object to the store. If it is dropped before it is complete, the received
+/// bytes are kept for a day.
 pub struct Arrival {
     depot: Arc<Depot>,
     id: u128,
@@ -229,29 +231,31 @@ pub struct Arrival {
     bytes: u64,
 }
 
-/// Why bytes cannot arrive.
+/// An error from starting an upload.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ArrivalError {
-    /// Another transfer sends the same.
-    #[error("the same bytes arrive by another transfer: wait for its end")]
+    /// Another transfer is uploading under the same ID.
+    #[error("another transfer is uploading the same bytes: wait for it to end")]
     Busy,
-    /// They do not fit.
-    #[error("the worker has no room for {bytes} bytes")]
+    /// The store has no space for the upload.
+    #[error("the worker has no space for {bytes} bytes")]
     Full {
-        /// How many were announced.
+        /// The declared size of the upload in bytes.
         bytes: u64,
     },
-    /// The disk says no.
+    /// The store's disk or index failed.
     #[error(transparent)]
     Disk(#[from] DepotError),
 }
 
 impl Depot {
-    /// Makes room for so many bytes, and says how many of them are here from an earlier try.
+    /// Starts or resumes the upload with this ID, and reserves space for `bytes` bytes. [`Arrival::so_far`]
+    /// returns what earlier attempts have delivered.
     ///
     /// # Errors
-    /// [`ArrivalError`]; nothing was reserved.
+    /// [`ArrivalError`] if the upload is already in progress, does not fit, or the disk fails. No space is
+    /// reserved.
     pub fn arrive(self: &Arc<Self>, id: u128, bytes: u64) -> Result<Arrival, ArrivalError> {
         if !self.objects.are_there {
             return Err(ArrivalError::Full { bytes });
@@ -293,16 +297,16 @@ impl Depot {
 }
 
 impl Arrival {
-    /// How many bytes are here, and their hash.
+    /// Returns the number of bytes received so far, and their hash.
     #[must_use]
     pub fn so_far(&self) -> (u64, ObjectDigest) {
         (self.at, self.hasher.digest())
     }
 
-    /// Forgets what is here: the source has other bytes now.
+    /// Discards the bytes received so far, because the source has changed.
     ///
     /// # Errors
-    /// As [`take`](Self::take).
+    /// Fails like [`take`](Self::take).
     pub fn restart(&mut self) -> Result<(), DepotError> {
         self.on_disk(|arrival| {
             arrival.file.set_len(0)?;
@@ -313,14 +317,17 @@ impl Arrival {
         Ok(())
     }
 
-    /// Takes the next bytes. More than were announced are refused.
+    /// Appends bytes to the upload. Rejects bytes beyond the declared size.
     ///
     /// # Errors
-    /// [`DepotError`](DepotError): what is here stays for another try.
+    /// [`DepotError`] if the write fails. The bytes received so far are kept for a retry.
     pub fn take(&mut self, bytes: &[u8]) -> Result<(), DepotError> {
         self.on_disk(|arrival| {
             if arrival.at + bytes.len() as u64 > arrival.bytes {
-                return Err(io::Error::new(ErrorKind::InvalidData, "more bytes came than were announced"));
+                return Err(io::Error::new(
+                    ErrorKind::InvalidData,
+                    "received more bytes than the declared size",
+                ));
             }
             arrival.file.write_all(bytes)
         })?;
@@ -329,10 +336,11 @@ impl Arrival {
         Ok(())
     }
 
-    /// Syncs what has come. It is ready to become an object once all of it is here: then this says its hash.
+    /// Syncs the received bytes. If the upload is complete, returns its hash, and the upload can be committed
+    /// as an object.
     ///
     /// # Errors
-    /// As [`take`](Self::take).
+    /// Fails like [`take`](Self::take).
     pub fn finish(mut self) -> Result<Option<ObjectDigest>, DepotError> {
         self.on_disk(|arrival| arrival.file.sync_all())?;
         if self.at < self.bytes {

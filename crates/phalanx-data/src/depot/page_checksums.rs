@@ -1,8 +1,9 @@
 //! A checksum for each page of the index, verified on every read.
 //!
-//! redb verifies its own checksums only in a full pass over the file, and may panic or return wrong rows when it reads a damaged page. This
-//! backend keeps a CRC-32 per page in a second file. That file is not synced with commits, so a mismatch is only a suspicion: after a power
-//! cut, or after an earlier version has written the index, redb's full check decides and the checksums are computed again.
+//! redb verifies its own checksums only in a full pass over the file, and may panic or return wrong rows when
+//! it reads a damaged page. This backend keeps a CRC-32 per page in a second file. That file is not synced
+//! with commits, so a mismatch does not prove damage: after a power loss, or after an earlier version has
+//! written the index, redb's full check decides and the checksums are recomputed.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -26,7 +27,7 @@ const BUFFERED_MAX: usize = 16_384;
 /// The first byte of a B-tree leaf in redb.
 const LEAF: u8 = 1;
 
-/// How reads and writes are treated.
+/// How the backend treats reads and writes of index pages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Mode {
     /// A page that does not match its checksum is an error.
@@ -42,7 +43,7 @@ pub(super) enum Mode {
 pub(super) struct Pages {
     index: FileBackend,
     checksums: Mutex<Checksums>,
-    /// Set when a page does not match.
+    /// Set when a page does not match its checksum.
     suspect: Arc<AtomicBool>,
 }
 
@@ -53,12 +54,12 @@ struct Checksums {
     buffered: BTreeMap<u64, u32>,
 }
 
-/// Never 0, which marks a page without a checksum.
+/// Returns the CRC-32 of a page, but never 0, which marks a page without a checksum.
 fn checksum(page: &[u8]) -> u32 {
     crc32fast::hash(page).max(1)
 }
 
-/// The whole pages among some bytes, with their numbers.
+/// Splits bytes at a page-aligned `offset` into numbered pages, omitting the header page.
 fn pages(offset: u64, bytes: &[u8]) -> impl Iterator<Item = (u64, &[u8])> {
     let bytes = if offset.is_multiple_of(PAGE_BYTES as u64) { bytes } else { &[] };
     (offset / PAGE_BYTES as u64..).zip(bytes.chunks(PAGE_BYTES)).filter(|(number, _)| *number > 0)
@@ -84,7 +85,8 @@ impl Checksums {
         }
     }
 
-    /// On a full disk the checksums stay buffered, and the index remains usable.
+    /// Writes the buffered checksums to their file. On a full disk they stay buffered, and the index remains
+    /// usable.
     fn flush(&mut self) {
         let buffered: Vec<(u64, u32)> = self.buffered.iter().map(|(page, sum)| (*page, *sum)).collect();
         let written = buffered.chunk_by(|one, next| one.0 + 1 == next.0).try_for_each(|run| {
@@ -133,12 +135,12 @@ impl Pages {
     }
 }
 
-/// The checksum file of an index file.
+/// Returns the path of an index file's checksum file.
 pub(super) fn checksum_path(index: &Path) -> std::path::PathBuf {
     index.with_added_extension("crc")
 }
 
-/// [`Pages`] as a backend of redb.
+/// Adapts [`Pages`] to redb's storage backend.
 #[derive(Debug)]
 pub(super) struct Backend(pub(super) Arc<Pages>);
 

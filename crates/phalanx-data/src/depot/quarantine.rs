@@ -20,14 +20,14 @@ use crate::maintenance::{Cursor, Verified};
 use crate::name::ObjectName;
 use crate::part::PartOf;
 
-/// The least that one entry counts against the budget of a verification step: the cost of a seek.
+/// The minimum that one entry counts against the byte budget of a verification step: the cost of a seek.
 pub(crate) const ENTRY_COST_BYTES: u64 = 16 << 10;
 
 /// Verifying an object above this size for a task may outlast the request, so the result is reused by retries.
 const SLOW_BYTES: u64 = 256 << 20;
 const REUSED_FOR_MS: u64 = 10 * 60 * 1_000;
 
-/// The bytes of a small object; `None` if they are missing or do not match the entry.
+/// Returns the bytes of a small object, or `None` if they are missing or do not match the entry.
 pub(super) fn verified_content(
     transaction: &ReadTransaction,
     of: &PartOf,
@@ -83,7 +83,7 @@ impl Depot {
         Ok(())
     }
 
-    /// The first quarantined objects of a shard, and the number of all of them.
+    /// Returns the first `count_max` quarantined objects of a shard, and their total number.
     pub(crate) fn damaged(
         &self,
         of: &PartOf,
@@ -130,7 +130,7 @@ impl Depot {
             spent += read.max(ENTRY_COST_BYTES);
             next = Some(Cursor { name, within: (!is_done).then_some((entry.stamp, reached)) });
         }
-        // A full disk may have refused the quarantine.
+        // On a full disk, recording the quarantine may have failed.
         Ok(Verified { next, objects, bytes, damaged: self.damaged(of, 0)?.1.max(found) })
     }
 
@@ -155,8 +155,8 @@ impl Depot {
         })
     }
 
-    /// Returns the offset up to which the object is sound. An object that is sound to its end leaves the quarantine: an operator may
-    /// have restored its file.
+    /// Verifies an object from the offset `from`, and returns the offset reached. An object that is intact to
+    /// its end leaves quarantine, since an operator may have restored its file.
     fn verify_object(
         &self,
         of: &PartOf,

@@ -1,4 +1,4 @@
-//! What a depot gives: objects, lists, former versions, and what it has of which set.
+//! Reads from a replica store: objects, listings, former versions, and the list of replicas.
 
 use std::fs::File;
 use std::ops::Bound;
@@ -18,21 +18,22 @@ use crate::name::{ObjectName, SetName};
 use crate::part::{Part, PartOf};
 use crate::places::Orders;
 
-/// The last word on a name, or a former one, with its bytes where they are few.
+/// A version of an object that a read found, with its bytes if it is small.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Found {
-    /// What it is.
+    /// The version's size, hash and timestamp.
     pub entry: Entry,
-    /// Its bytes; `None` for a removal, and for what is large: that is read as a transfer.
+    /// The object's bytes; `None` for a tombstone, and for a large object, which is read as a transfer.
     pub content: Option<Bytes>,
 }
 
-/// One version of a name.
+/// One version in the history of an object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Version {
-    /// What it is.
+    /// The version's size, hash and timestamp.
     pub entry: Entry,
-    /// Since when another one is the last word, by the worker's clock; `None` for the last one.
+    /// When the version was superseded, in milliseconds since the Unix epoch by the worker's clock; `None`
+    /// for the current version.
     pub former_since_ms: Option<u64>,
 }
 
@@ -40,7 +41,7 @@ pub(super) fn corrupted(error: impl std::fmt::Display) -> redb::Error {
     redb::Error::Corrupted(error.to_string())
 }
 
-/// The shard of a table key.
+/// Parses the shard from a table key.
 pub(super) fn shard((set, part): (&str, u8)) -> Outcome<PartOf> {
     Ok(PartOf { set: SetName::new(set).map_err(corrupted)?, part: Part::try_from(part).map_err(corrupted)? })
 }
@@ -60,7 +61,7 @@ fn versions(transaction: &ReadTransaction, of: &PartOf, name: &ObjectName) -> Ou
 }
 
 impl Depot {
-    /// The last word on a name; `None` where the copy has never heard of it.
+    /// Returns the current entry for a name, or `None` if the replica has no entry for it.
     ///
     /// # Errors
     /// [`DepotError::ObjectDamaged`] if the object is quarantined or found to be damaged; another [`DepotError`] if the index fails.
@@ -72,7 +73,7 @@ impl Depot {
         })
     }
 
-    /// Looks up a version. The bytes of a small object are verified; of a large one, the length of its file.
+    /// Looks up a version. Verifies the bytes of a small object, but only the file length of a large one.
     fn find(
         &self,
         of: &PartOf,
@@ -101,18 +102,18 @@ impl Depot {
         Ok(Some(found))
     }
 
-    /// All versions of a name that are here, the last one first.
+    /// Returns all stored versions of an object, the newest first.
     ///
     /// # Errors
-    /// As [`get`](Self::get).
+    /// Fails like [`get`](Self::get).
     pub fn history(&self, of: &PartOf, name: &ObjectName) -> Result<Vec<Version>, DepotError> {
         self.read(|transaction| versions(transaction, of, name))
     }
 
-    /// The version of a name that has these bytes.
+    /// Returns the version of an object that has this digest.
     ///
     /// # Errors
-    /// As [`get`](Self::get).
+    /// Fails like [`get`](Self::get).
     pub fn version(
         &self,
         of: &PartOf,
@@ -125,19 +126,21 @@ impl Depot {
         })
     }
 
-    /// The raw file of a large object, or of a former version of it. Its bytes are not verified: compare their hash with the entry's.
+    /// Opens the raw file of a large object's version. Its bytes are not verified: compare their hash with
+    /// the entry's.
     ///
     /// # Errors
-    /// [`DepotError`]: the file is not there, or cannot be read.
+    /// [`DepotError`] if the file is missing or cannot be opened.
     pub fn file(&self, of: &PartOf, name: &ObjectName, entry: &Entry) -> Result<File, DepotError> {
         let path = self.objects.path(content_id(of, name.as_str(), entry.stamp));
         File::open(&path).map_err(|error| refused(&path, error))
     }
 
-    /// The objects of a copy whose names begin so, in their order, those after a name.
+    /// Lists up to `count_max` objects of a replica whose names start with `prefix` and sort after `after`,
+    /// in name order.
     ///
     /// # Errors
-    /// As [`get`](Self::get).
+    /// Fails like [`get`](Self::get).
     pub fn list(
         &self,
         of: &PartOf,
@@ -172,18 +175,18 @@ impl Depot {
         })
     }
 
-    /// Every copy that is here, with its orders.
+    /// Returns every replica in the store, with its shard configuration.
     ///
     /// # Errors
-    /// As [`get`](Self::get).
+    /// Fails like [`get`](Self::get).
     pub fn copies(&self) -> Result<Vec<(PartOf, Orders)>, DepotError> {
         Ok(self.sizes()?.into_iter().map(|(of, orders, _)| (of, orders)).collect())
     }
 
-    /// Every copy that is here, with its orders and what it comes to.
+    /// Returns every replica in the store, with its shard configuration and size.
     ///
     /// # Errors
-    /// As [`get`](Self::get).
+    /// Fails like [`get`](Self::get).
     pub fn sizes(&self) -> Result<Vec<(PartOf, Orders, Size)>, DepotError> {
         self.read(|transaction| {
             let sizes = transaction.open_table(SIZES)?;
@@ -191,7 +194,7 @@ impl Depot {
             for copy in transaction.open_table(COPIES)?.iter()? {
                 let (key, orders) = copy?;
                 let (set, part) = key.value();
-                // Of a copy that is gone only the orders are left.
+                // A released replica leaves only its shard configuration behind.
                 let Some(size) = sizes.get((set, part))?.map(|size| Size::from(size.value())) else {
                     continue;
                 };

@@ -32,13 +32,13 @@ use crate::places::Orders;
 pub(super) const LOSS_MARKER: &str = "index.lost";
 const DAMAGED_INDEX: &str = "index.damaged";
 
-/// The number of failed reads after which the damaged file is abandoned. Each costs a reopening.
+/// The number of failed reads after which the damaged index is abandoned. Each failure requires reopening it.
 const FAILURES_MAX: usize = 1_000;
 
 /// The number of entries copied in one transaction.
 const BATCH_MAX: usize = 500;
 
-/// The damaged index, read-only.
+/// A read-only handle to the damaged index.
 struct Damaged {
     path: PathBuf,
     database: Option<Database>,
@@ -63,7 +63,7 @@ impl Damaged {
         outcome.ok()
     }
 
-    /// Each shard with its recorded size; `None` where that is unknown.
+    /// Returns each shard with its recorded size, or `None` where the size is unknown.
     fn shards(&mut self) -> BTreeMap<PartOf, Option<Size>> {
         let mut shards = BTreeMap::new();
         let all_sizes = self.read(|transaction| {
@@ -83,7 +83,7 @@ impl Damaged {
         shards
     }
 
-    /// The entries of a shard before its first damaged page, and those after its last one.
+    /// Returns the entries of a shard before its first damaged page, and those after its last one.
     fn entries(&mut self, of: &PartOf) -> BTreeMap<ObjectName, Entry> {
         let (set, part) = (of.set.as_str(), of.part.number());
         let mut entries = BTreeMap::new();
@@ -105,7 +105,7 @@ impl Damaged {
         entries
     }
 
-    /// The bytes of a small object, if they match its hash.
+    /// Returns the bytes of a small object, if they match its hash.
     fn content(&mut self, id: u128, entry: &Entry) -> Option<Bytes> {
         let content = self.read(|transaction| {
             Ok(transaction.open_table(CONTENTS)?.get(id)?.map(|it| Bytes::copy_from_slice(it.value())))
@@ -114,7 +114,7 @@ impl Damaged {
             .then_some(content)
     }
 
-    /// Whether a second table has the same name and timestamp.
+    /// Whether the table of timestamps confirms an entry's name and timestamp.
     fn confirms(&mut self, of: &PartOf, name: &ObjectName, entry: &Entry) -> bool {
         let key = (of.set.as_str(), of.part.number(), entry.stamp.ms, entry.stamp.lot, name.as_str());
         self.read(|transaction| Ok(transaction.open_table(TIMES)?.get(key)?.is_some())) == Some(true)
@@ -146,7 +146,7 @@ impl Depot {
         }
         self.release_reserve();
         let record = |folder: &Path| {
-            // The marker counts even if a full disk refuses the text.
+            // The marker's existence is enough, even if a full disk rejects the text.
             let _ = writeln!(private(&folder.join(LOSS_MARKER))?, "{reason}");
             // The new index numbers records differently.
             unless_missing(fs::remove_dir_all(folder.join("engines")))?;
@@ -204,7 +204,8 @@ impl Depot {
                 valid.extend(is_valid.then_some((name, entry, content)));
             }
             self.commit(database, (0, u64::MAX), false, &|changing| {
-                // Orders cannot be validated, and a wrong floor would delete data. The control nodes send them again.
+                // The shard configuration cannot be validated, and a wrong floor would delete data. The
+                // control nodes send it again.
                 changing.learn(of, &Orders::default())?;
                 for (name, entry, content) in &valid {
                     changing.add(of, name, entry)?;

@@ -1,4 +1,4 @@
-//! What one copy comes to.
+//! The size and checksum of a replica.
 
 use serde::{Deserialize, Serialize};
 
@@ -6,16 +6,16 @@ use super::ENTRY_BYTES;
 use super::tables::SizeRow;
 use crate::entry::{Entry, What};
 
-/// What one copy comes to. Copies with equal entries have equal sums.
+/// The size and checksum of one replica. Replicas with equal entries have equal sums.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Size {
-    /// How many names it knows, removed ones among them.
+    /// The number of entries, including tombstones.
     pub entries: u64,
-    /// How many objects it has.
+    /// The number of objects and record batches, excluding tombstones.
     pub objects: u64,
-    /// How many bytes these have.
+    /// The total size of the current objects in bytes.
     pub bytes: u64,
-    /// How many bytes former versions take.
+    /// The bytes that former versions take.
     pub former_bytes: u64,
     /// The sum of the fingerprints of all entries.
     pub sum: u128,
@@ -32,12 +32,12 @@ impl Size {
         (self.entries, self.objects, self.bytes, self.former_bytes, self.sum)
     }
 
-    /// What it takes of the disk, as far as that can be counted.
+    /// Returns the estimated bytes that the replica takes on disk.
     pub(crate) fn taken(self) -> u64 {
         self.entries * ENTRY_BYTES + self.bytes + self.former_bytes
     }
 
-    /// With one entry more or less.
+    /// Adds an entry to the totals, or subtracts it if `adds` is false.
     pub(super) fn count(&mut self, entry: &Entry, fingerprint: u128, adds: bool) {
         let objects = u64::from(entry.what != What::Removed);
         if adds {

@@ -11,14 +11,14 @@ use super::index::guarded;
 use super::tables::FORMER;
 use super::{Depot, DepotError, private, refused};
 
-/// The size of an index that is not counted: even an empty one takes about this much.
+/// The part of the index's size that is not counted as usage: even an empty index takes about this much.
 const INDEX_BASE_BYTES: u64 = 1 << 20;
 
-/// The most free space that writes leave on the file system, and the largest reserve file.
+/// The maximum free space that writes leave on the file system, and the maximum size of the reserve file.
 const MARGIN_MAX: u64 = 64 << 20;
 const RESERVE_MAX: u64 = 4 << 20;
 
-/// A smaller reserve would not fit one transaction.
+/// The minimum size of the reserve file. A smaller one would not fit a transaction.
 const RESERVE_MIN: u64 = 512 << 10;
 
 /// The space that the replicas take, as of the last commit.
@@ -32,11 +32,11 @@ pub(super) struct Usage {
     pub(super) freed: AtomicU64,
     /// Whether nearly all space is taken, and not by former versions.
     pub(super) is_full: AtomicBool,
-    /// The bytes of files that a lost index referred to. A refill replaces them in place.
+    /// The bytes of orphaned files that a lost index referred to. A refill replaces them in place.
     orphaned: AtomicU64,
 }
 
-/// The blocks of a file. The index is sparse, so its length says little.
+/// Returns the bytes allocated to a file. The index is sparse, so its length overstates its size.
 pub(super) fn allocated(path: &Path) -> u64 {
     #[cfg(unix)]
     let bytes = |file: fs::Metadata| std::os::unix::fs::MetadataExt::blocks(&file) * 512;
@@ -45,7 +45,7 @@ pub(super) fn allocated(path: &Path) -> u64 {
     path.metadata().map_or(0, bytes)
 }
 
-/// The available and total bytes of a file system, if it reports them.
+/// Returns the available and total bytes of a file system, if it reports them.
 #[cfg(unix)]
 fn file_system(path: &Path) -> Option<(u64, u64)> {
     let stats = rustix::fs::statvfs(path).ok().filter(|stats| stats.f_blocks > 0)?;
@@ -58,7 +58,8 @@ fn file_system(_: &Path) -> Option<(u64, u64)> {
 }
 
 impl Depot {
-    /// The bytes that the store takes on disk, and the bytes that it may take: `bytes_max`, or less if the file system has less.
+    /// Returns the bytes that the store uses on disk, and its capacity: `bytes_max`, or less if the file
+    /// system has less.
     #[must_use]
     pub fn room(&self) -> (u64, u64) {
         let taken = self.usage.used.load(SeqCst).saturating_add(self.overhead());
@@ -66,12 +67,14 @@ impl Depot {
         (taken, self.config.bytes_max.min(on_disk.saturating_add(self.usage.orphaned.load(SeqCst))))
     }
 
-    /// The value that [`Usage::used`] may reach. `placed`: bytes that are on disk already but not yet counted.
+    /// Returns the maximum that [`Usage::used`] may reach. `placed` is the bytes that are already on disk but
+    /// not yet counted.
     pub(super) fn limit(&self, placed: u64) -> u64 {
         self.config.bytes_max.saturating_sub(self.overhead()).min(self.disk_limit(placed))
     }
 
-    /// The space taken beyond [`Usage::used`]: uploads, inputs of tasks, the reserve, and unused space in the index.
+    /// Returns the space used beyond [`Usage::used`]: uploads, pinned inputs, the reserve, and unused space
+    /// in the index.
     fn overhead(&self) -> u64 {
         if !self.objects.are_there {
             return 0;
@@ -106,7 +109,7 @@ impl Depot {
         if bytes == 0 || available < 2 * bytes || path.metadata().is_ok_and(|file| file.len() >= bytes) {
             return;
         }
-        // Incompressible, so that it takes its space on every file system.
+        // Use incompressible content, so that the file takes its space on every file system.
         let mut content = vec![0; bytes as usize];
         blake3::Hasher::new().finalize_xof().fill(&mut content);
         if private(&path).and_then(|mut file| file.write_all(&content)).is_err() {
@@ -114,12 +117,12 @@ impl Depot {
         }
     }
 
-    /// Returns whether there was a reserve.
+    /// Deletes the reserve file. Returns whether it existed.
     pub(super) fn release_reserve(&self) -> bool {
         self.objects.are_there && fs::remove_file(self.reserve_path()).is_ok()
     }
 
-    /// Frees space after the file system has refused a write. Returns whether there was any.
+    /// Frees space after the file system has rejected a write. Returns whether anything was freed.
     pub(super) fn make_emergency_room(&self) -> bool {
         self.release_reserve() | self.objects.drop_interrupted()
     }
@@ -152,7 +155,7 @@ impl Depot {
         compacted.inspect_err(|error| tracing::warn!(%error, "cannot compact the index")).is_ok()
     }
 
-    /// Compacts the index if that returns enough space.
+    /// Compacts the index if that would free enough space.
     pub(crate) fn compact_if_useful(&self) {
         self.compact(self.usage.used.load(SeqCst).saturating_add(INDEX_BASE_BYTES) > self.limit(0));
     }

@@ -16,7 +16,7 @@ use crate::part::{PARTS, Part, PartOf};
 use crate::places::ReplicaState;
 use crate::probe::ReplicaStatus;
 
-/// The number of fills in progress that are remembered: all shards of 1,000 sets.
+/// The maximum number of fills in progress that are tracked: all shards of 1,000 sets.
 const FILLS_MAX: usize = 1_000 * PARTS as usize;
 
 /// The part of the replica states that is not persisted.
@@ -33,7 +33,8 @@ impl States {
     }
 }
 
-/// A store that an earlier version created has no marks, and its replicas count as filled.
+/// Whether replicas without a mark count as filled. They do in a store created by an earlier version, which
+/// wrote no marks.
 fn unmarked_is_filled(transaction: &ReadTransaction) -> Outcome<bool> {
     Ok(transaction.open_table(FACTS)?.get(FILL_MARKS)?.is_none())
 }
@@ -51,7 +52,7 @@ impl Depot {
         self.states.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether this worker's replica of a shard can be trusted to be complete.
+    /// Returns the state of this worker's replica of a shard: whether it can be trusted to be complete.
     ///
     /// # Errors
     /// [`DepotError`] if the index cannot be read.
@@ -67,7 +68,7 @@ impl Depot {
         }
     }
 
-    /// The status of these shards of a set, from one transaction.
+    /// Returns the status of these shards of a set, read in one transaction.
     pub(crate) fn statuses(&self, set: &SetName, parts: &[Part]) -> Result<Vec<ReplicaStatus>, DepotError> {
         let rows = self.read(|transaction| {
             let (copies, sizes) = (transaction.open_table(COPIES)?, transaction.open_table(SIZES)?);
@@ -93,7 +94,8 @@ impl Depot {
         Ok(parts.iter().zip(rows).map(status).collect())
     }
 
-    /// The next shards that have a mark or orders, and the state of all shards that have neither.
+    /// Returns the next shards that have a mark or a stored configuration, and the state of all shards that
+    /// have neither.
     pub(crate) fn known_shards(
         &self,
         after: Option<&PartOf>,
@@ -139,7 +141,7 @@ impl Depot {
         Ok(())
     }
 
-    /// Makes a replica in sync if nothing has cancelled the fill. A retry gives the same answer.
+    /// Marks a replica as in sync, unless the fill was cancelled. Returns whether it did. Idempotent.
     pub(crate) fn end_fill(&self, of: &PartOf, token: u64) -> Result<bool, DepotError> {
         let is_valid = || self.states().fills.get(of) == Some(&token);
         let has_mark = self.read(|transaction| {
@@ -155,7 +157,8 @@ impl Depot {
         Ok(is_valid)
     }
 
-    /// How often this process has lost the index. An answer that spans a change of this number mixes two indexes.
+    /// Returns the number of times that this process has lost the index. If it changes during a request, the
+    /// answer mixes two indexes.
     pub(crate) fn losses(&self) -> u64 {
         self.losses.load(SeqCst)
     }

@@ -1,4 +1,4 @@
-//! How two copies find out in what they differ: sums of days, then of minutes, then names.
+//! Checksums with which two replicas find their differences: by day, then by minute, then by name.
 
 use std::ops::Range;
 
@@ -12,22 +12,22 @@ use crate::name::ObjectName;
 use crate::part::PartOf;
 use crate::stamp::Stamp;
 
-/// What the entries of some minutes come to.
+/// The entry count and checksum of a replica over a range of minutes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Sum {
-    /// The first of these minutes, since the Unix epoch.
+    /// The first minute of the range, counted from the Unix epoch.
     pub minute: u64,
-    /// How many entries.
+    /// The number of entries in the range.
     pub count: u64,
-    /// The sum of their fingerprints.
+    /// The wrapping sum of the entries' fingerprints.
     pub sum: u128,
 }
 
 impl Depot {
-    /// The sums of a copy over steps of so many minutes; a step without entries has none. At most so many.
+    /// Returns up to `count_max` sums of a replica, one for each interval of `step` minutes that has entries.
     ///
     /// # Errors
-    /// [`DepotError`]: the disk does not say.
+    /// [`DepotError`] if the index cannot be read.
     pub fn sums(
         &self,
         of: &PartOf,
@@ -60,10 +60,11 @@ impl Depot {
         })
     }
 
-    /// The entries of some minutes in the order of their stamps, those after one. At most so many.
+    /// Returns up to `count_max` entries written in a range of minutes, in timestamp order, starting after
+    /// `after`.
     ///
     /// # Errors
-    /// As [`sums`](Self::sums).
+    /// Fails like [`sums`](Self::sums).
     pub fn written_in(
         &self,
         of: &PartOf,

@@ -1,49 +1,51 @@
-//! The tables of a worker's index. Their names, keys and values are the stored format, which [`FORMAT`] numbers.
+//! The tables of a replica store's index. Their names, keys and values are the stored format, whose version
+//! is [`FORMAT`].
 
 use redb::{
     Key, ReadOnlyTable, ReadTransaction, Table, TableDefinition, TableError, Value, WriteTransaction,
 };
 
-/// The number of the format that this version writes.
+/// The version of the stored format that this release writes.
 pub(super) const FORMAT: u8 = 1;
 
-/// A set and a part of it.
+/// A replica's set name and shard number.
 pub(super) type CopyKey = (&'static str, u8);
-/// Entries, objects, bytes, former bytes, sum.
+/// The stored form of a replica's size: entries, objects, bytes, bytes of former versions, and sum.
 pub(super) type SizeRow = (u64, u64, u64, u64, u128);
-/// A name in a copy.
+/// A set name, a shard number and an object name.
 pub(super) type NameKey = (&'static str, u8, &'static str);
-/// A name in a copy, and the milliseconds and the lot of a stamp.
+/// A [`NameKey`] followed by a timestamp's milliseconds and tiebreaker.
 pub(super) type VersionKey = (&'static str, u8, &'static str, u64, u64);
-/// The same in the order of time.
+/// The fields of a [`VersionKey`] with the timestamp before the object name, so that entries sort by time.
 pub(super) type TimeKey = (&'static str, u8, u64, u64, &'static str);
-/// Since when a version is a former one, and which.
+/// The time at which a version was superseded, followed by its [`VersionKey`].
 pub(super) type FormerTimeKey = (u64, &'static str, u8, &'static str, u64, u64);
 
-/// What holds for the whole folder: `format` and `cluster`.
+/// Metadata of the whole store, such as its `format` and `cluster`.
 pub(super) const FACTS: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("facts");
-/// The orders of each copy.
+/// The shard configuration of each replica.
 pub(super) const COPIES: TableDefinition<'_, CopyKey, &[u8]> = TableDefinition::new("copies");
-/// What a copy comes to: entries, objects among them, their bytes, those of former versions, and the sum of the entries' fingerprints.
+/// The size of each replica: entries, objects, their bytes, the bytes of former versions, and the sum of the
+/// entries' fingerprints.
 pub(super) const SIZES: TableDefinition<'_, CopyKey, SizeRow> = TableDefinition::new("sizes");
-/// The last word on each name.
+/// The current entry for each object name.
 pub(super) const ENTRIES: TableDefinition<'_, NameKey, &[u8]> = TableDefinition::new("entries");
-/// Each entry by its stamp.
+/// The current entries, ordered by timestamp.
 pub(super) const TIMES: TableDefinition<'_, TimeKey, ()> = TableDefinition::new("times");
-/// For each minute of stamps: how many entries, and the sum of their fingerprints.
+/// The number of entries and the sum of their fingerprints, for each minute of timestamps.
 pub(super) const MINUTES: TableDefinition<'_, (&str, u8, u64), (u64, u128)> = TableDefinition::new("minutes");
 /// The bytes of small objects.
 pub(super) const CONTENTS: TableDefinition<'_, u128, &[u8]> = TableDefinition::new("contents");
 /// The files of large objects, with their sizes.
 pub(super) const FILES: TableDefinition<'_, u128, u64> = TableDefinition::new("files");
-/// What was overwritten or removed.
+/// The former versions of overwritten and removed objects.
 pub(super) const FORMER: TableDefinition<'_, VersionKey, &[u8]> = TableDefinition::new("former");
-/// The same in the order in which it goes.
+/// The former versions, in the order in which they expire.
 pub(super) const FORMER_TIMES: TableDefinition<'_, FormerTimeKey, ()> = TableDefinition::new("former-times");
 
-/// The records of each copy in the order in which they came to it, by the names of their entries.
+/// The entry names of each replica's record batches, by sequence number.
 pub(super) const RECORDS: TableDefinition<'_, (&str, u8, u64), &str> = TableDefinition::new("records");
-/// For each copy with records how often it was let go, and the last number.
+/// The incarnation and last sequence number of each replica that has records.
 pub(super) const NUMBERS: TableDefinition<'_, CopyKey, (u64, u64)> = TableDefinition::new("numbers");
 
 /// The quarantined objects, with their entries.
@@ -53,11 +55,11 @@ pub(super) const CHUNK_HASHES: TableDefinition<'_, (u128, u64), &[u8]> = TableDe
 /// Whether each replica is filled.
 pub(super) const FILLED: TableDefinition<'_, CopyKey, bool> = TableDefinition::new("filled");
 
-/// The fact that holds the sum of [`FILES`].
+/// The key in [`META`] that holds the total size of [`FILES`].
 pub(super) const FILE_BYTES: &str = "file-bytes";
-/// The fact that holds the bytes deleted from the index since its last compaction.
+/// The key in [`META`] that holds the bytes deleted from the index since its last compaction.
 pub(super) const FREED_BYTES: &str = "freed-bytes";
-/// The fact that says that this index has had [`FILLED`] since its creation.
+/// The key in [`META`] whose presence shows that the index has had [`FILLED`] since its creation.
 pub(super) const FILL_MARKS: &str = "fill-marks";
 
 /// Opens a table that an index written by version 0.1.12 lacks until its next commit.
@@ -71,7 +73,7 @@ pub(super) fn optional<K: Key + 'static, V: Value + 'static>(
     }
 }
 
-/// All of them, open for one change.
+/// All tables of the index, open for one write transaction.
 pub(super) struct Tables<'t> {
     pub(super) copies: Table<'t, CopyKey, &'static [u8]>,
     pub(super) sizes: Table<'t, CopyKey, SizeRow>,

@@ -1,4 +1,4 @@
-//! Write transactions on the index, and the totals that follow them.
+//! Write transactions on the index, and the usage totals that they update.
 
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{MutexGuard, PoisonError};
@@ -9,21 +9,21 @@ use super::tables::{FILE_BYTES, FREED_BYTES, Tables};
 use super::writing::Changing;
 use super::{Depot, DepotError, Outcome};
 
-/// After a crash redb reads the whole index, unless the last commit saved the allocator state, which costs a second sync. Every commit
-/// saves it once the index holds this much. A smaller index saves it when writes pause.
+/// The index size from which every commit saves redb's allocator state. Saving costs a second sync, but
+/// without it redb reads the whole index after a crash. A smaller index saves the state when writes pause.
 const ALWAYS_SAVE_BYTES: u64 = 1 << 30;
 
 type Change<'c, T> = &'c dyn Fn(&mut Changing<'_, '_>) -> Outcome<T>;
 
 impl Depot {
-    /// The lock that a writer holds from placing its files until it has deleted the obsolete ones.
+    /// Takes the writer lock, which is held from placing new files until the obsolete ones are deleted.
     pub(super) fn writer(&self) -> Result<MutexGuard<'_, ()>, DepotError> {
         self.detect_vanished_index();
         self.wait_for_index()?;
         Ok(self.writer.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Makes a change and syncs it.
+    /// Takes the writer lock, runs `change` in a write transaction, and commits it durably.
     pub(super) fn make<T>(
         &self,
         now_ms: u64,
@@ -33,8 +33,8 @@ impl Depot {
         self.change(now_ms, 0, &change)
     }
 
-    /// As [`make`](Self::make), for a caller that holds the writer's lock and has `placed` bytes of new files on disk. If the disk is
-    /// full, the change is retried with the space of the reserve.
+    /// Runs a write transaction for a caller that holds the writer lock and has `placed` bytes of new files
+    /// on disk. If the disk is full, frees the reserve and retries.
     pub(super) fn change<T>(&self, now_ms: u64, placed: u64, change: Change<'_, T>) -> Result<T, DepotError> {
         let attempt =
             || self.with_index(|database| self.commit(database, (now_ms, self.limit(placed)), false, change));

@@ -1,4 +1,4 @@
-//! Writes, and which of two wins.
+//! Writes to a replica store, and the resolution of conflicting writes.
 
 use std::sync::atomic::Ordering::SeqCst;
 
@@ -16,40 +16,40 @@ use crate::part::PartOf;
 use crate::places::Orders;
 use crate::stamp::Stamp;
 
-/// One name's new word, from a writer or from another copy.
+/// A write of one entry to a replica, from a client or from repair.
 #[derive(Debug, Clone)]
 pub struct Write {
-    /// In which part.
+    /// The shard that the object belongs to.
     pub of: PartOf,
-    /// Where its copies are, as the writer knows it.
+    /// The shard's configuration, as the writer knows it.
     pub orders: Orders,
-    /// The name.
+    /// The name of the object.
     pub name: ObjectName,
-    /// What is written.
+    /// The entry to write: an object's metadata or a tombstone.
     pub entry: Entry,
-    /// Its bytes.
+    /// The object's bytes, or the ID of their upload.
     pub content: Content,
 }
 
-/// What has become of a write at one copy.
+/// The result of a write at one replica.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[non_exhaustive]
 pub enum Written {
-    /// It is on the disk, as the last word or as one that was there already.
+    /// The write is on disk, either stored now or already present.
     Kept,
-    /// The copy knows a later word: write above it.
+    /// The replica has a newer write with this timestamp. Retry with a higher one.
     Later(Stamp),
-    /// This worker takes no writes of the part. These places say which ones do.
+    /// This worker does not accept writes to the shard. The configuration names the workers that do.
     Elsewhere(Orders),
-    /// The set was removed since, or keeps nothing that is so old.
+    /// The write predates the removal of the set, or is older than the set's retention period.
     Dead,
-    /// The worker has no room.
+    /// The worker has no space for the write.
     Full,
-    /// The bytes of it have not arrived here: send them first.
+    /// The object's bytes have not been uploaded to this worker. Upload them first.
     NotArrived,
 }
 
-/// What a write is beside the last word.
+/// How a write compares with the current entry of its name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Verdict {
     Newer,
@@ -58,7 +58,8 @@ enum Verdict {
     Dead,
 }
 
-/// Whether a write wins. Equal words and equal writes give equal outcomes at every copy.
+/// Decides whether a write replaces the current entry. The same inputs give the same verdict on every
+/// replica.
 fn weigh(known: Option<&Entry>, new: &Entry, orders: &Orders, now_ms: u64) -> Verdict {
     let kept_until = |keep_ms| new.stamp.ms.saturating_add(keep_ms);
     if new.stamp <= orders.floor || orders.keep_ms.is_some_and(|keep_ms| kept_until(keep_ms) < now_ms) {
@@ -66,14 +67,14 @@ fn weigh(known: Option<&Entry>, new: &Entry, orders: &Orders, now_ms: u64) -> Ve
     }
     match known {
         Some(known) if known == new => Verdict::Same,
-        // They are never changed: else they would count twice.
+        // Records are immutable: replacing them would count them twice.
         Some(known) if matches!(known.what, What::Records { .. }) => Verdict::Same,
         Some(known) if known > new => Verdict::Older(known.stamp),
         _ => Verdict::Newer,
     }
 }
 
-/// The name of an entry's bytes in the index, or of their file.
+/// Returns the ID under which an entry's bytes are stored in the index or as a file.
 pub(super) fn content_id(of: &PartOf, name: &str, stamp: Stamp) -> u128 {
     let mut hasher = blake3::Hasher::new();
     hasher.update(of.set.as_str().as_bytes()).update(&[0, of.part.number()]).update(name.as_bytes());
@@ -81,39 +82,42 @@ pub(super) fn content_id(of: &PartOf, name: &str, stamp: Stamp) -> u128 {
     first_half(hasher.finalize())
 }
 
-/// Encodes what always does: numbers, strings and bytes.
+/// Serializes a value that consists of numbers, strings and bytes, which cannot fail.
 pub(super) fn encoded<T: serde::Serialize>(value: &T) -> Vec<u8> {
     postcard::to_stdvec(value).expect("numbers, strings and bytes always encode")
 }
 
-/// Decodes what this program has written.
+/// Deserializes a value from the index. A failure means that the index is corrupted.
 pub(super) fn decoded<'b, T: serde::Deserialize<'b>>(bytes: &'b [u8]) -> Outcome<T> {
-    postcard::from_bytes(bytes).map_err(|error| redb::Error::Corrupted(format!("an entry: {error}")))
+    postcard::from_bytes(bytes)
+        .map_err(|error| redb::Error::Corrupted(format!("cannot decode an entry: {error}")))
 }
 
-/// A change under way.
+/// A write transaction in progress, with the space usage that it changes.
 pub(super) struct Changing<'c, 't> {
     pub(super) tables: &'c mut Tables<'t>,
     pub(super) now_ms: u64,
     pub(super) used: u64,
     pub(super) file_bytes: u64,
-    /// The bytes that this change deletes from the index.
+    /// The bytes that this transaction deletes from the index.
     pub(super) freed: u64,
     pub(super) bytes_max: u64,
-    /// Files that belong to no version any more, once the change is synced.
+    /// The object files to delete once the transaction is committed.
     pub(super) gone: Vec<u128>,
 }
 
 impl Depot {
-    /// Writes many names with one sync. What is [`Written::Kept`] is on the disk when this returns, whatever happens to the machine.
+    /// Applies a batch of writes with one sync. Every write reported as [`Written::Kept`] is durable when
+    /// this returns.
     ///
     /// # Errors
-    /// [`DepotError`]; none of it is written.
+    /// [`DepotError`] if the disk fails. Some of the writes may still have been stored.
     pub fn write(&self, now_ms: u64, me: &NodeId, writes: &[Write]) -> Result<Vec<Written>, DepotError> {
         self.write_at((now_ms, now_ms), me, writes)
     }
 
-    /// As [`write`](Self::write). An entry is refused as too old only if it has expired by `agreed_ms`.
+    /// Applies writes like [`write`](Self::write), but rejects an entry as too old only if it has expired by
+    /// the time `agreed_ms`.
     pub(crate) fn write_at(
         &self,
         (now_ms, agreed_ms): (u64, u64),
@@ -163,7 +167,7 @@ impl Depot {
 }
 
 impl Changing<'_, '_> {
-    /// What a copy was told, with what is new in these orders.
+    /// Merges `shard_config` into the replica's stored configuration, and returns the result.
     pub(super) fn learn(&mut self, of: &PartOf, orders: &Orders) -> Outcome<Orders> {
         let key = (of.set.as_str(), of.part.number());
         let known = self.tables.copies.get(key)?.map(|known| decoded::<Orders>(known.value())).transpose()?;
@@ -244,7 +248,7 @@ impl Changing<'_, '_> {
         Ok(())
     }
 
-    /// The last word on a name.
+    /// Returns the current entry for a name.
     pub(super) fn entry(&self, of: &PartOf, name: &ObjectName) -> Outcome<Option<Entry>> {
         let entry = self.tables.entries.get((of.set.as_str(), of.part.number(), name.as_str()))?;
         entry.map(|entry| decoded(entry.value())).transpose()
@@ -261,7 +265,7 @@ impl Changing<'_, '_> {
         self.count(of, name, entry, true)
     }
 
-    /// Takes an entry out of what the copy has. Its bytes stay.
+    /// Removes an entry from the replica's tables, but keeps its content.
     pub(super) fn take_out(&mut self, of: &PartOf, name: &ObjectName, entry: &Entry) -> Outcome<()> {
         let (set, part, stamp) = (of.set.as_str(), of.part.number(), entry.stamp);
         self.tables.entries.remove((set, part, name.as_str()))?;
@@ -270,7 +274,8 @@ impl Changing<'_, '_> {
         self.count(of, name, entry, false)
     }
 
-    /// Changes the sums with an entry, in the same change: else copies that differ could look equal.
+    /// Updates the sums for an added or removed entry. This must happen in the same transaction, or differing
+    /// replicas could look equal.
     fn count(&mut self, of: &PartOf, name: &ObjectName, entry: &Entry, adds: bool) -> Outcome<()> {
         if !adds && phalanx_base::planted!("data-sums-apart") {
             return Ok(());
@@ -290,7 +295,7 @@ impl Changing<'_, '_> {
         self.resize(of, |size| size.count(entry, fingerprint, adds))
     }
 
-    /// Changes what a copy comes to, and with it what is taken of the disk.
+    /// Updates a replica's recorded size, and the store's used space with it.
     pub(super) fn resize(&mut self, of: &PartOf, change: impl FnOnce(&mut Size)) -> Outcome<()> {
         let key = (of.set.as_str(), of.part.number());
         let known = self.tables.sizes.get(key)?.map(|known| known.value());
@@ -317,7 +322,7 @@ mod tests {
     }
 
     proptest! {
-        /// The order in which writes come must not matter, nor that some come twice.
+        /// Neither the order of writes nor duplicates may affect the result.
         #[test]
         fn copies_that_hear_the_same_agree(
             (mut writes, shuffled) in proptest::collection::vec(entries(), 1..8)

@@ -1,4 +1,4 @@
-//! Which worker gets the next copy.
+//! Chooses the worker for a new or moving replica.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,35 +9,36 @@ use super::Keeper;
 use crate::places::Orders;
 use crate::policy::Policy;
 
-/// Evening out the shares fills a worker at most to this fraction of its capacity, or to that of the worker that it relieves.
+/// The fraction of its capacity up to which rebalancing may fill a worker, unless the worker that it relieves
+/// is fuller.
 const SHARING_FULLNESS_MAX: f64 = 0.5;
 
-/// Chooses for one set.
+/// Chooses workers for the replicas of one set during one planning round.
 pub(super) struct Choice<'k> {
     candidates: Vec<Candidate<'k>>,
     requirements: Requirements,
     preferences: Preferences,
     spread: Option<LabelPath>,
-    /// The smallest share of any worker that the selector allows, when the round began.
+    /// The fewest replicas of this set that any worker allowed by the selector had when the round began.
     least_share: usize,
     lot: u64,
 }
 
-/// A worker that may get a copy.
+/// A worker that may receive a replica.
 struct Candidate<'k> {
     worker: &'k super::DataWorker,
     metrics: Metrics,
-    /// How many more bytes it takes.
+    /// The worker's free capacity in bytes.
     free: u64,
-    /// How many copies it has, with those that were chosen since.
+    /// The worker's number of replicas, including those assigned in this round.
     copies: u32,
-    /// How many of them belong to this set.
+    /// The worker's number of replicas of this set.
     share: usize,
     bytes_max: u64,
 }
 
 impl Candidate<'_> {
-    /// The used fraction of the worker's capacity after it has stored `bytes` more.
+    /// Returns the used fraction of the worker's capacity after it has stored `bytes` more.
     fn fullness(&self, bytes: u64) -> f64 {
         1.0 - self.free.saturating_sub(bytes) as f64 / self.bytes_max.max(1) as f64
     }
@@ -59,7 +60,7 @@ impl<'k> Choice<'k> {
         };
         let candidate = |worker: &'k super::DataWorker| {
             let shelf = keeper.shelves.get(&worker.node)?;
-            // What its machine says of its disk knows nothing of the room that the data may take.
+            // Use the store's fullness: the machine's disk metric ignores the store's size limit.
             let metrics = Metrics { disk: Some(shelf.fullness()), ..worker.metrics };
             let copies = u32::try_from(shelf.copies.len()).unwrap_or(u32::MAX);
             let share = shares.get(&worker.node).copied().unwrap_or_default();
@@ -67,7 +68,7 @@ impl<'k> Choice<'k> {
         };
         let preferences = Preferences::new(Ranking::LeastLoaded(policy.rank)).ranked(1);
         let preferences = match &policy.spread {
-            // There is room for one.
+            // The first spread always fits, so this cannot fail.
             Some(label) => preferences.clone().spread_over(label.clone(), None).unwrap_or(preferences),
             None => preferences,
         };
@@ -83,20 +84,22 @@ impl<'k> Choice<'k> {
         }
     }
 
-    /// A random number, another one each time.
+    /// Returns the next pseudo-random number.
     pub(super) fn lot(&mut self) -> u64 {
         self.lot = self.lot.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         self.lot
     }
 
-    /// The best worker with so much room, besides these, which have a copy of the same part.
+    /// Chooses the best worker with more than `bytes` free, excluding the workers in `present`, which already
+    /// hold the shard.
     pub(super) fn next(&mut self, present: &BTreeSet<NodeId>, bytes: u64) -> Option<NodeId> {
         let chosen = self.best(present, bytes, |_| true)?;
         self.assign(&chosen, bytes);
         Some(chosen)
     }
 
-    /// A worker that should take over the replica of `worker`. `others` hold the shard's other replicas, and `before` held it so far.
+    /// Chooses a better worker for the replica on `worker`, if there is one. `others` hold the shard's other
+    /// replicas, and `before` is the replica set before this move.
     pub(super) fn better(
         &mut self,
         worker: &NodeId,
@@ -136,12 +139,12 @@ impl<'k> Choice<'k> {
         Some(chosen)
     }
 
-    /// The number of the set's replicas on a worker.
+    /// Returns the number of the set's replicas on a worker.
     pub(super) fn share(&self, worker: &NodeId) -> usize {
         self.index(worker).map_or(0, |index| self.candidates[index].share)
     }
 
-    /// Candidates are sorted by name.
+    /// Returns a worker's position among the candidates, which are sorted by name.
     fn index(&self, worker: &NodeId) -> Option<usize> {
         self.candidates.binary_search_by(|it| it.worker.node.cmp(worker)).ok()
     }

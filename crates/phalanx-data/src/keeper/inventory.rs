@@ -48,7 +48,7 @@ impl Keeper {
         }
     }
 
-    /// The health of a set. A worker without a report counts as unreachable.
+    /// Returns the health of a set. A worker without a report counts as unreachable.
     #[doc(hidden)]
     #[must_use]
     pub fn health(&self, set: &SetName, known: &KnownSet) -> SetHealth {
@@ -83,7 +83,7 @@ impl Keeper {
         })
     }
 
-    /// The sets with objects or records on the workers, other than the known ones.
+    /// Returns the sets that have objects or records on the workers, but are not in `known`.
     #[doc(hidden)]
     #[must_use]
     pub fn orphans(&self, known: &BTreeSet<SetName>) -> Vec<OrphanedSet> {

@@ -1,8 +1,9 @@
-//! The keeper: watches over the copies of a set, and decides where they are to be.
+//! The repair coordinator: monitors the replicas of sets, and decides where to place them.
 //!
-//! It has no I/O and no clock. Its driver tells it which workers there are and what each of them has, asks for the next
-//! [steps](Step), takes them, and says what came of them. Two keepers may act at one time: greater places win at every worker, and a copy
-//! is let go only under the places for which it was found to have nothing left to give. So that costs copying, and no data.
+//! The coordinator has no I/O and no clock. Its I/O driver reports the workers and their replicas, asks for
+//! the next [steps](Step), executes them, and reports the results. Two coordinators may act at once: the
+//! higher-numbered replica set wins at every worker, and a replica is released only under the replica set for
+//! which it was found redundant. A conflict therefore costs extra copying, but loses no data.
 
 mod choosing;
 mod inventory;
@@ -26,51 +27,51 @@ use crate::wire::CopyReport;
 pub use inventory::ReplicaStates;
 pub use tally::Tally;
 
-/// A worker that can keep data, as the cluster lists it.
+/// A worker that can store replicas, as the cluster lists it.
 #[derive(Debug, Clone, PartialEq)]
 pub struct DataWorker {
-    /// Which worker.
+    /// The worker's name.
     pub node: NodeId,
-    /// What it is labelled with.
+    /// The worker's labels.
     pub labels: Labels,
-    /// How it is.
+    /// The worker's status.
     pub status: NodeStatus,
-    /// How full it is otherwise.
+    /// The worker's resource utilization.
     pub metrics: phalanx_placement::Metrics,
 }
 
-/// What is to be done next.
+/// An action that the repair coordinator asks its I/O driver to execute.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Step {
-    /// Write down new places of a part.
+    /// Persist a new replica set for a shard.
     Place(PartOf, Places),
-    /// Give one copy what it lacks of another one.
+    /// Copy the entries that one replica lacks from another replica.
     Give {
-        /// The part.
+        /// The shard to synchronize.
         of: PartOf,
-        /// Which worker gives.
+        /// The worker that sends the entries.
         from: NodeId,
-        /// Which worker gets.
+        /// The worker that receives the entries.
         to: NodeId,
     },
-    /// Tell a copy what is new of its set: up to where it was removed, or how long it keeps what it has.
+    /// Send a replica its shard's current configuration, such as a new floor or retention period.
     Tell {
-        /// The part.
+        /// The shard whose configuration is sent.
         of: PartOf,
-        /// Its worker.
+        /// The worker that holds the replica.
         worker: NodeId,
     },
-    /// Tell a former copy that it may go.
+    /// Delete a former replica whose entries the current replicas all have.
     Release {
-        /// The part.
+        /// The shard of the replica.
         of: PartOf,
-        /// Its worker.
+        /// The worker that holds the former replica.
         worker: NodeId,
     },
     /// Mark a replica as filled or filling. Do this before the [`Place`](Self::Place) that follows it.
     Mark {
-        /// The shard.
+        /// The shard of the replica.
         of: PartOf,
         /// The worker that joins the replica set.
         worker: NodeId,
@@ -79,25 +80,25 @@ pub enum Step {
     },
     /// Copy everything from these replicas, and then mark the receiver as in sync.
     Fill {
-        /// The shard.
+        /// The shard to fill.
         of: PartOf,
-        /// The sources, the fullest first.
+        /// The workers to copy from, the one with the most entries first.
         from: Vec<NodeId>,
-        /// The receiver.
+        /// The worker whose replica is filled.
         to: NodeId,
     },
     /// Replace the quarantined objects of a replica.
     Heal {
-        /// The shard.
+        /// The shard with the damaged replica.
         of: PartOf,
-        /// The first source to try.
+        /// The first worker to try as a source.
         from: NodeId,
         /// The worker with the damaged replica.
         to: NodeId,
     },
 }
 
-/// What a worker has.
+/// A worker's last reported replicas and capacity.
 #[derive(Debug, Clone, Default)]
 struct Shelf {
     copies: BTreeMap<PartOf, (Orders, Size)>,
@@ -107,45 +108,46 @@ struct Shelf {
 }
 
 impl Shelf {
-    /// How many more bytes it takes.
+    /// Returns the worker's free capacity in bytes.
     fn free(&self) -> u64 {
         self.bytes_max.saturating_sub(self.bytes)
     }
 
-    /// The taken share of its room.
+    /// Returns the used fraction of the worker's capacity.
     fn fullness(&self) -> f64 {
         if self.bytes_max == 0 { 1.0 } else { self.bytes as f64 / self.bytes_max as f64 }
     }
 }
 
-/// Decides for all sets of one control node.
+/// The repair coordinator: plans placement and repair for all sets that one control node is responsible for.
 #[derive(Debug, Default)]
 pub struct Keeper {
     workers: BTreeMap<NodeId, DataWorker>,
     shelves: BTreeMap<NodeId, Shelf>,
-    /// Since when workers are away that have copies.
+    /// The time since which each worker with replicas has been unreachable.
     away: BTreeMap<NodeId, Instant>,
-    /// Former copies that had nothing to give to a present one, under these places, since this look at the workers.
+    /// Comparisons that copied nothing, by shard, source and receiver. Each holds the replica set's number
+    /// and the polling round in which it ended.
     empty: BTreeMap<(PartOf, NodeId, NodeId), (PlacesNumber, u64)>,
-    /// How often the workers were looked at.
+    /// The number of polling rounds so far: calls of [`handle_workers`](Self::handle_workers).
     looks: u64,
-    /// Former copies that are gone, under these places.
+    /// The former replicas that were released, each with the number of the replica set at that time.
     released: BTreeMap<(PartOf, NodeId), PlacesNumber>,
     /// The replica sets that workers returned for a [`Step::Tell`]. Reports omit those of empty shards.
     told: BTreeMap<PartOf, BTreeMap<NodeId, Places>>,
-    /// For the [tally](Self::tally).
+    /// The entry counts of the previous round, for [`tally`](Self::tally).
     before: tally::Before,
     /// The time until which earlier moves have used up the rebalancing rate.
     rebalanced_until: Option<Instant>,
 }
 
 impl Keeper {
-    /// These workers are there now, and no others.
+    /// Replaces the list of reachable workers, and starts a new polling round.
     pub fn handle_workers(&mut self, workers: impl IntoIterator<Item = DataWorker>) {
         let workers: BTreeMap<NodeId, DataWorker> =
             workers.into_iter().map(|worker| (worker.node.clone(), worker)).collect();
         self.looks += 1;
-        // Of a worker that is gone only its places are remembered.
+        // Forget everything about a missing worker except its membership in replica sets.
         self.shelves.retain(|node, _| workers.contains_key(node));
         self.empty.retain(|(_, from, to), _| workers.contains_key(from) && workers.contains_key(to));
         self.released.retain(|(_, node), _| workers.contains_key(node));
@@ -154,14 +156,14 @@ impl Keeper {
         self.workers = workers;
     }
 
-    /// A worker has said all that it has.
+    /// Records a worker's complete report of its replicas, used bytes and capacity.
     pub fn handle_report(&mut self, worker: &NodeId, copies: Vec<CopyReport>, bytes: u64, bytes_max: u64) {
         let copies = copies.into_iter().map(|copy| (copy.of, (copy.orders, copy.size))).collect();
         self.shelves
             .insert(worker.clone(), Shelf { copies, bytes, bytes_max, states: ReplicaStates::default() });
     }
 
-    /// One copy has given another one what that lacked. `given`: how many entries, under these places.
+    /// Records the result of a [`Step::Give`]: `copied` entries were copied under the replica set `number`.
     pub fn handle_given(
         &mut self,
         of: &PartOf,
@@ -183,7 +185,7 @@ impl Keeper {
         self.told.entry(of.clone()).or_default().insert(worker.clone(), places);
     }
 
-    /// A former copy is gone.
+    /// Records that a former replica was released under the replica set `number`.
     pub fn handle_released(&mut self, of: &PartOf, worker: &NodeId, number: PlacesNumber) {
         self.released.insert((of.clone(), worker.clone()), number);
         if let Some(shelf) = self.shelves.get_mut(worker) {
@@ -191,7 +193,7 @@ impl Keeper {
         }
     }
 
-    /// This control node keeps a set no more.
+    /// Forgets a set that this control node no longer coordinates.
     pub fn handle_let_go(&mut self, set: &SetName) {
         self.empty.retain(|(of, ..), _| of.set != *set);
         self.released.retain(|(of, _), _| of.set != *set);
@@ -199,7 +201,8 @@ impl Keeper {
         self.before.retain(|of, _| of.set != *set);
     }
 
-    /// What is to be done for a set. `may_replace`: whether a worker that is away may count as lost, and not the control node itself.
+    /// Plans the next steps for a set. `may_replace` is whether an unreachable worker may be declared lost;
+    /// pass `false` if this control node may itself be cut off.
     pub fn steps(
         &mut self,
         now: Instant,
@@ -207,7 +210,8 @@ impl Keeper {
         may_replace: bool,
         lot: u64,
     ) -> Vec<Step> {
-        // A worker that was never here is away from the first look on: this node may have taken the set over.
+        // A worker that was never seen counts as unreachable from now on, since this node may have just taken
+        // over the set.
         for worker in parts.iter().flat_map(|orders| orders.places.readers()) {
             if !self.is_here(worker) {
                 self.away.entry(worker.clone()).or_insert(now);
@@ -240,7 +244,7 @@ impl Keeper {
         steps
     }
 
-    /// The greatest places that the metadata or any worker knows.
+    /// Returns the newest shard configuration that the metadata or any worker knows.
     fn newest(&self, of: &PartOf, orders: &Orders) -> Orders {
         let mut newest = orders.clone();
         for (_, known, _) in self.copies(of) {
@@ -254,9 +258,10 @@ impl Keeper {
         newest
     }
 
-    /// Workers outside the replica set that have a filled replica of an empty, degraded shard, and were not asked yet.
+    /// Returns the workers outside the replica set that have a filled replica of an empty, degraded shard,
+    /// and were not queried yet.
     ///
-    /// They may know a newer replica set than metadata that was rolled back.
+    /// Such a worker may know a newer replica set than metadata that was rolled back.
     fn unlisted_holders(&self, of: &PartOf, places: &Places) -> Vec<&NodeId> {
         if places.present.iter().all(|worker| self.is_filled(of, worker)) || self.copies(of).next().is_some()
         {
@@ -268,7 +273,7 @@ impl Keeper {
         holders.filter(|worker| places.readers().all(|it| it != *worker) && !was_asked(worker)).collect()
     }
 
-    /// Every copy of a part that any worker has told of.
+    /// Returns every replica of a shard that any worker has reported.
     fn copies<'k>(&'k self, of: &'k PartOf) -> impl Iterator<Item = (&'k NodeId, &'k Orders, &'k Size)> + 'k {
         self.shelves.iter().filter_map(|(worker, shelf)| {
             let (orders, size) = shelf.copies.get(of)?;
@@ -276,7 +281,7 @@ impl Keeper {
         })
     }
 
-    /// The state of a replica; `None` if its worker is away.
+    /// Returns the state of a replica, or `None` if its worker is unreachable.
     fn state(&self, of: &PartOf, worker: &NodeId) -> Option<ReplicaState> {
         Some(self.shelves.get(worker).filter(|_| self.is_here(worker))?.states.of(of).0)
     }
@@ -285,12 +290,12 @@ impl Keeper {
         self.state(of, worker) == Some(ReplicaState::Filling)
     }
 
-    /// Whether the worker is here and its replica is not filling.
+    /// Whether the worker is reachable and its replica is not filling.
     fn is_filled(&self, of: &PartOf, worker: &NodeId) -> bool {
         self.is_here(worker) && !self.is_filling(of, worker)
     }
 
-    /// The number of quarantined objects in a replica.
+    /// Returns the number of quarantined objects in a replica.
     fn damaged(&self, of: &PartOf, worker: &NodeId) -> u64 {
         self.shelves.get(worker).map_or(0, |shelf| shelf.states.of(of).1)
     }
@@ -299,25 +304,25 @@ impl Keeper {
         self.workers.contains_key(worker)
     }
 
-    /// What a worker that is here has of a part.
+    /// Returns the size of a worker's replica, or `None` if the worker is unreachable.
     fn size(&self, of: &PartOf, worker: &NodeId) -> Option<Size> {
         let shelf = self.shelves.get(worker).filter(|_| self.is_here(worker))?;
         Some(shelf.copies.get(of).map(|(_, size)| *size).unwrap_or_default())
     }
 
-    /// What the copy with the most entries comes to.
+    /// Returns the size of the shard's replica with the most entries.
     fn fullest(&self, of: &PartOf) -> Size {
         self.copies(of).map(|(.., size)| *size).max_by_key(|size| size.entries).unwrap_or_default()
     }
 
-    /// Whether a worker that is here cannot take what its copy lacks.
+    /// Whether a reachable worker has too little free space for the data that its replica lacks.
     fn lacks_room(&self, of: &PartOf, worker: &NodeId) -> bool {
         let free = self.shelves.get(worker).map_or(0, Shelf::free);
         let lacking = |size: Size| self.fullest(of).taken().saturating_sub(size.taken());
         self.size(of, worker).is_some_and(|size| lacking(size) > free)
     }
 
-    /// Whether all present copies are here and equal.
+    /// Whether all current replicas are reachable and have equal sums.
     fn are_equal(&self, of: &PartOf, present: &BTreeSet<NodeId>) -> bool {
         let mut sums = present.iter().map(|worker| self.size(of, worker).map(|size| size.sum));
         let first = sums.next().flatten();

@@ -1,4 +1,4 @@
-//! Where the copies of a part are to be.
+//! Decides which workers should hold the replicas of a shard.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -12,7 +12,7 @@ use crate::places::{Orders, Places};
 use crate::policy::Policy;
 
 impl Keeper {
-    /// The places of a part as they should be: the same ones, if these will do.
+    /// Returns the replica set that a shard should have, which is the current one if that is acceptable.
     pub(super) fn placed(
         &self,
         now: Instant,
@@ -39,7 +39,8 @@ impl Keeper {
             false => self.present(of, policy, places, is_lost, choice),
         };
         let mut former: BTreeSet<NodeId> = places.former.union(&places.present).cloned().collect();
-        // Copies that no places name any more, such as one on a worker that was away for long.
+        // Include replicas that the replica set no longer names, such as one on a worker that was unreachable
+        // for a long time.
         former.extend(self.copies(of).map(|(worker, ..)| worker.clone()));
         former.retain(|worker| {
             let is_released = self
@@ -55,7 +56,7 @@ impl Keeper {
         }
     }
 
-    /// Whether every write that a lost former replica acknowledged is certain to be on a replica that is here.
+    /// Whether every write that a lost former replica acknowledged is certain to be on a reachable replica.
     fn is_dispensable(&self, of: &PartOf, policy: &Policy, places: &Places, lost: &NodeId) -> bool {
         if !places.former.contains(lost) {
             return false;
@@ -73,7 +74,8 @@ impl Keeper {
         away + filling.saturating_sub(replaced) < policy.needed()
     }
 
-    /// The workers that take writes: those that stay, and others for those that do not, as far as there are any.
+    /// Returns the workers that should accept writes: the members that can stay, plus replacements for the
+    /// others where available.
     fn present(
         &self,
         of: &PartOf,
@@ -82,8 +84,8 @@ impl Keeper {
         is_lost: impl Fn(&NodeId) -> bool,
         choice: &mut Choice<'_>,
     ) -> BTreeSet<NodeId> {
-        // A filling replica uses up the read quorum's slack. So the replica count grows by one at a time, and nothing moves
-        // voluntarily while a worker that may return is away.
+        // A filling replica uses up the read quorum's slack. So the replica count grows by one at a time, and
+        // nothing moves voluntarily while an unreachable worker may still return.
         let is_filling = places.present.iter().any(|worker| self.is_filling(of, worker));
         let is_waiting = places.present.iter().any(|worker| !self.is_here(worker) && !is_lost(worker));
         let copies = match places.present.len() {
@@ -106,7 +108,8 @@ impl Keeper {
             let Some(chosen) = choice.next(&present, bytes) else { break };
             present.insert(chosen);
         }
-        // Without another worker one that leaves is better than none, and one that is here better than one that is away.
+        // Without a replacement, keep a leaving worker rather than lose a replica, and prefer a reachable
+        // one.
         let mut rest: Vec<NodeId> = places.present.difference(&present).cloned().collect();
         rest.sort_by_key(|worker| !self.is_here(worker));
         let missing = copies.saturating_sub(present.len());

@@ -17,10 +17,10 @@ pub(super) const MOVING_MAX: usize = 16;
 /// The average rate at which one control node starts rebalancing moves, over all its sets.
 const BYTES_PER_SECOND: u64 = 32 << 20;
 
-/// How far ahead of the rate moves may start. This covers the interval between two looks at the workers.
+/// How far ahead of the rate limit moves may start. This covers the interval between two polling rounds.
 const BURST: Duration = Duration::from_secs(10);
 
-/// How much rebalancing may still start in this round.
+/// The amount of rebalancing that may still start in this round.
 pub(super) struct Budget {
     shards: usize,
     limit: Instant,
@@ -42,7 +42,7 @@ impl Budget {
 }
 
 impl Keeper {
-    /// A better replica set for a shard, if there is one and the budget allows the move.
+    /// Returns a better replica set for a shard, if there is one and the budget allows the move.
     pub(super) fn rebalanced(
         &self,
         of: &PartOf,

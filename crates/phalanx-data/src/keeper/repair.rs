@@ -1,4 +1,4 @@
-//! Which replicas are filled, healed, compared and released.
+//! Plans which replicas to fill, heal, synchronize and release.
 
 use std::cmp::Reverse;
 
@@ -10,7 +10,8 @@ use crate::part::PartOf;
 use crate::places::{Places, ReplicaState};
 
 impl Keeper {
-    /// Sets the state of the replicas that join a replica set. A worker may still have a mark from an earlier membership.
+    /// Adds steps that set the state of the replicas that join a replica set. A worker may still have a mark
+    /// from an earlier membership.
     pub(super) fn mark_joining(&self, of: &PartOf, before: &Places, after: &Places, steps: &mut Vec<Step>) {
         let filled = before.readers().next().is_none();
         let joining = after.present.iter().filter(|worker| before.readers().all(|holder| holder != *worker));
@@ -33,7 +34,8 @@ impl Keeper {
                 steps.push(Step::Heal { of: of.clone(), from: from.clone(), to: to.clone() });
             }
             let can_finish = match self.state(of, to) {
-                // The second copy of a write that this replica lost may be on any of the others.
+                // A write that this replica lost may survive on any one of the others, so all must be
+                // reachable.
                 Some(ReplicaState::Filling) => has_source && are_all_here,
                 Some(ReplicaState::Restarted) => !is_removed,
                 _ => false,
@@ -47,7 +49,8 @@ impl Keeper {
         steps.extend(gives.filter(|step| !matches!(step, Step::Give { to, .. } if receivers.contains(&to))));
     }
 
-    /// Makes the present replicas equal, and releases former ones that have nothing left to give.
+    /// Plans the steps that make the current replicas equal, and that release former replicas with nothing
+    /// left to contribute.
     fn converge(&self, of: &PartOf, places: &Places) -> Vec<Step> {
         let give =
             |from: &NodeId, to: &NodeId| Step::Give { of: of.clone(), from: from.clone(), to: to.clone() };
@@ -74,8 +77,9 @@ impl Keeper {
         steps
     }
 
-    /// Whether a former copy had nothing to give to a present one: it was compared with that one, or with another one that was equal to
-    /// it later. The look after the comparison may have begun before its end, so that the one after that counts.
+    /// Whether the current replica `to` is known to have all entries of a former replica: it was compared
+    /// with the former one directly, or was later equal to a replica that was. The polling round after a
+    /// comparison may have started before the comparison ended, so only later rounds count.
     fn has_all_of(&self, of: &PartOf, places: &Places, former: &NodeId, to: &NodeId) -> bool {
         places.present.iter().any(|compared| {
             let key = (of.clone(), former.clone(), compared.clone());

@@ -1,4 +1,4 @@
-//! How the copies of a set are, for its people.
+//! Replication statistics of a set, for operators.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -13,17 +13,17 @@ use crate::part::{Part, PartOf};
 use crate::places::Orders;
 use crate::policy::Policy;
 
-/// How a set is kept, by what its workers have said last.
+/// Replication statistics of a set, based on its workers' last reports.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Tally {
-    /// How many names it knows, removed ones among them, each counted once.
+    /// The number of entries, including tombstones. Each is counted once, not per replica.
     pub entries: u64,
-    /// What all copies take on the disks of their workers, in bytes.
+    /// The bytes that all replicas take on their workers' disks.
     pub bytes: u64,
-    /// How many parts have fewer copies than were asked for: a worker is away, or its copy is not filled yet.
+    /// The number of under-replicated shards: a worker is unreachable, or its replica is not filled yet.
     pub parts_short: u64,
-    /// How many of these no other worker can take.
+    /// The number of under-replicated shards for which no other worker is available.
     pub parts_without_room: u64,
     /// The number of shards without a read quorum.
     pub shards_unavailable: u64,
@@ -31,12 +31,12 @@ pub struct Tally {
     pub replicas_filling: u64,
 }
 
-/// How many names the fullest copy of each part had at the last look. Workers are asked one after the other while writers go on, so
-/// that equal copies seldom tell equal numbers.
+/// The entry count of each shard's fullest replica in the previous polling round. Workers are polled one by
+/// one while writes continue, so replicas that are in sync seldom report equal counts.
 pub(super) type Before = BTreeMap<PartOf, u64>;
 
 impl Keeper {
-    /// Counts the copies of a set. Call it once after each look at the workers.
+    /// Computes the replication statistics of a set. Call it once after each polling round.
     pub fn tally(
         &mut self,
         now: Instant,
@@ -66,7 +66,7 @@ impl Keeper {
                 orders.places.former.iter().filter(|it| self.is_filled(&of, it)).count().min(filling);
             tally.parts_short +=
                 u64::from(present.iter().filter(|it| is_whole(it)).count() + moving < copies);
-            // A worker that is away has its time to come back before another one is looked for.
+            // An unreachable worker gets a grace period to return before it needs a replacement.
             let will_do = |worker| match self.is_here(worker) {
                 true => !self.lacks_room(&of, worker),
                 false => !may_replace || self.away_for(now, worker) < replace_after,

@@ -1,4 +1,5 @@
-//! Which worker answers for which part of a set: each part is asked of one copy at a time, so that no record counts twice.
+//! Decides which worker answers a query for which shard. Each shard is queried on one replica at a time, so
+//! that no record counts twice.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,24 +8,25 @@ use phalanx_base::NodeId;
 use crate::depot::Size;
 use crate::part::Part;
 
-/// What one copy of a part comes to, at a worker that answers.
+/// A reachable replica that can answer a query for its shard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Copy {
     pub(super) size: Size,
-    /// Whether it takes writes.
+    /// Whether the replica accepts writes.
     pub(super) is_present: bool,
 }
 
-/// The parts that have no answer yet, and who may give it.
+/// The shards of a query that have no answer yet, and the replicas that can still be tried.
 #[derive(Debug, Default)]
 pub(super) struct Asking {
-    /// For each part its copies, those first that are to be asked last.
+    /// The untried replicas of each unanswered shard, the preferred one last.
     open: BTreeMap<Part, Vec<NodeId>>,
     asked: BTreeMap<NodeId, BTreeSet<Part>>,
 }
 
 impl Asking {
-    /// The copy with the most entries is asked first: it lacks the least. Of equal ones each has its turn.
+    /// Creates a plan that tries each shard's replica with the most entries first, since it lacks the least.
+    /// Ties rotate by shard number to spread the load.
     pub(super) fn new(parts: impl IntoIterator<Item = (Part, BTreeMap<NodeId, Copy>)>) -> Self {
         let order = |(part, copies): (Part, BTreeMap<NodeId, Copy>)| {
             let turn = usize::from(part.number()).checked_rem(copies.len()).unwrap_or_default();
@@ -36,7 +38,8 @@ impl Asking {
         Self { open: parts.into_iter().map(order).collect(), asked: BTreeMap::new() }
     }
 
-    /// Which workers are to be asked now, and for which parts: none once each part has an answer, or no copy left.
+    /// Returns the workers to query now, each with its shards. The result is empty once every shard is
+    /// answered, in flight, or out of replicas.
     pub(super) fn next(&mut self) -> Vec<(NodeId, Vec<Part>)> {
         let under_way: BTreeSet<Part> = self.asked.values().flatten().copied().collect();
         let mut next: BTreeMap<NodeId, Vec<Part>> = BTreeMap::new();
@@ -51,14 +54,14 @@ impl Asking {
         next.into_iter().collect()
     }
 
-    /// A worker has answered for all parts that it was asked for but these.
+    /// Records that a worker has answered for all its assigned shards except those in `missing`.
     pub(super) fn handle_answer(&mut self, worker: &NodeId, missing: &BTreeSet<Part>) {
         for part in self.asked.remove(worker).unwrap_or_default().difference(missing) {
             self.open.remove(part);
         }
     }
 
-    /// The parts without an answer, once no worker is left to be asked.
+    /// Returns the shards that are still unanswered after all replicas were tried.
     pub(super) fn missing(self) -> impl Iterator<Item = Part> {
         self.open.into_keys()
     }
@@ -70,7 +73,8 @@ mod tests {
     use proptest::prelude::*;
 
     proptest! {
-        /// Whichever worker fails: no part is answered twice, and each one that any copy answers for has an answer.
+        /// Whichever workers fail, no shard is answered twice, and a shard is answered if any of its replicas
+        /// can answer.
         #[test]
         fn each_part_is_answered_once(
             copies in proptest::collection::vec(proptest::collection::btree_map(0_u8..5, (0_u64..3, any::<bool>()), 0..4), 1..8),

@@ -1,4 +1,4 @@
-//! What keeps and answers for the records of one copy: its author's own code.
+//! The [`Engine`] trait, which applications implement to index and query the records of one replica.
 
 use std::marker::PhantomData;
 use std::path::Path;
@@ -10,67 +10,75 @@ use crate::name::SetName;
 use crate::part::Part;
 use crate::stamp::Stamp;
 
-/// Keeps the records of one copy in a form that answers queries.
+/// Stores the records of one replica in a structure that can answer queries.
 ///
-/// The records themselves lie in the copy. So an engine that has lost something need not be repaired: it says by
-/// [`applied`](Self::applied) how far it is, and is given the rest again. One that keeps everything in memory says 0 after each start.
+/// The replica remains the source of truth, so an engine that has lost data needs no repair: it reports its
+/// position through [`applied`](Self::applied), and receives the later records again. An in-memory engine
+/// reports 0 after each start.
 ///
-/// All calls may block. Of one engine they come one after the other.
+/// All methods may block. Calls to one engine are never concurrent.
 pub trait Engine: Sized + Send + 'static {
-    /// The job class of queries to it, and the name of its folders. No other engine of the cluster has it.
+    /// The name of the job class for this engine's queries, and of its directories. Must be unique among the
+    /// cluster's engines.
     const NAME: &'static str;
-    /// Raised with each change of the types below, and of what it keeps: it is built anew then.
+    /// The engine's version. Increase it whenever the associated types or the stored format change: the
+    /// engine is then rebuilt.
     const VERSION: u32;
 
-    /// One record: 64 KiB at most.
+    /// The type of one record, at most 64 KiB when encoded.
     type Write: Payload + Sync + Clone;
-    /// A question.
+    /// The type of a query.
     type Query: Payload + Sync + Clone;
-    /// Its answer for some records.
+    /// The result of a query over some of the records.
     type Found: Payload;
 
-    /// Opens what it has kept in a folder of its own, which is empty at first. Where this fails the folder is emptied, and it is opened again.
+    /// Opens the engine's state in its own directory, which is initially empty. If this fails, the directory
+    /// is emptied and the call is retried once.
     ///
     /// # Errors
-    /// Why it cannot be opened.
+    /// Returns an error if the stored state cannot be opened.
     fn open(folder: &Path) -> Result<Self, AnyError>;
 
-    /// The greatest number that was [applied](Self::apply), as it is kept with the data: one without the other is not there after a crash.
+    /// Returns the highest sequence number that was [applied](Self::apply). Persist it atomically with the
+    /// data, so that a crash cannot keep one without the other.
     fn applied(&self) -> u64;
 
-    /// Takes records with numbers after the last one and up to this one. After an error it is opened anew.
+    /// Applies the records whose sequence numbers follow the last applied one, up to and including `upto`.
+    /// After an error, the engine is reopened.
     ///
     /// # Errors
-    /// Why they are not applied.
+    /// Returns an error if the records cannot be applied.
     fn apply(&mut self, upto: u64, records: &[Stamped<Self::Write>]) -> Result<(), AnyError>;
 
-    /// What was written before this moment, in milliseconds since the Unix epoch, is not kept any more: see the policy's `keep_ms`. It is said
-    /// again and again.
+    /// Discards the records written before `before_ms`, in milliseconds since the Unix epoch, to enforce the
+    /// policy's `keep_ms`. This is called repeatedly.
     ///
     /// # Errors
-    /// As [`apply`](Self::apply).
+    /// Returns an error if the records cannot be discarded. The engine is then reopened.
     fn forget(&mut self, before_ms: u64) -> Result<(), AnyError>;
 
-    /// Answers for the records that it has.
+    /// Runs a query over the engine's records.
     ///
     /// # Errors
-    /// Why it does not: the caller hears it.
+    /// Returns an error if the query fails. The error is reported to the caller.
     fn query(&self, query: &Self::Query) -> Result<Self::Found, AnyError>;
 
-    /// Joins the answers for different records, in any order: of no answer, that for no record.
+    /// Merges the results for disjoint groups of records, given in any order. For an empty list, returns the
+    /// result for no records.
     fn merge(found: Vec<Self::Found>) -> Self::Found;
 }
 
-/// A record, and when it was written.
+/// A record with the timestamp of its write.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Stamped<W> {
-    /// When, by its writer's clock.
+    /// The time of the write, by the writer's clock.
     pub stamp: Stamp,
-    /// What.
+    /// The record that was written.
     pub record: W,
 }
 
-/// The job class of queries to an engine. A worker has it once its program has registered a [`RecordServer`](super::RecordServer).
+/// The job class of queries to an engine. A worker offers it once the application has registered a
+/// [`RecordServer`](super::RecordServer).
 pub struct Records<E>(PhantomData<fn() -> E>);
 
 impl<E: Engine> JobClass for Records<E> {
@@ -86,13 +94,14 @@ impl<E: Engine> JobClass for Records<E> {
     type Error = AnyError;
 }
 
-/// What a worker is asked: the answer joins its copies of these parts, and names those for which it has none.
+/// A query to one worker. The reply merges the results of the worker's replicas of these shards, and lists
+/// the shards that it could not answer for.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecordsQuery<Q> {
-    /// Of which set.
+    /// The set to query.
     pub set: SetName,
-    /// For which parts of it.
+    /// The shards that this worker should answer for.
     pub parts: Vec<Part>,
-    /// The question.
+    /// The query to pass to the engine.
     pub query: Q,
 }

@@ -1,4 +1,5 @@
-//! Gives an engine what it lacks of its copy: each record once, whatever was lost in between.
+//! Brings an engine up to date with its replica, applying each record exactly once even if the engine has
+//! lost state.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -10,10 +11,11 @@ use crate::depot::{Depot, Numbered, Numbering};
 use crate::part::PartOf;
 use crate::stamp::Stamp;
 
-/// How many bytes of records an engine is given at one time.
+/// The maximum bytes of records that are applied to an engine in one call.
 const BATCH_BYTES_MAX: usize = 4 << 20;
 
-/// What an engine was made for. In another life of its copy, and after the set was removed, it is of no use.
+/// The replica incarnation and floor that an engine was built for. If either changes, the engine must be
+/// rebuilt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Basis {
     life: u64,
@@ -25,13 +27,13 @@ impl Basis {
         Self { life: numbering.life, floor: numbering.orders.floor }
     }
 
-    /// The folder of an engine that was made for it.
+    /// Returns the name of the directory for an engine of this epoch.
     fn folder(self) -> String {
         format!("{}-{}-{:x}", self.life, self.floor.ms, self.floor.lot)
     }
 }
 
-/// The engine of one copy.
+/// The open engine of one replica.
 pub(super) struct Fed<E> {
     engine: E,
     basis: Basis,
@@ -39,7 +41,7 @@ pub(super) struct Fed<E> {
     losses: u64,
 }
 
-/// Opens the engine of a copy, and removes what is left of earlier ones.
+/// Opens the engine of a replica, and deletes the directories of earlier epochs.
 fn open<E: Engine>(parent: &Path, basis: Basis, losses: u64) -> Result<Fed<E>, AnyError> {
     let folder = parent.join(basis.folder());
     fs::create_dir_all(&folder)?;
@@ -50,7 +52,7 @@ fn open<E: Engine>(parent: &Path, basis: Basis, losses: u64) -> Result<Fed<E>, A
         }
     }
     let engine = E::open(&folder).or_else(|error| {
-        tracing::warn!(engine = E::NAME, folder = %folder.display(), %error, "an engine is built anew");
+        tracing::warn!(engine = E::NAME, directory = %folder.display(), %error, "cannot open a record engine; rebuilding it");
         fs::remove_dir_all(&folder)?;
         fs::create_dir_all(&folder)?;
         E::open(&folder)
@@ -58,16 +60,18 @@ fn open<E: Engine>(parent: &Path, basis: Basis, losses: u64) -> Result<Fed<E>, A
     Ok(Fed { engine, basis, losses })
 }
 
-/// The records of an entry; an entry that another version has written has none that this one knows.
+/// Decodes a batch of records. A batch that cannot be decoded, such as one from another version, yields no
+/// records.
 fn read<E: Engine>(of: &PartOf, numbered: &Numbered) -> Vec<Stamped<E::Write>> {
     let records: Vec<E::Write> = postcard::from_bytes(&numbered.content).unwrap_or_else(|error| {
-        tracing::warn!(engine = E::NAME, %of, %error, "records are left out: they are of another kind or version");
+        tracing::warn!(engine = E::NAME, %of, %error, "skipping records that cannot be decoded: they may belong to another engine or version");
         Vec::new()
     });
     records.into_iter().map(|record| Stamped { stamp: numbered.stamp, record }).collect()
 }
 
-/// An engine with all that its copy has now; `None` where this worker has no such copy. `kept` is the engine as it was left before.
+/// Returns a replica's engine after applying all records that it lacks, or `None` if this worker has no such
+/// replica. `cached` is the engine from the previous call.
 pub(super) fn feed<E: Engine>(
     depot: &Depot,
     engines: &Path,
@@ -82,7 +86,7 @@ pub(super) fn feed<E: Engine>(
         None => open::<E>(&folder::<E>(engines, of), basis, losses)?,
     };
     if fed.engine.applied() > numbering.last {
-        // Its copy was lost, and it was not.
+        // The engine is ahead of its replica, which must have lost data. Rebuild the engine.
         let parent = folder::<E>(engines, of);
         drop(fed);
         fs::remove_dir_all(&parent)?;
@@ -102,7 +106,11 @@ pub(super) fn feed<E: Engine>(
             next.iter().filter(is_alive).flat_map(|numbered| read::<E>(of, numbered)).collect();
         fed.engine.apply(last.number, &records)?;
         if fed.engine.applied() < last.number {
-            return Err(format!("the engine {} does not say what it has applied", E::NAME).into());
+            return Err(format!(
+                "the engine {} does not report the records that it has applied: check its `Engine::applied`",
+                E::NAME
+            )
+            .into());
         }
     }
     if let Some(begin_ms) = begin_ms {
@@ -111,7 +119,7 @@ pub(super) fn feed<E: Engine>(
     Ok(Some(fed))
 }
 
-/// Where the engines of a copy are.
+/// Returns the directory that holds the engines of a replica.
 fn folder<E: Engine>(engines: &Path, of: &PartOf) -> PathBuf {
     engines
         .join(format!("{}-{}", E::NAME.replace(['/', '\0'], "_"), E::VERSION))

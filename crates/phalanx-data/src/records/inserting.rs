@@ -1,4 +1,4 @@
-//! Records on their way: those that come while others are written go together with the next ones.
+//! Batches record inserts: records that arrive while others are being written go into the next batch.
 
 use std::marker::PhantomData;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -13,18 +13,18 @@ use super::engine::Engine;
 use crate::client::{DataError, DataSet, Kept};
 use crate::entry::SMALL_BYTES_MAX;
 
-/// How many entries of records are written at one time.
+/// The maximum number of record batches in flight.
 const AT_ONCE: usize = 4;
 
-/// What the number of records takes at most that stands before them.
+/// The maximum size in bytes of the record count that precedes a batch.
 const COUNT_BYTES_MAX: usize = 5;
 
 type Written = Result<Kept, DataError>;
 
-/// The bytes of a record, and the way to tell its caller.
+/// An encoded record, and the channel for its caller's result.
 type Waiting = (Vec<u8>, oneshot::Sender<Written>);
 
-/// Records of several callers that wait.
+/// The queue of records that concurrent callers are waiting to insert.
 pub(super) struct Inserting<E> {
     waiting: Arc<Mutex<Vec<Waiting>>>,
     turns: Arc<Semaphore>,
@@ -43,20 +43,23 @@ impl<E> Clone for Inserting<E> {
     }
 }
 
-/// The bytes of one record.
+/// Encodes one record, and checks that it fits into a batch.
 fn encoded<W: Payload>(record: &W) -> Result<Vec<u8>, DataError> {
     let bytes = postcard::to_stdvec(record).map_err(|error| DataError::Record { why: error.to_string() })?;
     match bytes.len() + COUNT_BYTES_MAX {
         0..=SMALL_BYTES_MAX => Ok(bytes),
         _ => {
-            let why =
-                format!("it has {} bytes, more than {}", bytes.len(), SMALL_BYTES_MAX - COUNT_BYTES_MAX);
+            let why = format!(
+                "it has {} bytes, but the limit is {}",
+                bytes.len(),
+                SMALL_BYTES_MAX - COUNT_BYTES_MAX
+            );
             Err(DataError::Record { why })
         }
     }
 }
 
-/// As many of the first records as fit into one entry.
+/// Returns how many of the leading records fit into one batch.
 fn fitting<'r>(records: impl Iterator<Item = &'r Vec<u8>>) -> usize {
     let mut bytes = COUNT_BYTES_MAX;
     let fits = |record: &&Vec<u8>| {
@@ -66,7 +69,7 @@ fn fitting<'r>(records: impl Iterator<Item = &'r Vec<u8>>) -> usize {
     records.take_while(fits).count()
 }
 
-/// The content of an entry: as a list of records is encoded.
+/// Joins encoded records into a batch, which decodes as a `Vec` of records.
 fn joined<'r>(records: impl ExactSizeIterator<Item = &'r Vec<u8>>) -> Bytes {
     let mut content = postcard::to_stdvec(&records.len()).unwrap_or_default();
     records.for_each(|record| content.extend_from_slice(record));
@@ -78,7 +81,7 @@ impl<E: Engine> Inserting<E> {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Writes what waits and fits, and tells each caller.
+    /// Writes one batch of queued records, and sends the result to each caller.
     async fn write(&self, set: &DataSet) {
         let batch: Vec<_> = {
             let mut waiting = self.waiting();
@@ -90,20 +93,20 @@ impl<E: Engine> Inserting<E> {
         }
         let written = set.write_records(joined(batch.iter().map(|(record, _)| record))).await;
         for (_, reply) in batch {
-            // The caller may be gone.
+            // The caller may have stopped waiting.
             let _ = reply.send(written.clone());
         }
     }
 }
 
 impl<E: Engine> RecordSet<E> {
-    /// Adds a record. Returns once two workers have it on the disk (one, if the set has one copy). From then on it counts once, whatever
-    /// happens. Callers that insert at one time share the work.
+    /// Inserts a record. Returns once two workers have it on disk (one, if the set has one replica). From
+    /// then on, queries count it exactly once. Concurrent inserts are batched.
     ///
-    /// Dropping the future may leave it there or not.
+    /// If the future is dropped, the record may or may not be inserted.
     ///
     /// # Errors
-    /// [`DataError::NotKept`]: it may be there all the same, and to insert it again may let it count twice.
+    /// After [`DataError::NotKept`], the record may still have been inserted, so a retry may duplicate it.
     pub async fn insert(&self, record: &E::Write) -> Result<Kept, DataError> {
         let (reply, mut written) = oneshot::channel();
         self.inserting.waiting().push((encoded(record)?, reply));
@@ -113,7 +116,7 @@ impl<E: Engine> RecordSet<E> {
             turn = self.inserting.turns.clone().acquire_owned() => turn,
         };
         let (inserting, set) = (self.inserting.clone(), self.set.clone());
-        // It writes for others too, and goes on if this caller goes.
+        // Spawn the write: it includes other callers' records, and must continue if this caller is cancelled.
         self.set.cluster().spawn(Box::pin(async move {
             inserting.write(&set).await;
             drop(turn);
@@ -121,10 +124,10 @@ impl<E: Engine> RecordSet<E> {
         written.await.unwrap_or_else(|_| Err(stopped()))
     }
 
-    /// Adds many records, of which those that stand together are written together.
+    /// Inserts many records, writing consecutive ones in batches.
     ///
     /// # Errors
-    /// As [`insert`](Self::insert): some of them may be there.
+    /// Fails like [`insert`](Self::insert). Some of the records may have been inserted.
     pub async fn insert_all<'r>(
         &self,
         records: impl IntoIterator<Item = &'r E::Write>,
@@ -142,5 +145,7 @@ impl<E: Engine> RecordSet<E> {
 }
 
 fn stopped() -> DataError {
-    DataError::Record { why: "this node has stopped meanwhile: the record may be there or not".to_owned() }
+    DataError::Record {
+        why: "this node stopped during the insert, so the record may or may not be stored".to_owned(),
+    }
 }

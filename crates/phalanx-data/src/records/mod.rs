@@ -1,8 +1,10 @@
-//! Records: small things that are only added, as in time series and logs, and asked by an engine of one's own.
+//! Records: small, append-only items such as time series and logs, queried through an application-defined
+//! engine.
 //!
-//! Some records together are one entry with a random name, which is written, copied and repaired like an object. Each copy numbers the
-//! entries as they come (`depot/numbers`), and its engine is given them in that order (`feeding`). So each record counts once: also at a copy
-//! that is being filled, after a restart, and where a writer has sent it twice. `asking` decides which worker answers for which part.
+//! A batch of records is one entry with a random name, which is written, replicated and repaired like an
+//! object. Each replica numbers the batches as they arrive (`store/sequence`), and its engine receives them
+//! in that order (`catch_up`). Each record therefore counts once, even on a replica that is being filled,
+//! after a restart, or if a writer sent it twice. `query_plan` decides which worker answers for which shard.
 
 mod asking;
 mod engine;
@@ -22,7 +24,7 @@ pub use server::RecordServer;
 use crate::client::DataSet;
 use inserting::Inserting;
 
-/// The records of a set, for one engine. Its clones are the same.
+/// A handle for inserting and querying a set's records with the engine `E`. Clones share the insert queue.
 pub struct RecordSet<E: Engine> {
     set: DataSet,
     inserting: Inserting<E>,
@@ -36,7 +38,8 @@ impl<E: Engine> Clone for RecordSet<E> {
 }
 
 impl DataSet {
-    /// The records of the set. An engine of this kind answers for them at each worker that has a [`RecordServer`] for it.
+    /// Returns a handle to the set's records. Queries are answered by the engine `E` on each worker that has
+    /// a [`RecordServer`] for it.
     #[must_use]
     pub fn records<E: Engine>(&self) -> RecordSet<E> {
         RecordSet { set: self.clone(), inserting: Inserting::default(), engine: PhantomData }

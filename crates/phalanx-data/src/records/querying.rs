@@ -1,4 +1,4 @@
-//! Questions about records: one copy of each part answers, and the answers are joined.
+//! Record queries: one replica of each shard answers, and the results are merged.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -15,17 +15,17 @@ use crate::cluster::options;
 use crate::part::Part;
 use crate::places::ReplicaState;
 
-/// How long the replicas beyond a read quorum are waited for. Each one is another that can answer if an engine fails.
+/// How long to wait for the replicas beyond a read quorum. Each of them is a fallback if an engine fails.
 const STRAGGLER_WAIT: Duration = Duration::from_secs(1);
 
-/// How long a worker may take: it may have to build engines first.
+/// The deadline of a query to one worker, which may have to build its engines first.
 const ANSWER_WITHIN: Duration = Duration::from_secs(60);
 
-/// What the records of a set have answered.
+/// The result of a query over a set's records.
 #[derive(Debug, Clone, PartialEq)]
 #[non_exhaustive]
 pub struct Answer<F> {
-    /// The answer for all parts but the missing ones.
+    /// The merged result of all shards except the missing ones.
     pub found: F,
     /// The shards for which no in-sync replica answers, and why: their records are not in the answer.
     pub missing: Vec<(Part, Vec<Refusal>)>,
@@ -35,10 +35,12 @@ pub struct Answer<F> {
 }
 
 impl<E: Engine> RecordSet<E> {
-    /// Asks the records of the set. It is no snapshot: of two queries the later one may be answered by a copy that is behind.
+    /// Queries the set's records. The result is not a snapshot: a later query may be answered by a replica
+    /// that is further behind.
     ///
     /// # Errors
-    /// [`DataError`] where the set is not known. Where copies do not answer, [`Answer::missing`] says so.
+    /// [`DataError`] if the set is not known. Shards whose replicas do not answer are listed in
+    /// [`Answer::missing`] instead.
     pub async fn query(&self, query: &E::Query) -> Result<Answer<E::Found>, DataError> {
         let parts: Vec<Part> = Part::all().collect();
         let views = Surveyor::new(&self.set).await?.survey(&parts, &BTreeMap::new(), STRAGGLER_WAIT).await;
@@ -80,7 +82,7 @@ impl<E: Engine> RecordSet<E> {
         Ok(Answer { found: E::merge(found), missing, behind })
     }
 
-    /// Asks one worker for the answer of its copies, and which of them have none.
+    /// Queries one worker's replicas of these shards. Returns the merged result, and the shards that failed.
     async fn ask(
         &self,
         worker: NodeId,
@@ -101,7 +103,8 @@ impl<E: Engine> RecordSet<E> {
     }
 }
 
-/// The replicas that may answer for a shard. An empty one never does. A filling one does only if no replica of a quorum has more.
+/// Returns the replicas that may answer for a shard. Empty replicas are excluded. A filling replica qualifies
+/// only if a read quorum answered and no replica has more entries.
 fn candidates(view: &ShardView) -> BTreeMap<NodeId, Copy> {
     let most = view.replicas.iter().map(|replica| replica.size.entries).max();
     let replicas = view.replicas.iter().filter(|replica: &&Replica| {

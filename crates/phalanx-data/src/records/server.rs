@@ -1,4 +1,4 @@
-//! The worker's end: an engine for each copy, opened when it is asked for the first time.
+//! The worker side of record queries: one engine per replica, opened on the first query.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -12,11 +12,11 @@ use crate::depot::Depot;
 use crate::part::{Part, PartOf};
 use crate::server::{DataServer, ExpiryClock};
 
-/// The engines of copies; each is held by the one that asks it.
+/// The engine of each replica. A query locks the engine while it runs.
 type Engines<E> = Mutex<BTreeMap<PartOf, Arc<Mutex<Option<Fed<E>>>>>>;
 
-/// Answers queries about the records that a [`DataServer`] keeps. Register it as the handler of [`Records`], beside that one; its clones are
-/// the same.
+/// Answers queries about the records that a [`DataServer`] stores. Register it as the handler of [`Records`],
+/// in addition to that server. Clones share the engines.
 pub struct RecordServer<E: Engine> {
     depot: Arc<Depot>,
     clock: Arc<ExpiryClock>,
@@ -36,7 +36,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl<E: Engine> RecordServer<E> {
-    /// Engines for the records of these copies, in the same folder.
+    /// Creates a server for the records in `data`. The engines are stored in the same data directory.
     #[must_use]
     pub fn new(data: &DataServer) -> Self {
         let (depot, clock) = data.parts();
@@ -44,16 +44,17 @@ impl<E: Engine> RecordServer<E> {
         Self { depot, clock, folder, engines: Arc::default() }
     }
 
-    /// The answer for one copy.
+    /// Runs a query on one replica.
     fn ask(&self, of: &PartOf, query: &E::Query) -> Result<E::Found, AnyError> {
         let place = lock(&self.engines).entry(of.clone()).or_default().clone();
         let answer = self.ask_at(&place, of, query);
         let mut engines = lock(&self.engines);
-        // Else callers could fill the memory with names. Another one that holds the place looks here too when it is done.
+        // Remove an empty slot, or callers could fill the memory by querying unknown shards. Any other holder
+        // of the slot repeats this check when it is done.
         if Arc::strong_count(&place) == 2 && lock(&place).is_none() {
             engines.remove(of);
         }
-        // Before the lock goes: the other one counts the holders.
+        // Drop the slot before the lock, since other holders check its reference count.
         drop(place);
         answer
     }
@@ -65,15 +66,15 @@ impl<E: Engine> RecordServer<E> {
         query: &E::Query,
     ) -> Result<E::Found, AnyError> {
         let mut place = lock(place);
-        // One that fails is dropped, and opened anew for the next caller.
+        // An engine that fails is dropped, and reopened for the next query.
         let fed = feed::<E>(&self.depot, &self.folder, of, self.clock.agreed_ms(), place.take())?;
-        let fed = fed.ok_or("this worker has no copy of it")?;
+        let fed = fed.ok_or("this worker has no replica of the shard")?;
         let found = fed.query(query);
         *place = Some(fed);
         found
     }
 
-    /// For how many copies there are engines.
+    /// Returns the number of open engines.
     #[cfg(test)]
     pub(super) fn engines_open(&self) -> usize {
         lock(&self.engines).len()

@@ -1,4 +1,5 @@
-//! Copies that are written to, filled, let go and asked, with engines that are lost: each record counts once.
+//! Tests that each record counts once while replicas are written, filled, released and queried, and engines
+//! are lost.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -22,7 +23,7 @@ use crate::places::{Orders, Places, PlacesNumber};
 use crate::server::DataServer;
 use crate::stamp::Stamp;
 
-/// Keeps the numbers that it was given, in one file.
+/// A test engine that stores its records, which are numbers, in one file.
 struct Numbers {
     file: PathBuf,
     applied: u64,
@@ -75,7 +76,7 @@ impl Engine for Numbers {
     }
 }
 
-/// A worker with one copy, and what that must have.
+/// A worker with one replica, and the records that it should have.
 struct Worker {
     folder: TempDir,
     depot: Depot,
@@ -83,7 +84,7 @@ struct Worker {
     expected: BTreeSet<u32>,
 }
 
-/// What happens to one of two workers; the other one is where it matters the source.
+/// An action on one of two workers. Where a source is needed, it is the other worker.
 #[derive(Debug, Clone, Copy)]
 enum Action {
     Insert,
@@ -182,7 +183,7 @@ fn take(workers: &mut BTreeMap<usize, Worker>, me: usize, action: Action, next: 
         Action::LoseEngine => {
             let worker = workers.get_mut(&me).unwrap();
             worker.fed = None;
-            // It may not have been asked yet.
+            // The directory does not exist before the first query.
             let _ = fs::remove_dir_all(worker.engines());
         }
         Action::SpoilEngine => {
@@ -267,5 +268,5 @@ fn what_is_kept_no_longer_is_not_counted() {
     assert_eq!(ask(&mut worker, NOW_MS + 13), [3]);
     worker.fed = None;
     fs::remove_dir_all(worker.engines()).unwrap();
-    assert_eq!(ask(&mut worker, NOW_MS + 13), [3], "it is built anew");
+    assert_eq!(ask(&mut worker, NOW_MS + 13), [3], "the engine should be rebuilt");
 }

@@ -1,4 +1,4 @@
-//! The store's own thread: opens a large index, then scrubs, compacts and checkpoints.
+//! The store's background thread: opens a large index, then scrubs, compacts and checkpoints.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -19,17 +19,17 @@ const TICK: Duration = Duration::from_secs(1);
 /// The bytes that the scrub reads per tick.
 const SCRUB_BYTES: u64 = 8 << 20;
 
-/// The pause between two passes of the scrub.
+/// The interval between two passes of the scrub, in milliseconds.
 const SCRUB_PAUSE_MS: u64 = 24 * 60 * 60 * 1_000;
 
-/// Stops the thread when it is dropped.
+/// A handle to the store's background thread. Dropping it stops the thread.
 pub(super) struct Background {
     depot: Arc<Depot>,
     running: Option<(SyncSender<()>, JoinHandle<()>)>,
 }
 
 impl Background {
-    /// The receiver gets the result of opening the index.
+    /// Starts the thread. The returned receiver gets the result of opening the index.
     pub(super) fn start(
         depot: Arc<Depot>,
         clock: Clock,
@@ -65,7 +65,7 @@ fn run(depot: &Depot, clock: &Clock, stopped: &Receiver<()>) {
     while stopped.recv_timeout(TICK) == Err(RecvTimeoutError::Timeout) {
         depot.detect_vanished_index();
         if !depot.health().is_available {
-            // Requests try to open a closed index again.
+            // The next request tries to reopen a closed index.
             continue;
         }
         depot.keep_reserve();
@@ -85,7 +85,7 @@ fn run(depot: &Depot, clock: &Clock, stopped: &Receiver<()>) {
 /// The progress of the scrub. It is saved without a sync: losing it only starts a new pass.
 #[derive(Default, Serialize, Deserialize)]
 struct Scrub {
-    /// The shard in progress.
+    /// The shard being scrubbed, and the position in it; `None` between passes.
     at: Option<(PartOf, Option<Cursor>)>,
     finished_ms: u64,
 }

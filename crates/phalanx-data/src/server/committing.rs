@@ -1,4 +1,4 @@
-//! Writes of many callers with one sync: those that come while the disk is busy go with the next one.
+//! Group commit: writes that arrive while the disk is busy share the next sync.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -13,24 +13,24 @@ use crate::part::PartOf;
 use crate::places::Orders;
 use crate::wire::{CopyError, EntrySent};
 
-/// How many writes one sync takes.
+/// The maximum number of writes in one commit.
 const WRITES_MAX: usize = 4_096;
 
-/// Some writes of one caller, and the way to tell it what has become of them.
+/// One caller's queued writes, and the channel for their results.
 struct Waiting {
     me: NodeId,
-    /// The worker's time, and the time by which entries expire.
+    /// The worker's own time, and the time by which entries expire, in milliseconds.
     now_ms: (u64, u64),
     writes: Vec<Write>,
     reply: oneshot::Sender<Result<Vec<Written>, CopyError>>,
 }
 
-/// Where writes wait for the disk. Its clones are the same.
+/// The queue of writes that wait for a commit. Clones share the queue.
 #[derive(Clone)]
 pub(super) struct Committing {
     depot: Arc<Depot>,
     waiting: Arc<Mutex<Vec<Waiting>>>,
-    /// Held while the disk writes.
+    /// The lock that is held during a commit.
     turn: Arc<tokio::sync::Mutex<()>>,
 }
 
@@ -39,7 +39,7 @@ impl Committing {
         Self { depot, waiting: Arc::default(), turn: Arc::default() }
     }
 
-    /// Writes entries. Returns when they are synced; they may be written even if the caller goes before.
+    /// Writes entries, and returns once they are synced. They may be written even if the future is dropped.
     pub(super) async fn write(
         &self,
         cx: &RequestContext,
@@ -58,7 +58,7 @@ impl Committing {
             written = &mut written => return written.unwrap_or(Err(CopyError::Interrupted)),
             turn = self.turn.clone().lock_owned() => turn,
         };
-        // It writes for all that wait, and goes on if this caller goes.
+        // The commit includes all queued writes, and continues if this caller is cancelled.
         let committing = self.clone();
         let committed = cx.blocking(move || {
             let _turn = turn;
@@ -72,7 +72,7 @@ impl Committing {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Writes what waits, up to the bound. Callers whose writes are left take the next turn.
+    /// Commits up to [`WRITES_MAX`] queued writes. The callers of the remaining writes run the next commit.
     fn commit(&self) {
         let batch = {
             let mut waiting = self.waiting();
@@ -98,13 +98,13 @@ impl Committing {
         };
         for (count, reply) in replies {
             let told = written.as_mut().map(|written| written.by_ref().take(count).collect());
-            // A caller that is gone finds out by asking again.
+            // A caller that has stopped waiting learns the result by retrying.
             let _ = reply.send(told.map_err(|error| error.clone()));
         }
     }
 }
 
-/// A write whose bytes are what its entry says.
+/// Validates a received entry: its content must match its metadata, and its name must belong to the shard.
 fn checked(of: &PartOf, orders: &Orders, sent: EntrySent) -> Result<Write, CopyError> {
     let EntrySent { name, entry, content, arrived } = sent;
     let is_here = PartOf::holding(&of.set, &name) == *of;

@@ -1,7 +1,8 @@
-//! The time by which a worker expires data.
+//! The clock by which a worker expires data.
 //!
-//! A clock that runs ahead would delete what a set still keeps. Data therefore expires only when a second clock agrees: that of the
-//! control node that last asked for the replica states, which it does every few seconds.
+//! A clock that runs ahead would delete data that a set still retains. Data therefore expires only when a
+//! second clock agrees: that of the control node that last requested the replica states, which it does every
+//! few seconds.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -9,7 +10,7 @@ use super::Clock;
 
 pub(crate) struct ExpiryClock {
     own: Clock,
-    /// The time in the last such request; 0 before the first one.
+    /// The control node's time in its last request for replica states; 0 before the first request.
     reported_ms: AtomicU64,
 }
 
@@ -22,12 +23,13 @@ impl ExpiryClock {
         self.reported_ms.store(now_ms, Ordering::SeqCst);
     }
 
-    /// The worker's own time, which the file system uses too.
+    /// Returns the worker's own time, which the file system uses too.
     pub(super) fn own_ms(&self) -> u64 {
         (self.own)()
     }
 
-    /// A time that both clocks have reached; 0, at which nothing has expired, while there is no second clock.
+    /// Returns a time that both clocks have reached. Until a control node reports its time, this is 0, so
+    /// nothing expires.
     pub(crate) fn agreed_ms(&self) -> u64 {
         self.own_ms().min(self.reported_ms.load(Ordering::SeqCst))
     }

@@ -1,4 +1,4 @@
-//! The worker's end: answers for all copies that it keeps.
+//! The worker side of replicated storage: serves requests for all replicas in the worker's store.
 
 mod background;
 mod committing;
@@ -25,17 +25,19 @@ use background::Background;
 use committing::Committing;
 pub(crate) use expiry_clock::ExpiryClock;
 
-/// How long the start waits for an index larger than [`SMALL_INDEX_BYTES`]. After that it opens in the background.
+/// How long startup waits for an index larger than [`SMALL_INDEX_BYTES`] to open. After that, it opens in the
+/// background.
 const OPEN_WAIT: Duration = Duration::from_secs(1);
 const SMALL_INDEX_BYTES: u64 = 16 << 20;
 
 /// The bytes that one verification request reads, well within its deadline on a slow disk.
 const VERIFY_BYTES: u64 = 32 << 20;
 
-/// Tells the milliseconds since the Unix epoch.
+/// A function that returns the milliseconds since the Unix epoch.
 type Clock = Arc<dyn Fn() -> u64 + Send + Sync>;
 
-/// Keeps copies for the cluster, in one folder. Register it as the handler of [`Copies`]; its clones are the same.
+/// Stores replicas for the cluster in one directory. Register it as the handler of [`Copies`]. Clones share
+/// the store.
 #[derive(Clone)]
 pub struct DataServer {
     depot: Arc<Depot>,
@@ -51,7 +53,8 @@ impl DataServer {
     /// readers use the other replicas.
     ///
     /// # Errors
-    /// [`DepotError`] says what is wrong with the folder.
+    /// [`DepotError`] if the directory is inaccessible, in use, or belongs to another cluster or a newer
+    /// version.
     pub fn open(
         folder: impl Into<PathBuf>,
         config: DepotConfig,
@@ -67,11 +70,12 @@ impl DataServer {
         }
     }
 
-    /// Serves a store that is open.
+    /// Creates a server for a store that is already open.
     pub fn new(depot: Depot, clock: impl Fn() -> u64 + Send + Sync + 'static) -> Self {
         let (depot, clock): (_, Clock) = (Arc::new(depot), Arc::new(clock));
         let started = depot.has_folder().then(|| Background::start(depot.clone(), clock.clone())).transpose();
-        let started = started.inspect_err(|error| tracing::error!(%error, "cannot start the scrub's thread"));
+        let started = started
+            .inspect_err(|error| tracing::error!(%error, "cannot start the data store's background thread"));
         Self::with(depot, clock, started.ok().flatten().map(|(background, _)| background))
     }
 
@@ -80,12 +84,12 @@ impl DataServer {
         Self { depot, committing, clock, _background: background.map(Arc::new) }
     }
 
-    /// What engines of records need of it.
+    /// Returns the store and the expiry clock, which record engines share.
     pub(crate) fn parts(&self) -> (Arc<Depot>, Arc<ExpiryClock>) {
         (self.depot.clone(), self.clock.clone())
     }
 
-    /// The copies themselves.
+    /// Returns the replica store.
     #[must_use]
     pub fn depot(&self) -> &Arc<Depot> {
         &self.depot
@@ -95,7 +99,7 @@ impl DataServer {
 impl From<DepotError> for CopyError {
     fn from(error: DepotError) -> Self {
         match error {
-            // The store logs these once, not for each request.
+            // The store logs these errors once, so they are not logged for each request.
             DepotError::ObjectDamaged { .. } => return Self::damaged(),
             DepotError::Busy { .. } | DepotError::Vanished { .. } => {}
             _ => tracing::warn!(%error, "the data store cannot serve a request"),
@@ -140,7 +144,8 @@ impl JobHandler<Copies> for DataServer {
         let answered = cx.blocking(move || {
             let losses = depot.losses();
             let answer = answer(&depot, &me, now_ms, question)?;
-            // The caller may have seen this replica in sync a moment ago.
+            // Fail if the index was lost meanwhile: the caller may have seen this replica in sync a moment
+            // ago.
             match depot.losses() == losses {
                 true => Ok(answer),
                 false => Err(CopyError::Disk("the index was damaged and has been rebuilt".to_owned())),
@@ -184,7 +189,7 @@ fn maintain(depot: &Depot, request: Request) -> Result<Reply, DepotError> {
     }
 }
 
-/// The last words on these names, or some versions of them: as many as fit into one message.
+/// Reads the current or the requested version of each name, stopping when one message is full.
 fn read(
     depot: &Depot,
     of: &PartOf,
@@ -210,7 +215,7 @@ fn read(
     Ok(found)
 }
 
-/// Answers what only reads, or lets a copy go.
+/// Handles every request except writes and maintenance requests.
 fn answer(
     depot: &Depot,
     me: &phalanx_base::NodeId,
@@ -251,7 +256,7 @@ fn answer(
             CopyAnswer::Held(depot.hold(now_ms, (&of, &name), since, number)?)
         }
         CopyQuestion::Report { after } => {
-            // Each keeper asks for this every minute, which is how often there is something to tidy.
+            // Repair coordinators request a report in every polling round, so cleanup runs here.
             match depot.tidy_at(now_ms, agreed_ms) {
                 Err(error) if !error.is_full() => return Err(error.into()),
                 // A full disk must still report its replicas.

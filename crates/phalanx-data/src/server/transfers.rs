@@ -1,4 +1,4 @@
-//! The bytes of large objects: taken from a caller, and given to one.
+//! The worker's tasks that receive and send the bytes of large objects.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,10 +12,11 @@ use crate::name::ObjectName;
 use crate::part::PartOf;
 use crate::wire::{Copies, CopyCommand, CopyError, CopySoFar, CopyTaskEnd};
 
-/// How long a task waits for a caller that says nothing. Until then no other caller can go on with the same bytes.
+/// How long a transfer task waits for an idle caller. Until it ends, no other caller can resume the same
+/// upload.
 const IDLE_MAX: Duration = Duration::from_secs(10);
 
-/// Runs blocking work on something, and gives it back.
+/// Runs blocking work on a value, and returns the value together with the result.
 async fn with<T: Send + 'static, R: Send + 'static>(
     cx: &TaskContext<Copies>,
     mut it: T,
@@ -28,14 +29,15 @@ async fn with<T: Send + 'static, R: Send + 'static>(
     done.await.map_err(|error| CopyError::Disk(error.to_string()))
 }
 
-/// What a task hears next.
+/// The next input of a transfer task.
 enum Heard {
     Bytes(Transfer),
     Wanted(OutgoingTransfer),
     Command(CopyCommand, phalanx_jobs::CommandReply<Copies>),
 }
 
-/// Waits for its caller; one that is silent for long has gone.
+/// Waits for the caller's next command or transfer. Fails if the task is stopped or the caller is idle for
+/// [`IDLE_MAX`].
 async fn heard(cx: &TaskContext<Copies>) -> Result<Heard, CopyError> {
     let next = async {
         loop {
@@ -54,7 +56,7 @@ async fn heard(cx: &TaskContext<Copies>) -> Result<Heard, CopyError> {
     timeout(IDLE_MAX, next).await.ok().flatten().ok_or(CopyError::Interrupted)
 }
 
-/// Takes the bytes of an object, from where they broke off.
+/// Runs an upload task: receives the bytes of an object, resuming an interrupted upload.
 pub(super) async fn take(
     cx: &TaskContext<Copies>,
     depot: &Arc<Depot>,
@@ -81,7 +83,9 @@ pub(super) async fn take(
                 let finished = finished.map_err(|error| CopyError::Disk(error.to_string()))??;
                 return finished.map(CopyTaskEnd::Taken).ok_or(CopyError::Interrupted);
             }
-            Heard::Wanted(wanted) => wanted.fail("this task takes bytes, and gives none").await,
+            Heard::Wanted(wanted) => {
+                wanted.fail("this task receives an upload and cannot be fetched from").await
+            }
         }
     }
 }
@@ -93,7 +97,7 @@ async fn receive(
 ) -> Result<Arrival, CopyError> {
     while let Some(chunk) = transfer.next().await {
         let chunk = chunk.map_err(|error| {
-            tracing::debug!(%error, "an object arrives in part");
+            tracing::debug!(%error, "an upload was interrupted");
             CopyError::Interrupted
         })?;
         let taken;
@@ -103,7 +107,7 @@ async fn receive(
     Ok(arrival)
 }
 
-/// Gives the bytes of an object, as often as they are fetched.
+/// Runs a download task: sends the bytes of an object each time that the caller fetches them.
 pub(super) async fn give(
     cx: &TaskContext<Copies>,
     depot: &Arc<Depot>,
@@ -140,7 +144,7 @@ pub(super) async fn give(
     }
 }
 
-/// Answers one fetch. The note is the place where it begins.
+/// Serves one fetch. The fetch's note is the offset at which to start.
 async fn send(
     cx: &TaskContext<Copies>,
     store: &Arc<Depot>,
@@ -155,7 +159,7 @@ async fn send(
         match piece {
             Ok(piece) if piece.is_empty() => {
                 drop(file);
-                // A reader that has not got all of it asks again.
+                // A reader that did not receive everything fetches again.
                 let _ = wanted.finish().await;
                 return Ok(());
             }

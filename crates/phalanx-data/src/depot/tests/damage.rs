@@ -7,7 +7,7 @@ use super::*;
 use crate::depot::chunks::CHUNK_BYTES;
 use crate::depot::writing::content_id;
 
-/// Three chunks and a part of a fourth.
+/// Returns the content of a large object: three chunks and a part of a fourth.
 pub(super) fn film() -> Vec<u8> {
     (0..3 * CHUNK_BYTES + 77).map(|at| (at % 251) as u8).collect()
 }
@@ -25,7 +25,7 @@ pub(super) fn path(depot: &Depot, write: &Write) -> PathBuf {
     depot.objects.path(content_id(&write.of, write.name.as_str(), write.entry.stamp))
 }
 
-/// The bytes served from an offset on, and the error that ended them.
+/// Returns the bytes served from an offset on, and the error that ended them, if any.
 pub(super) fn served(depot: &Depot, write: &Write, from: u64) -> (Vec<u8>, Result<(), DepotError>) {
     let mut bytes = Vec::new();
     let outcome = depot.open_object(&write.of, &write.name, &write.entry).and_then(|file| {
@@ -103,7 +103,7 @@ fn damaged_small_objects_and_records_are_errors_until_they_are_written_again() {
     let mut write = put("cat", 5, b"meow");
     write.entry.what = What::Records { bytes: 4, digest: ObjectDigest::of(b"meow") };
     depot.write(10, &me(), std::slice::from_ref(&write)).unwrap();
-    // A former holder is healed too: it may be asked for the object until it is released.
+    // A former replica is healed too, since it may serve the object until it is released.
     depot.learn(&write.of, &places(2, &["disk-2"])).unwrap();
     for truncate in [false, true] {
         assert!(depot.inject_damage(&write.of, &write.name, truncate).unwrap());

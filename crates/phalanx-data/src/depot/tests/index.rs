@@ -1,4 +1,5 @@
-//! A lost or damaged index costs no object file, and no replica passes for complete that is not.
+//! Tests that a lost or damaged index loses no object file, and that no incomplete replica is reported as
+//! complete.
 
 use std::fs;
 
@@ -157,7 +158,7 @@ fn a_replica_is_in_sync_only_after_a_fill_that_nothing_cancelled() {
     assert_eq!(depot.replica_state(&of).unwrap(), ReplicaState::Filling);
 }
 
-/// `phalanx agent` 0.1.12 wrote this store, with one replica per shard, and was killed.
+/// The fixture was written by `phalanx agent` 0.1.12, with one replica per shard, which was then killed.
 #[test]
 fn a_store_of_version_0_1_12_opens_complete_and_is_verified() {
     let stored = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/stored/version-0.1.12");

@@ -1,4 +1,4 @@
-//! A worker's copies on a real disk: what is kept, who wins, what goes, and what arrives in pieces.
+//! Tests of the replica store on a real disk: durability, conflict resolution, cleanup and uploads.
 
 mod damage;
 mod index;
@@ -71,7 +71,7 @@ fn what_is_kept_is_there_after_a_restart() {
         let depot = open(&folder);
         let written = depot.write(10, &me(), &[cat.clone(), dog.clone(), remove("mouse", 7)]).unwrap();
         assert_eq!(written, [Written::Kept, Written::Kept, Written::Kept]);
-        // A repeat is the same write.
+        // Repeating a write is idempotent.
         assert_eq!(depot.write(10, &me(), std::slice::from_ref(&cat)).unwrap(), [Written::Kept]);
     }
     let depot = open(&folder);
@@ -94,7 +94,7 @@ fn the_later_word_wins_and_says_so() {
     assert_eq!((history[0].entry.what, history[1].former_since_ms), (What::Removed, Some(11)));
     let version = depot.version(&late.of, &late.name, ObjectDigest::of(b"late")).unwrap().unwrap();
     assert_eq!(version.content.unwrap(), "late");
-    // A day later it is forgotten, and the removal is not.
+    // A day later the former version is deleted, but the tombstone remains.
     while depot.tidy(12 + DAY_MS).unwrap() {}
     assert_eq!(depot.history(&late.of, &late.name).unwrap().len(), 1);
     assert_eq!(depot.room().0, ENTRY_BYTES);
@@ -108,15 +108,15 @@ fn a_worker_takes_only_what_the_newest_places_give_it() {
     depot.write(10, &me(), std::slice::from_ref(&cat)).unwrap();
     let elsewhere = places(2, &["disk-2"]);
     assert_eq!(depot.learn(&cat.of, &elsewhere).unwrap(), elsewhere);
-    // The writer is behind, and learns from the answer.
+    // The writer has an outdated replica set, and learns the new one from the answer.
     let later = put("cat", 6, b"purr");
     assert_eq!(
         depot.write(10, &me(), std::slice::from_ref(&later)).unwrap(),
         [Written::Elsewhere(elsewhere.clone())]
     );
-    assert_eq!(read(&depot, &cat).unwrap(), "meow", "it goes on to serve readers");
+    assert_eq!(read(&depot, &cat).unwrap(), "meow", "a former replica should still serve reads");
 
-    // A copy goes only under the places for which that was decided.
+    // A replica is released only under the replica set for which the release was decided.
     let number = places(1, &[]).places.number;
     assert_eq!(depot.release(&cat.of, number, &me()).unwrap(), Released::Elsewhere(elsewhere.clone()));
     assert_eq!(depot.release(&cat.of, elsewhere.places.number, &me()).unwrap(), Released::Gone);
@@ -160,7 +160,7 @@ fn what_a_set_keeps_no_longer_goes_and_does_not_come_back() {
     );
     while depot.tidy(2_000 + DAY_MS).unwrap() {}
     assert_eq!(depot.get(&old.of, &old.name).unwrap(), None);
-    assert!(depot.get(&gone.of, &gone.name).unwrap().is_some(), "a removal stays for a day more");
+    assert!(depot.get(&gone.of, &gone.name).unwrap().is_some(), "a tombstone should be kept one day longer");
     assert_eq!(depot.write(2_000 + DAY_MS, &me(), &[old]).unwrap(), [Written::Dead]);
     while depot.tidy(2_000 + 2 * DAY_MS).unwrap() {}
     assert_eq!(depot.get(&gone.of, &gone.name).unwrap(), None);
@@ -176,7 +176,11 @@ fn former_versions_make_room_and_then_writes_are_refused() {
     }
     assert_eq!(depot.write(6, &me(), &[put("dog", 6, &[7; 1_000])]).unwrap(), [Written::Kept]);
     assert_eq!(depot.write(7, &me(), &[put("cow", 7, &[7; 1_000])]).unwrap(), [Written::Full]);
-    assert_eq!(depot.write(8, &me(), &[remove("dog", 8)]).unwrap(), [Written::Kept], "removals go on");
+    assert_eq!(
+        depot.write(8, &me(), &[remove("dog", 8)]).unwrap(),
+        [Written::Kept],
+        "a full store should accept tombstones"
+    );
     assert_eq!(depot.write(9, &me(), &[put("cow", 9, &[7; 500])]).unwrap(), [Written::Kept]);
 }
 
@@ -209,7 +213,7 @@ fn large_objects_arrive_in_pieces_and_over_restarts() {
         read
     };
     assert_eq!(file(), content);
-    // A repeat that comes after a later word must not take the bytes of the former version away.
+    // A retry that arrives after a newer write must not delete the former version's bytes.
     depot.write(7, &me(), &[put("film", 7, b"short")]).unwrap();
     assert!(matches!(depot.write(8, &me(), std::slice::from_ref(&large)).unwrap()[0], Written::Later(_)));
     assert_eq!(file(), content);
@@ -232,7 +236,8 @@ fn a_folder_belongs_to_one_process_and_one_cluster() {
 
 proptest! {
     #![proptest_config(ProptestConfig { cases: 24, ..ProptestConfig::default() })]
-    /// Whatever two copies have heard: their sums are equal exactly where their entries are, and lead to each difference.
+    /// For any writes, two replicas have equal sums exactly if they have equal entries, and the sums locate
+    /// each difference.
     #[test]
     fn sums_lead_to_what_differs(
         common in proptest::collection::vec((0_u8..12, 0_u64..5), 0..12),
@@ -240,7 +245,7 @@ proptest! {
     ) {
         let folders = [TempDir::new().unwrap(), TempDir::new().unwrap()];
         let depots = folders.each_ref().map(open);
-        // One part, whatever the names: the sums are those of a part.
+        // Put all names into one shard, since sums are per shard.
         let of = put("cat", 0, b"").of;
         let write = |(name, minute): &(u8, u64)| {
             let mut write = put(&format!("n{name}"), 1 + minute * 60_000 + u64::from(*name), &[*name, *minute as u8]);
@@ -256,7 +261,7 @@ proptest! {
         let entries = depots.each_ref().map(|depot| depot.written_in(&of, 0..10, None, 100).unwrap());
         let sums = depots.each_ref().map(|depot| depot.sums(&of, 0..10, 10, 100).unwrap());
         prop_assert_eq!(entries[0] == entries[1], sums[0] == sums[1]);
-        // Page by page the same comes out.
+        // Paging returns the same entries.
         let mut paged: Vec<(ObjectName, Entry)> = Vec::new();
         loop {
             let after = paged.last().map(|(name, entry)| (entry.stamp, name.clone()));
@@ -275,7 +280,7 @@ proptest! {
     }
 }
 
-/// Its task has it, whatever becomes of the object and of the worker's process.
+/// A task keeps its input even if the object is removed or the worker restarts.
 #[test]
 fn an_object_beside_a_task_stays_until_the_task_ends() {
     let folder = TempDir::new().unwrap();
@@ -291,7 +296,7 @@ fn an_object_beside_a_task_stays_until_the_task_ends() {
     let hold = |depot: &Depot, write: &Write, since, number| {
         depot.hold(10, (&write.of, &write.name), Stamp { ms: since, lot: 0 }, number).unwrap()
     };
-    assert_eq!(hold(&depot, &film, 6, 1), Held::Gone, "the task needs a later one");
+    assert_eq!(hold(&depot, &film, 6, 1), Held::Gone, "the task needs a newer version");
     assert_eq!((hold(&depot, &film, 5, 1), hold(&depot, &film, 5, 1)), (Held::Yes, Held::Yes));
     assert_eq!((hold(&depot, &cat, 5, 2), hold(&depot, &cat, 5, 3)), (Held::Yes, Held::Yes));
     let (film_path, cat_path) = (depot.take(1, "task 1").unwrap(), depot.take(2, "task 2").unwrap());
@@ -301,7 +306,7 @@ fn an_object_beside_a_task_stays_until_the_task_ends() {
     depot.write(11, &me(), &[remove("films/a.mp4", 9), remove("cat", 9)]).unwrap();
     while depot.tidy(11 + 2 * DAY_MS).unwrap() {}
     assert_eq!(std::fs::read(&film_path).unwrap(), large);
-    assert_eq!(depot.room().0, room - 4, "its bytes are still taken");
+    assert_eq!(depot.room().0, room - 4, "the pinned file should still count as used space");
     drop(depot);
     let depot = open(&folder);
     assert!(depot.room().0 >= large.len() as u64);

@@ -1,4 +1,4 @@
-//! Limits hold for the real size of the directory, and expiry needs a second clock.
+//! Tests that the size limit applies to the directory's real size, and that expiry needs a second clock.
 
 use super::damage::upload;
 use super::*;

@@ -1,4 +1,5 @@
-//! The keeper beside a cluster of numbers instead of disks: workers come, go, fill up and are drained.
+//! Tests of the repair coordinator against a model cluster whose workers join, leave, fill up and are
+//! drained.
 
 mod rebalancing;
 mod states;
@@ -10,7 +11,7 @@ use phalanx_base::{Labels, NodeStatus};
 use super::*;
 use crate::stamp::Stamp;
 
-/// A cluster of numbers instead of disks: what each worker has of each part, and the metadata.
+/// A model cluster: the metadata, and each worker's replicas with numbers in place of entries.
 struct Cluster {
     now: Instant,
     keeper: Keeper,
@@ -19,7 +20,7 @@ struct Cluster {
     workers: BTreeMap<NodeId, (DataWorker, Disk)>,
 }
 
-/// The entries of each copy: a set of numbers.
+/// A worker's model disk. Each replica's entries are a set of numbers.
 #[derive(Default, Clone)]
 struct Disk {
     copies: BTreeMap<PartOf, (Orders, BTreeSet<u64>)>,
@@ -53,7 +54,7 @@ impl Cluster {
         self.workers.insert(node, (worker, Disk::default()));
     }
 
-    /// One look at the cluster, and the steps that follow from it. Says whether there were any.
+    /// Runs one polling round and executes the resulting steps. Returns whether there were any.
     fn turn(&mut self) -> bool {
         let steps = self.look();
         steps.iter().for_each(|step| self.take(step));
@@ -89,7 +90,10 @@ impl Cluster {
         match step {
             Step::Place(of, places) => {
                 let orders = Orders { places: places.clone(), floor: Stamp::ZERO, keep_ms: None };
-                assert!(self.parts[usize::from(of.part.number())].learn(&orders), "places only grow");
+                assert!(
+                    self.parts[usize::from(of.part.number())].learn(&orders),
+                    "replica set numbers should only increase"
+                );
             }
             Step::Give { of, from, to } => {
                 let orders = self.parts[usize::from(of.part.number())].clone();
@@ -132,7 +136,7 @@ impl Cluster {
         &mut self.workers.get_mut(worker).unwrap().1
     }
 
-    /// A settled cluster with 200 entries.
+    /// Creates a settled cluster with 200 entries.
     fn with_entries(workers: usize, policy: Policy) -> Self {
         let mut cluster = Self::new(workers, policy);
         cluster.settle();
@@ -147,10 +151,10 @@ impl Cluster {
                 return;
             }
         }
-        panic!("the keeper never rests");
+        panic!("the repair coordinator did not settle within 100 rounds");
     }
 
-    /// Writes an entry to each present copy that is here.
+    /// Writes an entry to each current replica whose worker is reachable.
     fn write(&mut self, entry: u64) {
         let part = Part::try_from((entry % u64::from(crate::PARTS)) as u8).unwrap();
         let (of, orders) = (PartOf { set: set(), part }, &self.parts[usize::from(part.number())]);
@@ -163,7 +167,7 @@ impl Cluster {
         }
     }
 
-    /// Each part has its copies, each in another zone, with all that was written.
+    /// Asserts that each shard has all its replicas, in different zones, with every written entry.
     fn check(&self, written: u64) {
         let mut copies: BTreeMap<&NodeId, usize> = BTreeMap::new();
         for (part, orders) in Part::all().zip(&self.parts) {
@@ -185,11 +189,11 @@ impl Cluster {
             for (worker, (_, disk)) in &self.workers {
                 assert!(
                     present.contains(worker) || !disk.copies.contains_key(&of),
-                    "{of} is forgotten at {worker}"
+                    "{of} was not released at {worker}"
                 );
             }
         }
-        // Workers of one zone share its copies.
+        // The workers of a zone share its replicas evenly.
         for zone in 0..3 {
             let of_zone =
                 |worker: &&NodeId| self.workers[*worker].0.labels.to_string().ends_with(&zone.to_string());
@@ -200,7 +204,7 @@ impl Cluster {
     }
 }
 
-/// As an operator drains a worker.
+/// Drains a worker, as an operator would.
 fn drain(cluster: &mut Cluster, worker: &NodeId) {
     let worker = &mut cluster.workers.get_mut(worker).unwrap().0;
     worker.status = NodeStatus::Standby;
@@ -228,10 +232,10 @@ fn a_lost_worker_is_replaced_and_gives_what_only_it_has() {
     (0..200).for_each(|entry| cluster.write(entry));
     let name = cluster.parts[0].places.present.first().unwrap().clone();
     let mut lost = cluster.workers.remove(&name).unwrap();
-    // A write that only this one had heard of.
+    // A write that only the lost worker has.
     let first = PartOf { set: set(), part: Part::try_from(0).unwrap() };
     lost.1.copies.get_mut(&first).unwrap().1.insert(256);
-    assert!(!cluster.turn(), "it may be back in a moment");
+    assert!(!cluster.turn(), "the worker should get a grace period to return");
     cluster.now += Duration::from_secs(60);
     cluster.settle();
     cluster.check(200);
@@ -293,7 +297,10 @@ fn what_does_not_fit_on_a_full_worker_goes_to_another_one() {
     cluster.settle();
     cluster.check(232);
     let keeps = |orders: &&Orders| orders.places.present.contains(&full);
-    assert!(cluster.parts.iter().any(|orders| keeps(&orders)), "what it has whole stays");
+    assert!(
+        cluster.parts.iter().any(|orders| keeps(&orders)),
+        "complete replicas should stay on the full worker"
+    );
 }
 
 #[test]
@@ -321,9 +328,9 @@ fn a_tally_tells_which_parts_lack_copies_and_which_have_no_room() {
     assert_eq!(tally(&mut cluster), (0, 0));
     let lost: NodeId = "disk-0".parse().unwrap();
     cluster.workers.remove(&lost).unwrap();
-    assert_eq!(tally(&mut cluster), (64, 0), "it has its time to come back");
+    assert_eq!(tally(&mut cluster), (64, 0), "the worker is still in its grace period");
     cluster.now += Policy::REPLACE_AFTER;
-    assert_eq!(tally(&mut cluster), (64, 64), "and there is no other one");
+    assert_eq!(tally(&mut cluster), (64, 64), "no replacement worker exists");
     cluster.add(3);
     assert_eq!(tally(&mut cluster), (0, 0));
 }
@@ -334,7 +341,7 @@ fn each_copy_gets_what_it_has_missed_although_no_other_one_is_fuller() {
         let mut cluster = Cluster::new(3, Policy::new(3));
         cluster.settle();
         let of = PartOf { set: set(), part: Part::try_from(0).unwrap() };
-        // Two copies know a later word on the one name that all of them have.
+        // All replicas have the same name, but two have a newer write of it.
         for number in 0..3 {
             let worker: NodeId = format!("disk-{number}").parse().unwrap();
             let copy = cluster.workers.get_mut(&worker).unwrap().1.copies.entry(of.clone()).or_default();

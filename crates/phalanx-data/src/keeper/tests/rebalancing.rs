@@ -1,4 +1,4 @@
-//! Replicas follow new workers and a changed policy, a few shards at a time.
+//! Tests that replicas follow new workers and a changed policy, a few shards at a time.
 
 use super::*;
 use crate::keeper::rebalancing::MOVING_MAX;

@@ -1,4 +1,4 @@
-//! Filling replicas, unavailable shards and quarantined objects.
+//! Tests of filling replicas, unavailable shards and quarantined objects.
 
 use super::*;
 
@@ -15,7 +15,7 @@ impl Cluster {
         self.keeper.shard_health(&first(), &self.parts[0].places).is_unavailable(&self.policy)
     }
 
-    /// Runs until the workers that are away count as lost, and the keeper has done what it can.
+    /// Runs until the unreachable workers count as lost and the coordinator has settled.
     fn outwait(&mut self) {
         self.turn();
         self.now += Policy::REPLACE_AFTER;
@@ -102,7 +102,7 @@ fn a_former_replica_stays_until_the_others_are_healed() {
 #[test]
 fn an_orphaned_set_names_the_shards_that_no_worker_has() {
     let mut cluster = Cluster::with_entries(3, Policy::new(1));
-    // Only the marks remain of empty shards.
+    // An empty shard leaves only its fill mark.
     cluster.workers.values_mut().for_each(|(_, disk)| drop(disk.copies.remove(&first())));
     cluster.look();
     assert_eq!(cluster.keeper.orphan(&set()).missing_shards, []);
