@@ -1,12 +1,12 @@
-//! What placement takes: `cargo bench -p phalanx-placement --bench placement` tells the time, and `cargo xtask instructions` counts
-//! instructions, which are the same whatever else the machine does.
+//! Placement benchmarks. `cargo bench -p phalanx-placement --bench placement` measures time, and
+//! `cargo xtask instructions` counts instructions, which do not depend on the machine's load.
 
 #![allow(clippy::unwrap_used, reason = "a bench may panic")]
 
 use phalanx_base::{Address, AddressList, Generation, NodeId, RosterEntry, RosterState, RosterView};
 use phalanx_placement::{Placement, Plan};
 
-/// Something that is done again and again: its name, and how it is made ready.
+/// A benchmark: its name, and a setup function that returns the operation to repeat.
 type Subject = (&'static str, fn() -> Box<dyn FnMut()>);
 
 const SUBJECTS: &[Subject] = &[("owner-of", owner_of), ("change-of-8", change)];
@@ -45,13 +45,13 @@ fn roster(nodes: usize) -> RosterView {
     RosterView::new((0..nodes).map(entry).collect::<Vec<_>>())
 }
 
-/// Who owns a worker.
+/// Benchmarks looking up a worker's owner.
 fn owner_of() -> Box<dyn FnMut()> {
     let (placement, worker) = (Placement::compute(&roster(8)), NodeId::new("worker-1").unwrap());
     Box::new(move || drop(divan::black_box(placement.owner_of(&worker))))
 }
 
-/// One of eight nodes leaves: who owns what then, and what moves.
+/// Benchmarks computing the new placement and its moves after one of eight nodes leaves.
 fn change() -> Box<dyn FnMut()> {
     let (before, after) = (Placement::compute(&roster(8)), roster(7));
     Box::new(move || drop(divan::black_box(Plan::between(&before, &Placement::compute(&after)))))

@@ -1,11 +1,11 @@
-//! A worker is chosen from six, and every other one hears why not: `cargo run --example choose [selector]`.
+//! Chooses one of six workers, and explains the verdict on each: `cargo run --example choose [selector]`.
 
 use phalanx_base::{Labels, NodeId, NodeStatus};
 use phalanx_placement::{
     Assignees, Metric, Metrics, Preferences, Ranking, Requirements, Selector, WorkerView, explain,
 };
 
-/// Name, labels, used share of the processors, state, tasks of the job that run there.
+/// Each worker's name, labels, CPU usage, status, and number of the job's tasks.
 const WORKERS: &[(&str, &str, f64, NodeStatus, u32)] = &[
     ("ant", "gpu,node;zone=a", 0.35, NodeStatus::Ready, 1),
     ("bee", "gpu,node;zone=b", 0.60, NodeStatus::Ready, 0),

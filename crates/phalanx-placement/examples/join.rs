@@ -1,10 +1,10 @@
-//! Ownership before and after a control node joins, and how little moves: `cargo run --example join
-//! [controls]`.
+//! Shows ownership before and after a control node joins, and how few partitions move:
+//! `cargo run --example join [controls]`.
 
 use phalanx_base::{AddressList, Generation, NodeId, Partition, RosterEntry, RosterState, RosterView};
 use phalanx_placement::{Placement, Plan, partition};
 
-/// The bar of a share: one mark for each half percent of all partitions.
+/// Draws a share as a bar, with one mark per half percent of all partitions.
 fn bar(share: usize) -> String {
     "#".repeat(share * 200 / Partition::COUNT)
 }

@@ -1,9 +1,10 @@
-//! One worker for each key, the same one for as long as it lives.
+//! Assigns each key to one worker, which keeps the key for as long as it is eligible.
 //!
-//! Rendezvous hashing (Thaler and Ravishankar, 1998): a key ranks every worker by a hash of the two, and the greatest
-//! rank wins. Nothing but the key and the one worker makes a rank; so a worker that goes gives its keys to all others
-//! alike and moves none of theirs, and one that comes takes an equal share from each. The ring of partitions would move
-//! others too, for the sake of its cap on shares; and there are too many workers for 512 points of each.
+//! This is rendezvous hashing (Thaler and Ravishankar, 1998): a key ranks every worker by a hash of the pair,
+//! and the highest rank wins. A rank depends only on the key and that worker. A departing worker's keys
+//! therefore spread evenly over the others, a new worker takes an equal share from each, and no other key
+//! moves. The partition ring is unsuitable here: its cap on shares moves additional keys, and there are too
+//! many workers to give each 512 points.
 
 use phalanx_base::NodeId;
 
@@ -11,19 +12,19 @@ use crate::choose::standing_refusals;
 use crate::hash::{assigned_rank, digest};
 use crate::{Requirements, WorkerView};
 
-/// The workers that keys are assigned to.
+/// A set of eligible workers to which keys are assigned by rendezvous hashing.
 ///
-/// A value of one moment: make it anew when workers come, go, or change their labels; it does not matter in which order
-/// they come. Equal workers give equal answers on every node.
+/// This is a snapshot: rebuild it when workers join, leave or change their labels. The same workers give the
+/// same assignments on every node, regardless of their order.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Assignees {
-    /// Sorted, with the digest of each id.
+    /// The workers, sorted by ID, each with the digest of its ID.
     workers: Vec<(NodeId, u64)>,
 }
 
 impl Assignees {
-    /// Those of the workers that have the class, the labels and a state that the requirements ask for, and are not
-    /// excluded. How full they are does not count: a key must not move because its worker is busy.
+    /// Collects the workers that have the required class, labels and status, and are not excluded. Load is
+    /// ignored, because a key must not move when its worker is busy.
     pub fn new<'w>(requirements: &Requirements, workers: impl IntoIterator<Item = WorkerView<'w>>) -> Self {
         let fits =
             |worker: &WorkerView<'w>| standing_refusals(requirements, *worker).flatten().next().is_none();
@@ -35,23 +36,24 @@ impl Assignees {
         Self { workers }
     }
 
-    /// The worker of a key, such as the name of a device or of a call; `None` only if there is no worker.
+    /// Returns the worker for a key, such as the name of a device or a call. Returns `None` only if there are
+    /// no workers.
     ///
-    /// Looks at every worker, in some 20 ns for each.
+    /// Takes linear time: about 20 ns per worker.
     #[must_use]
     pub fn assign(&self, key: &[u8]) -> Option<&NodeId> {
         let key = digest(key);
-        // Of equal ranks, the last by id.
+        // Ties go to the highest ID.
         self.workers.iter().max_by_key(|(_, worker)| assigned_rank(key, *worker)).map(|(node, _)| node)
     }
 
-    /// How many workers there are.
+    /// Returns the number of eligible workers.
     #[must_use]
     pub fn len(&self) -> usize {
         self.workers.len()
     }
 
-    /// Whether there is no worker.
+    /// Returns whether there are no eligible workers.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.workers.is_empty()
@@ -117,12 +119,12 @@ mod tests {
             *shares.entry(old).or_default() += 1;
             moved += usize::from(old != new);
         }
-        // Of 500 on average, five standard deviations.
+        // The mean share is 500; allow five standard deviations.
         assert!(
             shares.len() == 100 && shares.values().all(|share| (388..=612).contains(share)),
             "{shares:?}"
         );
-        // Of 50,000 ÷ 101.
+        // About 50,000 ÷ 101 keys should move.
         assert!((384..=606).contains(&moved), "{moved}");
     }
 
@@ -155,7 +157,7 @@ mod tests {
             for key in &orphans {
                 *heirs.entry(without.assign(key.as_bytes()).unwrap()).or_default() += 1;
             }
-            // Each other inherits about as much as each.
+            // Each remaining worker inherits about the same number of keys.
             let fair = orphans.len() as f64 / rest.len() as f64;
             prop_assert_eq!(heirs.len(), rest.len());
             prop_assert!(heirs.values().all(|share| (*share as f64) < 2.5 * fair), "{:?} of {}", heirs, fair);

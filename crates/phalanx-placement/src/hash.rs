@@ -1,36 +1,35 @@
-//! The one hash function of placement, and the canonical bytes that go into it.
+//! The hash function of placement, and the canonical encoding of its inputs.
 //!
-//! Every node must compute the same owners, on every machine and with every version of the standard library. So
-//! the hash is SipHash-1-3 under a fixed key, and what is hashed is one run of bytes that is defined here:
-//! never the `Hash` of a tuple or a string, whose writes the standard library may change, and always a single
-//! [`Hasher::write`], because a hasher may treat two short writes otherwise than one long one.
+//! Every node must compute the same owners, on every machine and with every version of the standard library.
+//! The hash is therefore SipHash-1-3 with a fixed key, over byte strings that are defined here. It never uses
+//! the `Hash` of a tuple or a string, which the standard library may change. It always makes a single
+//! [`Hasher::write`], because a hasher may treat two short writes differently from one long one.
 
 use std::hash::{BuildHasher, Hash, Hasher};
 
 use phalanx_base::{NodeId, Partition};
 use siphasher::sip::SipHasher13;
 
-/// The key of the hash. It is no secret and protects nothing: it only must never change, since it decides who
-/// owns what.
+/// The SipHash key. It is not a secret, but it must never change, since it determines ownership.
 const KEY: &[u8; 16] = b"phalanx-ring-1-3";
 
-/// What is hashed begins with a byte that says what it is, so that no two kinds share bytes.
+/// Tag bytes that prefix the hashed inputs, so that inputs of different kinds never collide.
 const TAG_POINT: u8 = 1;
 const TAG_LOOKUP: u8 = 2;
 const TAG_RANK: u8 = 3;
 const TAG_DRAW: u8 = 4;
 const TAG_ASSIGNED: u8 = 5;
 
-/// The partition of a worker: SipHash-1-3 over the bytes of its id under the key `phalanx-ring-1-3`, modulo
+/// Returns the ring partition of a worker: SipHash-1-3 of its ID with the key `phalanx-ring-1-3`, modulo
 /// [`Partition::COUNT`] (the low 16 bits).
 ///
-/// It looks at the id only, never at the generation, so that a restart moves nothing.
+/// The generation is not hashed, so a restart does not move the worker.
 #[must_use]
 pub fn partition(worker: &NodeId) -> Partition {
     Partition((SipHasher13::new_with_key(KEY).hash(worker.as_str().as_bytes()) & 0xffff) as u16)
 }
 
-/// Makes the hashers of the ring.
+/// Builds the hashers for the ring.
 pub(crate) struct RingHash;
 
 impl BuildHasher for RingHash {
@@ -40,14 +39,14 @@ impl BuildHasher for RingHash {
     }
 }
 
-/// One of the points where a control node stands on the ring.
+/// One of a control node's points (virtual nodes) on the ring.
 ///
-/// Its bytes: 1, the node's id, the number (4 bytes, little-endian).
+/// Hashed bytes: 1, the node's ID, the point's number (4 bytes, little-endian).
 pub(crate) struct Point<'a> {
     pub(crate) node: &'a NodeId,
-    /// The node's place in the sorted table of nodes; not hashed.
+    /// The node's index in the sorted table of nodes. It is not hashed.
     pub(crate) index: u16,
-    /// Which of the node's points.
+    /// The number of this point among the node's points.
     pub(crate) number: u32,
 }
 
@@ -63,9 +62,9 @@ impl Hash for Point<'_> {
     }
 }
 
-/// One try to find a node for a partition.
+/// One attempt to find a node for a partition on the ring.
 ///
-/// Its bytes: 2, the partition (2 bytes, little-endian), the attempt (4 bytes, little-endian).
+/// Hashed bytes: 2, the partition (2 bytes, little-endian), the attempt (4 bytes, little-endian).
 pub(crate) struct Lookup {
     pub(crate) partition: Partition,
     pub(crate) attempt: u32,
@@ -79,10 +78,10 @@ impl Hash for Lookup {
     }
 }
 
-/// How much a partition prefers a node where the ring gives no answer (rendezvous hashing: Thaler and
-/// Ravishankar, 1998).
+/// Returns a node's rank for a partition, for the fallback when the ring search fails (rendezvous hashing:
+/// Thaler and Ravishankar, 1998).
 ///
-/// The bytes: 3, the partition (2 bytes, little-endian), the node's id.
+/// Hashed bytes: 3, the partition (2 bytes, little-endian), the node's ID.
 pub(crate) fn rank(partition: Partition, node: &NodeId) -> u64 {
     let mut buffer = [0; 3 + NodeId::LENGTH_MAX];
     let id = node.as_str().as_bytes();
@@ -92,9 +91,9 @@ pub(crate) fn rank(partition: Partition, node: &NodeId) -> u64 {
     SipHasher13::new_with_key(KEY).hash(&buffer[..3 + id.len()])
 }
 
-/// The lot of a worker in one choice: the same for the same seed, and else as good as random.
+/// Returns a worker's pseudo-random number for one choice, determined by the seed.
 ///
-/// The bytes: 4, the seed (8 bytes, little-endian), the worker's id.
+/// Hashed bytes: 4, the seed (8 bytes, little-endian), the worker's ID.
 pub(crate) fn draw(seed: u64, worker: &NodeId) -> u64 {
     let mut buffer = [0; 9 + NodeId::LENGTH_MAX];
     let id = worker.as_str().as_bytes();
@@ -104,14 +103,14 @@ pub(crate) fn draw(seed: u64, worker: &NodeId) -> u64 {
     SipHasher13::new_with_key(KEY).hash(&buffer[..9 + id.len()])
 }
 
-/// What a key, or the id of a worker, counts as when keys are assigned: the hash of its bytes as they are.
+/// Hashes the raw bytes of a key or a worker's ID, for key assignment.
 pub(crate) fn digest(bytes: &[u8]) -> u64 {
     SipHasher13::new_with_key(KEY).hash(bytes)
 }
 
-/// How much a key prefers a worker, of their digests.
+/// Returns a worker's rank for a key, given the digests of both.
 ///
-/// The bytes: 5, the key's digest, the worker's digest (8 bytes each, little-endian).
+/// Hashed bytes: 5, the key's digest, the worker's digest (8 bytes each, little-endian).
 pub(crate) fn assigned_rank(key: u64, worker: u64) -> u64 {
     let mut buffer = [TAG_ASSIGNED; 17];
     buffer[1..9].copy_from_slice(&key.to_le_bytes());

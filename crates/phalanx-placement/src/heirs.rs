@@ -1,4 +1,5 @@
-//! Who gets a partition once its owner has left: the next other node on the ring behind the owner's place.
+//! Predicts a partition's next owner if its owner leaves: the next different node on the ring after the
+//! owner's point.
 
 use std::hash::BuildHasher;
 
@@ -7,19 +8,19 @@ use phalanx_base::{NodeId, Partition};
 use crate::hash::{Lookup, RingHash};
 use crate::ring::points;
 
-/// The ring as a table: where each point stands, whose it is, and which other node comes next.
+/// The sorted positions of the ring's points, each with the next different node after it.
 pub(crate) struct Heirs {
     places: Vec<u64>,
     next: Vec<u16>,
 }
 
 impl Heirs {
-    /// Of the same nodes and weights as the [`Ring`](crate::ring::Ring).
+    /// Builds the table from the same nodes and weights as the [`Ring`](crate::ring::Ring).
     pub(crate) fn new(nodes: &[NodeId], weights: &[u16]) -> Self {
         let mut stands: Vec<(u64, u16)> =
             points(nodes, weights).map(|point| (RingHash.hash_one(&point), point.index)).collect();
         stands.sort_by_key(|(place, _)| *place);
-        // Backwards, twice around: what comes behind the last point stands at the begin.
+        // Walk backwards around the ring twice, since the last point's successor is at the start.
         let mut next = vec![0; stands.len()];
         let (mut last, mut other) = (0, 0);
         for at in (0..stands.len()).rev().chain((0..stands.len()).rev()) {
@@ -32,7 +33,8 @@ impl Heirs {
         Self { places: stands.into_iter().map(|(place, _)| place).collect(), next }
     }
 
-    /// Who comes after the node that a search has found at this attempt. The node itself where there is no other.
+    /// Returns the successor of the node that a ring search found at this attempt, or that node itself if
+    /// there is no other.
     pub(crate) fn after(&self, partition: Partition, attempt: u32) -> u16 {
         let place = RingHash.hash_one(Lookup { partition, attempt });
         let at = self.places.partition_point(|stands| *stands < place);

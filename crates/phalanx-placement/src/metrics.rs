@@ -1,6 +1,6 @@
-//! How full a worker is, by what it reports.
+//! A worker's resource utilization, from its usage reports.
 //!
-//! The choice needs one number from 0 to 1. That reports may lack a value, or hold nonsense, ends here.
+//! Scheduling needs one number from 0 to 1. This module deals with missing and invalid values in reports.
 
 use std::fmt;
 use std::time::Duration;
@@ -8,18 +8,19 @@ use std::time::Duration;
 use phalanx_base::Usage;
 use serde::{Deserialize, Serialize};
 
-/// What a worker can be full by: what Akka's adaptive load balancing looks at (heap, cpu, load, mix), and the disk.
+/// A measure of a worker's utilization: those of Akka's adaptive load balancing (heap, cpu, load, mix), plus
+/// the disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub enum Metric {
-    /// Memory (in a runtime with a heap of its own, the heap).
+    /// Memory usage, or heap usage in a runtime that manages its own heap.
     Memory,
-    /// Processor time.
+    /// CPU usage.
     Cpu,
-    /// The length of the run queue by processor (the load average), at most 1.
+    /// The load average (run queue length) per processor, capped at 1.
     Load,
-    /// Disk space.
+    /// Disk space usage.
     Disk,
-    /// The mean of those of the others that the worker reports.
+    /// The mean of the other metrics that the worker reports.
     #[default]
     Mix,
 }
@@ -36,9 +37,10 @@ impl fmt::Display for Metric {
     }
 }
 
-/// How much of a worker is in use, each as a share from 0 (idle) to 1 (full); `None` where it is not known.
+/// A worker's resource utilization. Each value is a share from 0 (idle) to 1 (full), or `None` if it is
+/// unknown.
 ///
-/// A value outside of 0 to 1 counts as the nearer end, and one that is not a number as not known, wherever it is read.
+/// When values are read, they are clamped to the range 0 to 1, and NaN counts as unknown.
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
 pub struct Metrics {
     /// The used share of the memory.
@@ -52,12 +54,12 @@ pub struct Metrics {
 }
 
 impl Metrics {
-    /// In which time a change has been followed half of the way: [`follow`](Self::follow). With a report each 5 s, as
-    /// workers send by default, a report then weighs 0.25: a short peak is not taken for the worker's capacity, and
-    /// after a minute 97 % of a lasting change is known.
+    /// The half-life of the smoothing in [`follow`](Self::follow). At the default report interval of 5 s,
+    /// each report has a weight of 0.25: a short spike has little effect, and 97 % of a sustained change
+    /// shows after a minute.
     pub const HALF_LIFE: Duration = Duration::from_secs(12);
 
-    /// The used share, from 0 to 1; `None` where it is not known.
+    /// Returns the used share of a metric, from 0 to 1, or `None` if it is unknown.
     #[must_use]
     pub fn used(&self, metric: Metric) -> Option<f64> {
         match metric {
@@ -73,17 +75,17 @@ impl Metrics {
         }
     }
 
-    /// The free share, from 0 to 1: one less the used share.
+    /// Returns the free share of a metric: 1 minus the used share.
     #[must_use]
     pub fn free(&self, metric: Metric) -> Option<f64> {
         self.used(metric).map(|used| 1.0 - used)
     }
 
-    /// Takes a report in that comes `elapsed` after the last one.
+    /// Updates the smoothed values with a report that arrived `elapsed` after the previous one.
     ///
-    /// Exponentially weighted moving averages (Roberts, 1959): each value goes towards the reported one by the factor
-    /// `1 - 2^(-elapsed ÷ HALF_LIFE)`, so that the pace of the reports does not matter. The first report of a value is
-    /// taken as it is; what a report lacks stays as it was.
+    /// Uses exponentially weighted moving averages (Roberts, 1959): each value moves towards the reported one
+    /// by the factor `1 - 2^(-elapsed ÷ HALF_LIFE)`, so the report interval does not matter. The first report
+    /// of a value is taken as is, and a value that the report lacks is unchanged.
     pub fn follow(&mut self, report: &Self, elapsed: Duration) {
         let factor = 1.0 - (-elapsed.as_secs_f64() / Self::HALF_LIFE.as_secs_f64()).exp2();
         let followed = |own: Option<f64>, reported: Option<f64>| match (sane(own), sane(reported)) {
@@ -99,7 +101,7 @@ impl Metrics {
     }
 }
 
-/// What a worker has told of itself.
+/// Converts the percentages in a worker's usage report to shares.
 impl From<&Usage> for Metrics {
     fn from(usage: &Usage) -> Self {
         let share = |percent: Option<u8>| percent.map(|percent| f64::from(percent) / 100.0);
@@ -112,7 +114,7 @@ impl From<&Usage> for Metrics {
     }
 }
 
-/// In whole percent, for a report.
+/// Converts shares to whole percentages for a usage report.
 impl From<&Metrics> for Usage {
     fn from(metrics: &Metrics) -> Self {
         let percent = |share: Option<f64>| sane(share).map(|share| (share * 100.0).round() as u8);

@@ -1,8 +1,8 @@
-//! Who owns which partition: a pure function of the roster.
+//! The assignment of ring partitions to control nodes, as a pure function of the roster.
 //!
-//! Every control node computes it for itself and, of the same roster, comes to the same answer: so ownership
-//! needs no election, no log and no message. What changes the answer is only the set of active control nodes
-//! with their weights and zones; generations, addresses and the order of arrival do not.
+//! Every control node computes the same placement from the same roster, so ownership needs no election, log
+//! or messages. The result depends only on the active control nodes with their weights and zones, not on
+//! generations, addresses or the order in which nodes joined.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -15,7 +15,7 @@ use crate::heirs::Heirs;
 use crate::ring::Ring;
 use crate::zones::Zones;
 
-/// Stands for "no node" among the indices of nodes.
+/// The node index that means "no node".
 const NOBODY: u16 = u16::MAX;
 
 /// The owner of a partition and its standbys, as indices into the table of nodes.
@@ -25,48 +25,48 @@ struct Seat {
     standbys: [u16; Owner::STANDBYS],
 }
 
-/// Who owns which partition, and who stands in.
+/// The owner and the standby control nodes of every ring partition.
 ///
-/// Cheap to clone: the table behind it (some 400 kB) is shared and never changes.
+/// Cheap to clone: the underlying table (about 400 kB) is shared and immutable.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Placement(Arc<Table>);
 
 #[derive(PartialEq, Eq, Default)]
 struct Table {
     version: RosterVersion,
-    /// Sorted.
+    /// The control nodes, sorted by ID.
     nodes: Vec<NodeId>,
-    /// How many partitions each node owns.
+    /// The number of partitions that each node owns.
     shares: Vec<usize>,
-    /// One for each partition, or none at all where there is no node.
+    /// One assignment per partition; empty if there are no nodes.
     seats: Vec<Seat>,
 }
 
 impl Placement {
-    /// The greatest number of control nodes that own partitions; of a larger roster the first by id do. Twice
-    /// the 128 that a cluster is made for: the time and the memory that a placement takes grow with it.
+    /// The maximum number of control nodes that own partitions. In a larger roster, those with the lowest IDs
+    /// do. The limit is twice the supported 128, and bounds a placement's time and memory.
     pub const NODES_MAX: usize = 256;
 
-    /// The placement by a roster.
+    /// Computes the placement for a roster.
     ///
-    /// Active entries own partitions. A node has 512 points on the ring for each unit of weight (a weight
-    /// outside of 1 to [`RosterEntry::WEIGHT_MAX`] counts as the nearer end). Each partition, in order, goes to
-    /// the first node at its places of the ring that owns fewer than `ceil(1.10 × 65,536 × weight ÷ sum of
-    /// weights)`; further places give two standbys, which are other nodes, in zones other than the owner's and
-    /// each other's where there are such nodes, and else at least not in the owner's.
+    /// Only active entries own partitions. A node has 512 points on the ring per unit of weight, with the
+    /// weight clamped to between 1 and [`RosterEntry::WEIGHT_MAX`]. Each partition, in order, probes the ring
+    /// and goes to the first node that owns fewer than `ceil(1.10 × 65,536 × weight ÷ sum of weights)`
+    /// partitions. Further probes find two other nodes as standbys. Where possible, the owner and the
+    /// standbys are all in different zones, or else the standbys are at least outside the owner's zone.
     ///
-    /// Takes some tens of milliseconds for 128 nodes: call it when the roster has changed, not for each
-    /// question.
+    /// Takes tens of milliseconds for 128 nodes: call it when the roster changes, not for each lookup.
     #[must_use]
     pub fn compute(roster: &RosterView) -> Self {
         Self::computed(roster, false)
     }
 
-    /// The same owners; but the first standby is the node that most probably owns the partition once its owner has left the roster,
-    /// in whatever zone. So a worker whose owner dies changes hands once, and not again when the ring has changed. The second standby is in
-    /// another zone where there is one.
+    /// Computes the same owners as [`compute`](Self::compute), but each first standby is the partition's most
+    /// likely owner after the current one leaves the roster, regardless of zone. A worker whose owner dies
+    /// therefore moves once, and not again when the ring changes. The second standby is in another zone where
+    /// possible.
     ///
-    /// All control nodes of a cluster have to compute standbys by the same function.
+    /// All control nodes of a cluster must compute standbys with the same function.
     #[must_use]
     pub fn with_heirs(roster: &RosterView) -> Self {
         Self::computed(roster, true)
@@ -92,25 +92,25 @@ impl Placement {
         Self(Arc::new(table))
     }
 
-    /// The version of the roster that this follows from.
+    /// Returns the version of the roster that this placement was computed from.
     #[must_use]
     pub fn version(&self) -> RosterVersion {
         self.0.version
     }
 
-    /// The nodes that own partitions, sorted by id.
+    /// Returns the nodes that own partitions, sorted by ID.
     #[must_use]
     pub fn owner_nodes(&self) -> &[NodeId] {
         &self.0.nodes
     }
 
-    /// Who owns the partition of a worker; `None` only where no control node is active.
+    /// Returns the owner and standbys of a worker's partition, or `None` if no control node is active.
     #[must_use]
     pub fn owner_of(&self, worker: &NodeId) -> Option<Owner> {
         self.owner(partition(worker))
     }
 
-    /// Who owns a partition; `None` only where no control node is active.
+    /// Returns the owner and standbys of a partition, or `None` if no control node is active.
     #[must_use]
     pub fn owner(&self, partition: Partition) -> Option<Owner> {
         let seat = self.seat(partition)?;
@@ -118,13 +118,13 @@ impl Placement {
         Some(Owner { node: self.node(seat.owner)?.clone(), standbys })
     }
 
-    /// The owner of a partition without its standbys; allocates nothing.
+    /// Returns the owner of a partition without its standbys. Does not allocate.
     #[must_use]
     pub fn owner_node(&self, partition: Partition) -> Option<&NodeId> {
         self.node(self.seat(partition)?.owner)
     }
 
-    /// How many partitions a node owns.
+    /// Returns the number of partitions that a node owns.
     #[must_use]
     pub fn share(&self, node: &NodeId) -> usize {
         self.0.nodes.binary_search(node).map_or(0, |index| self.0.shares[index])
@@ -140,7 +140,7 @@ impl Placement {
 }
 
 impl Default for Placement {
-    /// The placement of an empty roster: no node owns anything.
+    /// Returns the placement of an empty roster, in which no partition has an owner.
     fn default() -> Self {
         Self(Arc::new(Table::default()))
     }
@@ -153,28 +153,28 @@ impl fmt::Debug for Placement {
     }
 }
 
-/// The most partitions that each node may own: `ceil(1.10 × 65,536 × weight ÷ sum of weights)`, in whole
-/// numbers.
+/// Returns the maximum number of partitions that each node may own:
+/// `ceil(1.10 × 65,536 × weight ÷ sum of weights)`, in integer arithmetic.
 fn caps(weights: &[u16]) -> Vec<usize> {
     let sum: usize = weights.iter().copied().map(usize::from).sum();
     weights.iter().map(|weight| (11 * Partition::COUNT * usize::from(*weight)).div_ceil(10 * sum)).collect()
 }
 
-/// Where nodes stand, on the ring and in zones.
+/// Assigns partitions to nodes by their ring positions and zones.
 struct Standing<'a> {
     ring: &'a Ring<'a>,
     zones: &'a Zones,
-    /// Who stands in first, where that follows from the ring.
+    /// The table that determines each first standby; `None` to choose it by zone instead.
     heirs: Option<&'a Heirs>,
 }
 
 impl Standing<'_> {
-    /// Finds the owner and the standbys of one partition, and counts it to the owner's share.
+    /// Finds the owner and the standbys of one partition, and adds the partition to the owner's share.
     fn seat(&self, partition: Partition, caps: &[usize], shares: &mut [usize]) -> Seat {
         let Self { ring, zones, heirs } = self;
         let mut attempt = 0;
         let below_cap = |index: u16| shares[usize::from(index)] < caps[usize::from(index)];
-        // The caps add up to more than the partitions, so that some node is below its cap each time.
+        // The caps add up to more than the number of partitions, so some node is always below its cap.
         let owner = ring
             .find(partition, &mut attempt, below_cap)
             .expect("caps add up to 1.1 times the partitions, so not every node is full");

@@ -1,4 +1,4 @@
-//! What changes hands between two placements.
+//! The ownership changes between two placements.
 
 use std::collections::BTreeSet;
 
@@ -6,9 +6,9 @@ use phalanx_base::{Move, NodeId, Partition};
 
 use crate::Placement;
 
-/// The partitions that change hands between two placements.
+/// The partitions that change owner between two placements.
 ///
-/// Only a change of owner is a move; a change of standbys costs nothing.
+/// Only a change of owner counts as a move; changing standbys costs nothing.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Plan {
     moves: Vec<Move>,
@@ -16,7 +16,7 @@ pub struct Plan {
 }
 
 impl Plan {
-    /// The plan that leads from one placement to another.
+    /// Computes the moves that lead from one placement to another.
     #[must_use]
     pub fn between(before: &Placement, after: &Placement) -> Self {
         let (old, new): (BTreeSet<&NodeId>, BTreeSet<&NodeId>) =
@@ -35,30 +35,30 @@ impl Plan {
         plan
     }
 
-    /// Every move, sorted by partition.
+    /// Returns all moves, sorted by partition.
     #[must_use]
     pub fn moves(&self) -> &[Move] {
         &self.moves
     }
 
-    /// The moves away from a node, sorted by partition.
+    /// Returns the moves away from a node, sorted by partition.
     pub fn moved_from<'a>(&'a self, node: &'a NodeId) -> impl Iterator<Item = &'a Move> {
         self.moves.iter().filter(move |change| change.from.as_ref() == Some(node))
     }
 
-    /// The moves to a node, sorted by partition.
+    /// Returns the moves to a node, sorted by partition.
     pub fn moved_to<'a>(&'a self, node: &'a NodeId) -> impl Iterator<Item = &'a Move> {
         self.moves.iter().filter(move |change| change.to.as_ref() == Some(node))
     }
 
-    /// How many partitions nodes that joined gain or nodes that left lose: the moves that no placement could
-    /// spare. The others go between nodes that stay, for the sake of balance or of a changed weight.
+    /// Returns the number of unavoidable moves: partitions that joining nodes gain or leaving nodes lose. The
+    /// other moves are between remaining nodes, for balance or because a weight changed.
     #[must_use]
     pub fn ideal(&self) -> usize {
         self.ideal
     }
 
-    /// Whether nothing moves.
+    /// Returns whether no partition moves.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.moves.is_empty()
@@ -103,7 +103,7 @@ mod tests {
         let heavier = NodeId::new("b").unwrap();
         assert_eq!(plan.ideal(), 0);
         assert_eq!(plan.moved_to(&heavier).count(), plan.moves().len());
-        // From a half to two thirds, give or take.
+        // The share grows from about a half to about two thirds.
         assert!((9_000..=13_000).contains(&plan.moves().len()), "{}", plan.moves().len());
     }
 }

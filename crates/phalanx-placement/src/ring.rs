@@ -1,25 +1,25 @@
-//! The ring: finds a control node for a partition, among those that a caller accepts.
+//! The hash ring, which finds an acceptable control node for a partition.
 //!
-//! Consistent hashing with bounded loads (Mirrokni, Thorup and Zadimoghaddam, 2018), where a refused partition
-//! tries another place of the ring instead of the next point, so that a full node does not flood its neighbour.
+//! This is consistent hashing with bounded loads (Mirrokni, Thorup and Zadimoghaddam, 2018), except that a
+//! rejected partition probes a new position instead of the next point, so that a full node does not overload
+//! its neighbour.
 
 use hashring::HashRing;
 use phalanx_base::{NodeId, Partition};
 
 use crate::hash::{Lookup, Point, RingHash, rank};
 
-/// How many points a control node has on the ring for each unit of its weight: shares then differ by some 4 %
-/// (1/√512), so that the cap on shares refuses few partitions, and few move for its sake.
+/// The number of ring points per unit of a control node's weight. Shares then vary by about 4 % (1/√512), so
+/// the cap on shares rejects and moves few partitions.
 const POINTS_PER_WEIGHT: u32 = 512;
 
-/// How many places of the ring one search tries. Where a search for an owner begins, nodes that are below their
-/// cap have at least an eleventh of the weight (a full node has 1.1 times its share, so full nodes have at most
-/// 1/1.1 of the weight), and so of the ring, give or take 4 %: a search fails once in some 400 at the very
-/// worst, and usually the first place will do. A search for a standby may accept one node of many; then the
-/// limit bounds the work.
+/// The maximum number of ring positions that one search probes. In a search for an owner, the nodes below
+/// their cap have at least 1/11 of the weight (a full node has 1.1 times its share), and so of the ring, ±4
+/// %. At worst about one search in 400 fails, and usually the first probe succeeds. A search for a standby
+/// may accept only one node of many; the limit then bounds the work.
 const ATTEMPTS_MAX: u32 = 64;
 
-/// Where nodes stand on the ring.
+/// Returns all points of these nodes on the ring.
 pub(crate) fn points<'a, 'w>(
     nodes: &'a [NodeId],
     weights: &'w [u16],
@@ -35,18 +35,17 @@ pub(crate) struct Ring<'a> {
 }
 
 impl<'a> Ring<'a> {
-    /// A ring of these nodes, sorted by id, with their weights. Equal nodes with equal weights make equal
-    /// rings: the points are added in the order of the nodes, and sorting them by hash is stable.
+    /// Builds a ring from nodes sorted by ID, and their weights. The same input gives the same ring: points
+    /// are added in node order, and the sort by hash is stable.
     pub(crate) fn new(nodes: &'a [NodeId], weights: &[u16]) -> Self {
         let mut ring = HashRing::with_hasher(RingHash);
         ring.batch_add(points(nodes, weights).collect());
         Self { nodes, ring }
     }
 
-    /// Finds a node for a partition that `accepts` takes: the first one at the places of the ring that follow
-    /// from the partition and the next values of `attempt`, which is counted up past the last place tried;
-    /// failing that, of all acceptable nodes the one with the highest rank for this partition. `None` only if
-    /// no node is acceptable.
+    /// Finds a node for a partition that satisfies `accepts`. Probes the ring positions for successive values
+    /// of `attempt`, which it advances past the last probe. If all probes fail, returns the acceptable node
+    /// with the highest rank for this partition. Returns `None` only if no node is acceptable.
     pub(crate) fn find(
         &self,
         partition: Partition,
@@ -61,8 +60,8 @@ impl<'a> Ring<'a> {
                 return Some(index);
             }
         }
-        // Ranks depend on the partition and the one node only: as nodes come and go, no other one's choice
-        // changes.
+        // A rank depends only on the partition and one node, so a node joining or leaving does not reorder
+        // the others.
         (0..)
             .zip(self.nodes)
             .filter(|(index, _)| accepts(*index))
@@ -109,7 +108,7 @@ mod tests {
         let ring = Ring::new(&nodes, &[1; 100]);
         let mut found = [0; 3];
         for partition in (0..3000).map(Partition) {
-            // Every place of the ring is refused, so that the ranks decide.
+            // Reject every ring probe, so that the ranks decide.
             let calls = Cell::new(0);
             let accepts = |index| calls.replace(calls.get() + 1) >= ATTEMPTS_MAX && index < 3;
             let index = ring.find(partition, &mut 0, accepts).unwrap();

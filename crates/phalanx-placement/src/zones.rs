@@ -1,27 +1,27 @@
-//! Which nodes may stand in for which: standbys stay away from the owner's failure zone, as far as zones allow.
+//! Zone rules for standby control nodes, which stay outside the owner's failure zone where possible.
 
 use std::collections::BTreeMap;
 
-/// The failure zone of each node, as a number; a node that names no zone is a zone of its own.
+/// The failure zone of each node, as a number. A node without a zone forms a zone of its own.
 pub(crate) struct Zones {
     zone: Vec<usize>,
-    /// How many nodes each zone has.
+    /// The number of nodes in each zone.
     sizes: Vec<usize>,
 }
 
-/// What a standby must differ in from the nodes that a partition has already, the strictest first.
+/// How a standby must differ from the nodes already chosen for a partition, the strictest rule first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Rule {
-    /// Its zone is that of none of them.
+    /// The standby is in a zone that no chosen node is in.
     FreshZone,
-    /// Its zone is not the owner's, who is the first of them.
+    /// The standby is outside the zone of the owner, which is the first chosen node.
     AwayFromOwner,
-    /// It is none of them.
+    /// The standby is any node that was not chosen yet.
     OtherNode,
 }
 
 impl Zones {
-    /// The zones by their names, one for each node; empty where a node names none.
+    /// Numbers the zones, given each node's zone name. An empty name means that the node has no zone.
     pub(crate) fn new<'a>(names: impl Iterator<Item = &'a str>) -> Self {
         let mut numbers = BTreeMap::new();
         let mut zones = Self { zone: Vec::new(), sizes: Vec::new() };
@@ -41,8 +41,8 @@ impl Zones {
         self.zone[usize::from(node)]
     }
 
-    /// The strictest rule that some node still meets, or `None` where every node is taken. To know it
-    /// beforehand spares searches that cannot succeed.
+    /// Returns the strictest rule that some remaining node meets, or `None` if every node is taken. Knowing
+    /// this in advance avoids searches that cannot succeed.
     pub(crate) fn strictest_rule(&self, taken: &[u16]) -> Option<Rule> {
         let owner_zone = self.of(*taken.first()?);
         let mut taken_zones: Vec<usize> = taken.iter().map(|node| self.of(*node)).collect();
@@ -60,7 +60,7 @@ impl Zones {
         }
     }
 
-    /// Whether a node meets a rule beside those that are taken, the owner first.
+    /// Whether a node meets a rule, given the nodes already `taken`, the owner first.
     pub(crate) fn allow(&self, rule: Rule, node: u16, taken: &[u16]) -> bool {
         let differs = |other: &u16| self.of(*other) != self.of(node);
         match rule {

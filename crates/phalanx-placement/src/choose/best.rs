@@ -1,4 +1,4 @@
-//! The best few of many, in memory for the few: a heap with the worst of them on top.
+//! Keeps the best `n` items of a sequence in O(n) memory, in a heap with the worst of them on top.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -23,7 +23,7 @@ impl<T: Ord> Best<T> {
         }
     }
 
-    /// The best first.
+    /// Returns the kept items, the best first.
     pub(super) fn into_ranked(self) -> impl Iterator<Item = T> {
         self.heap.into_sorted_vec().into_iter().map(|Reverse(item)| item)
     }

@@ -1,4 +1,4 @@
-//! Takes notes while a worker is chosen.
+//! Explains a choice by recording the verdict on each worker.
 
 use std::fmt;
 
@@ -8,33 +8,34 @@ use super::{
     Audience, Choice, NeverPlaceable, Preferences, Refusal, Requirements, Score, WorkerView, decide,
 };
 
-/// What was said of a worker.
+/// The result of evaluating one worker.
 #[derive(Debug, Clone)]
 pub enum Verdict<'r> {
-    /// It will not do, for these reasons: at least one.
+    /// The worker is ineligible, for these reasons. There is at least one.
     Refused(Vec<Refusal<'r>>),
-    /// It will do.
+    /// The worker is eligible, with this score.
     Fits(Score<'r>),
 }
 
-/// A choice, with what was said of each worker; as a text one line for each.
+/// A choice together with the verdict on each worker. It displays as one line per worker.
 #[derive(Debug, Clone)]
 pub struct Explanation<'r> {
-    /// What was decided.
+    /// The chosen workers, or the reason why none is eligible.
     pub decision: Result<Choice<'r>, NeverPlaceable>,
-    /// What was said, in the order in which the workers came; of the first [`WORKERS_MAX`](Self::WORKERS_MAX).
+    /// The verdicts on the first [`WORKERS_MAX`](Self::WORKERS_MAX) workers, in input order.
     pub verdicts: Vec<(NodeId, Verdict<'r>)>,
-    /// How many more workers there were, which took part in the decision like the others.
+    /// The number of further workers, which took part in the decision but have no recorded verdict.
     pub omitted: usize,
 }
 
 impl Explanation<'_> {
-    /// Of how many workers the notes are kept: as many as a cluster is made for, in some ten megabytes.
+    /// The maximum number of recorded verdicts. It matches the largest supported cluster, and takes about 10
+    /// MB.
     pub const WORKERS_MAX: usize = 100_000;
 }
 
-/// Chooses as [`choose`](super::choose) does, and keeps what was said of each worker: every reason why it is refused,
-/// or its score with its parts.
+/// Chooses like [`choose`](super::choose), and records the verdict on each worker: every reason why it is
+/// ineligible, or its score with the components.
 pub fn explain<'r, 'w>(
     requirements: &'r Requirements,
     preferences: &'r Preferences,

@@ -1,4 +1,4 @@
-//! What is said of one worker: the one place where requirements and preferences are applied.
+//! Evaluates one worker. This is the only place where requirements and preferences are applied.
 
 use std::collections::BTreeMap;
 use std::iter::once_with;
@@ -10,20 +10,20 @@ use super::score::{CrowdsOf, Score};
 use super::worker::WorkerView;
 use crate::hash::draw;
 
-/// How many tasks of the job run at each value of one label; workers without a value are at `None`.
+/// The number of the job's tasks at each value of one label. Workers without a value count under `None`.
 type Crowd<'w> = BTreeMap<Option<&'w str>, u32>;
 
-/// Knows everything that a worker is judged by.
+/// Evaluates workers against the requirements and preferences of one choice.
 pub(super) struct Judge<'r, 'w> {
     requirements: &'r Requirements,
     preferences: &'r Preferences,
-    /// One for each spread.
+    /// The job's task counts, one map per spread.
     crowds: Vec<Crowd<'w>>,
     seed: u64,
 }
 
 impl<'r, 'w> Judge<'r, 'w> {
-    /// Looks at the workers only where a spread has to know what runs on each of them.
+    /// Creates an evaluator. Iterates over the workers only if a spread needs their task counts.
     pub(super) fn new(
         requirements: &'r Requirements,
         preferences: &'r Preferences,
@@ -42,8 +42,8 @@ impl<'r, 'w> Judge<'r, 'w> {
         Self { requirements, preferences, crowds, seed }
     }
 
-    /// Why a worker will not do, each with the number of the condition that it fails; none at all if it will do. Each
-    /// condition is looked at when it is asked for, those that last first.
+    /// Returns the reasons why a worker is ineligible, each with the index of the failed condition.
+    /// Conditions are evaluated lazily, the permanent ones first.
     pub(super) fn refusals(&self, worker: WorkerView<'w>) -> impl Iterator<Item = (usize, Refusal<'r>)> {
         let limits = self.requirements.used_max_percent.iter();
         let used = limits.map(move |(metric, max_percent)| {
@@ -68,7 +68,7 @@ impl<'r, 'w> Judge<'r, 'w> {
             .filter_map(|(number, refusal)| Some((number, refusal?)))
     }
 
-    /// The lot of a worker that will do, and its score.
+    /// Returns an eligible worker's score and its pseudo-random tiebreaker.
     pub(super) fn score(&self, worker: &WorkerView<'w>) -> (Score<'r>, u64) {
         let mut crowds = CrowdsOf::default();
         for ((tasks, crowd), spread) in crowds.iter_mut().zip(&self.crowds).zip(self.preferences.spreads()) {
@@ -79,7 +79,8 @@ impl<'r, 'w> Judge<'r, 'w> {
     }
 }
 
-/// What can be wrong with a worker whatever it is doing: each condition in turn, with why the worker fails it.
+/// Checks the conditions that do not depend on a worker's load: class, selector, exclusion and status. Yields
+/// one item per condition, `Some` if it fails.
 pub(crate) fn standing_refusals<'r>(
     requirements: &'r Requirements,
     worker: WorkerView<'_>,
@@ -100,7 +101,7 @@ pub(crate) fn standing_refusals<'r>(
     once_with(class).chain(clauses).chain(once_with(excluded)).chain(once_with(status))
 }
 
-/// Where a worker is by a spread: of several values the first.
+/// Returns a worker's value of a spread's label, or the first one if it has several.
 fn value<'w>(spread: &Spread, worker: &WorkerView<'w>) -> Option<&'w str> {
     spread.label.values(worker.labels).next()
 }

@@ -1,8 +1,8 @@
-//! Chooses a worker, and says why.
+//! Scheduling: chooses a worker, and explains the choice.
 //!
-//! One function decides, [`decide`]: it judges each worker once, keeps the best, and lets an audience hear what it says
-//! of each. [`choose`] is that function without a listener, [`explain`] is it with a listener that takes notes; an
-//! audience hears and answers nothing, so that no explanation can differ from the choice that it explains.
+//! A single function, [`decide`], evaluates each worker once, keeps the best ones, and reports each verdict
+//! to an observer. [`choose`] passes an observer that does nothing, and [`explain`] one that records the
+//! verdicts. Observers cannot influence the decision, so an explanation always matches the choice.
 
 mod best;
 mod explain;
@@ -33,31 +33,32 @@ pub use requirements::{Purpose, Requirements};
 pub use score::Score;
 pub use worker::{Class, WorkerView};
 
-/// The best workers for one piece of work: at least one.
+/// The best workers for one piece of work, in ranked order. Never empty.
 #[derive(Debug, Clone)]
 pub struct Choice<'r> {
-    /// Never empty.
+    /// The chosen workers, the best first. Never empty.
     ranked: Vec<Ranked<'r>>,
 }
 
-/// A worker that was chosen.
+/// A chosen worker with its score.
 #[derive(Debug, Clone)]
 pub struct Ranked<'r> {
-    /// Which worker.
+    /// The worker's name.
     pub node: NodeId,
-    /// Why at this place.
+    /// The score that determined the worker's rank.
     pub score: Score<'r>,
 }
 
 impl<'r> Choice<'r> {
-    /// The best worker.
+    /// Returns the best worker.
     #[must_use]
     pub fn best(&self) -> &NodeId {
         &self.ranked[0].node
     }
 
-    /// The best worker and whom to ask if it declines, best first: at most [`Preferences::ranked_max`]. They are
-    /// alternatives for one task; for a second task choose again, with the first one counted.
+    /// Returns the best worker followed by the fallbacks in case it declines, at most
+    /// [`Preferences::ranked_max`] in total. These are alternatives for one task. For a second task, choose
+    /// again with the first one counted.
     #[must_use]
     pub fn ranked(&self) -> &[Ranked<'r>] {
         &self.ranked
@@ -66,12 +67,13 @@ impl<'r> Choice<'r> {
 
 /// Chooses the best workers for one piece of work.
 ///
-/// Equal inputs give equal choices, in whatever order the workers come. Workers that are equally good are ordered by a
-/// hash of the seed and the id, so that choices with different seeds do not all pile on one name: give each a seed of
-/// its own, such as the id of the call.
+/// The same inputs give the same choice, regardless of the workers' order. Ties are broken by a hash of the
+/// seed and the worker's ID. Give each choice its own seed, such as the call's ID, so that ties do not all go
+/// to one worker.
 ///
-/// Looks at each worker once (twice with a [`Spread`], therefore the `Clone`), and keeps no more of them than it ranks:
-/// some 0.2 µs for each worker, 0.5 µs with spreads. A worker must not come twice.
+/// Iterates over the workers once (twice with a [`Spread`], hence the `Clone` bound), and keeps only the
+/// ranked ones in memory. This takes about 0.2 µs per worker, or 0.5 µs with spreads. Each worker must appear
+/// only once.
 ///
 /// ```rust
 /// use phalanx_base::{Labels, NodeId, NodeStatus};
@@ -87,7 +89,7 @@ impl<'r> Choice<'r> {
 ///     ..WorkerView::new(id, labels, NodeStatus::Ready)
 /// });
 ///
-/// // What must be, and what is best of it.
+/// // Requirements filter the workers, and preferences rank the rest.
 /// let requirements = Requirements { selector: "gpu && zone in (a, b)".parse()?, ..Requirements::default() };
 /// let preferences = Preferences::new(Ranking::LeastLoaded(Metric::Cpu)).spread_over("zone".parse()?, None)?;
 /// let seed = 42;
@@ -96,12 +98,12 @@ impl<'r> Choice<'r> {
 /// let explanation = explain(&requirements, &preferences, workers.clone(), seed);
 /// assert_eq!(explanation.verdicts[2].1.to_string(), "lacks gpu");
 ///
-/// // What cannot be is said at once.
+/// // If no worker is eligible, the error gives the reason.
 /// let tpu = Requirements { selector: "tpu".parse()?, ..Requirements::default() };
 /// let refused = choose(&tpu, &preferences, workers.clone(), seed).unwrap_err();
 /// assert_eq!(refused.to_string(), "of 3 workers: 3 lack tpu");
 ///
-/// // A key keeps its worker for as long as that one lives.
+/// // A key stays on its worker when other workers leave.
 /// let assignees = Assignees::new(&requirements, workers.clone());
 /// let owner = assignees.assign(b"device-7");
 /// let fewer = Assignees::new(&requirements, workers.filter(|worker| Some(worker.node) == owner));
@@ -120,13 +122,13 @@ pub fn choose<'r, 'w>(
     decide(requirements, preferences, workers.into_iter(), seed, &mut Nobody)
 }
 
-/// Hears what is said of each worker.
+/// Receives the verdict on each worker during a choice.
 trait Audience<'r> {
     fn refused(&mut self, node: &NodeId, refusals: impl Iterator<Item = Refusal<'r>>);
     fn fits(&mut self, node: &NodeId, score: Score<'r>);
 }
 
-/// The audience of [`choose`].
+/// The observer that [`choose`] uses, which ignores all verdicts.
 struct Nobody;
 
 impl<'r> Audience<'r> for Nobody {
@@ -160,7 +162,7 @@ fn decide<'r, 'w>(
     if ranked.is_empty() { Err(tally.never_placeable()) } else { Ok(Choice { ranked }) }
 }
 
-/// A worker among those that will do; the greater, the better.
+/// An eligible worker with its score. A greater candidate is a better one.
 struct Place<'r, 'w> {
     score: Score<'r>,
     lot: u64,

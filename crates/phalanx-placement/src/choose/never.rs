@@ -1,14 +1,14 @@
-//! Why no worker at all will do, said at once instead of waiting for a deadline.
+//! The error for work that no worker is eligible for, which is reported immediately instead of at a deadline.
 
 use std::collections::BTreeMap;
 use std::fmt;
 
 use super::refusal::{Condition, Refusal};
 
-/// No worker meets the requirements now: "of 12 workers: 7 lack gpu, 5 are not ready".
+/// No worker currently meets the requirements. It displays like "of 12 workers: 7 lack gpu, 5 are not ready".
 ///
-/// Each worker is counted once, at the first condition that it fails; those that last come before those that change
-/// with time.
+/// Each worker is counted once, under the first condition that it fails. Permanent conditions are checked
+/// before temporary ones.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NeverPlaceable {
     workers: usize,
@@ -18,34 +18,35 @@ pub struct NeverPlaceable {
 /// A condition that some workers fail.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Cause {
-    /// How many workers are counted here.
+    /// The number of workers for which this is the first failed condition.
     pub workers: usize,
-    /// What they fail.
+    /// The condition that these workers fail.
     pub condition: Condition,
 }
 
 impl NeverPlaceable {
-    /// How many workers there are.
+    /// Returns the number of workers that were considered.
     #[must_use]
     pub fn workers(&self) -> usize {
         self.workers
     }
 
-    /// What they fail; what most of them fail comes first.
+    /// Returns the failed conditions, the most common first.
     #[must_use]
     pub fn causes(&self) -> &[Cause] {
         &self.causes
     }
 
-    /// Whether some worker fails only what changes with time, so that to ask again later may help without a new
-    /// worker, a new label or a new program.
+    /// Whether some worker fails only temporary conditions, so that a retry may succeed without a new worker,
+    /// label or job class.
     #[must_use]
     pub fn may_pass(&self) -> bool {
-        // The conditions that last come first: a worker that is counted at another one meets all of them.
+        // Permanent conditions are checked first, so a worker that is counted under a temporary one meets all
+        // of them.
         self.causes.iter().any(|cause| !cause.condition.is_lasting())
     }
 
-    /// The object of data that no worker has which would do otherwise.
+    /// Returns the required data object, if some workers lack it and waiting cannot help.
     fn missing_object(&self) -> Option<&str> {
         let missing = self.causes.iter().find_map(|cause| match &cause.condition {
             Condition::Clause(clause) => clause.object(),
@@ -71,7 +72,8 @@ impl fmt::Display for NeverPlaceable {
                 let set = object.split_once('/').map_or(object, |(set, _)| set);
                 write!(
                     f,
-                    "; write it by `phalanx data put`, or look where it is by `phalanx data show {set}`"
+                    "; write it with `phalanx data put`, or check where it is stored with `phalanx data \
+                     show {set}`"
                 )
             }
             None => Ok(()),
@@ -88,7 +90,7 @@ pub(super) struct Tally<'r> {
 }
 
 impl<'r> Tally<'r> {
-    /// One more worker that fails the condition of this number.
+    /// Counts a worker that fails the condition with this index.
     pub(super) fn count(&mut self, number: usize, refusal: Refusal<'r>) {
         self.counts.entry(number).or_insert((0, refusal)).0 += 1;
     }

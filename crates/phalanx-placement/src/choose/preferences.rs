@@ -1,4 +1,4 @@
-//! Which of the workers that will do is the best.
+//! Preferences: the criteria that rank eligible workers.
 
 use std::fmt;
 
@@ -6,24 +6,26 @@ use serde::{Deserialize, Serialize};
 
 use crate::{LabelPath, Metric, Selector};
 
-/// How workers are ranked, before affinities and spreads. Each gives a number from 0 to 1, and the greatest is best.
+/// The base ranking of workers, before affinities and spreads. Each variant gives a score from 0 to 1, and
+/// the highest is best.
 ///
-/// A worker that does not report the metric counts as half full. Each task that a worker runs takes a little from its free share,
-/// since reports of load come seconds after a start: 64 tasks take a third, and no number of tasks takes half.
+/// A worker that does not report the metric counts as half full. Load reports lag task starts by seconds, so
+/// each running task also reduces a worker's free share slightly: 64 tasks reduce it by a third, and the
+/// reduction never reaches half.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Ranking {
-    /// The emptiest by this metric first: evens the load out.
+    /// Prefers the least loaded worker by this metric, which evens out the load.
     LeastLoaded(Metric),
-    /// The fullest first of those that the requirements allow: keeps others empty. Give a limit of the same metric
-    /// with it.
+    /// Prefers the most loaded eligible worker, which keeps others empty. Combine it with a usage limit on
+    /// the same metric.
     Pack(Metric),
-    /// By lot, each with a chance as its free share: as `LeastLoaded`, but many who choose at the same time by the
-    /// same old reports do not all choose the same worker.
+    /// Chooses at random, weighted by each worker's free share. Unlike with `LeastLoaded`, concurrent callers
+    /// with the same stale reports do not all choose the same worker.
     ///
-    /// Sampling with weights and without replacement (Efraimidis and Spirakis, 2006): a lot `u` of (0, 1) waits
-    /// `-ln(u) ÷ free`, and the shortest wait wins. A full worker comes after all others.
+    /// This is weighted sampling without replacement (Efraimidis and Spirakis, 2006): each worker draws `u`
+    /// from (0, 1), and the smallest `-ln(u) ÷ free` wins. A full worker ranks last.
     Weighted(Metric),
-    /// By lot, each with the same chance.
+    /// Chooses uniformly at random.
     Random,
 }
 
@@ -38,44 +40,45 @@ impl fmt::Display for Ranking {
         match self {
             Self::LeastLoaded(metric) => write!(f, "free {metric}"),
             Self::Pack(metric) => write!(f, "used {metric}"),
-            Self::Weighted(metric) => write!(f, "lot by free {metric}"),
-            Self::Random => f.write_str("lot"),
+            Self::Weighted(metric) => write!(f, "random weighted by free {metric}"),
+            Self::Random => f.write_str("random"),
         }
     }
 }
 
-/// Prefers workers whose labels meet a selector, or avoids them.
+/// A preference for or against workers whose labels match a selector.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Affinity {
-    /// Which workers.
+    /// The selector for the workers that the weight applies to.
     pub selector: Selector,
-    /// What is added to their score, in percent of all that a [`Ranking`] gives: of two workers with weight 100
-    /// between them, the one that matches wins, however loaded they are. Below zero it is taken away.
+    /// The amount added to a matching worker's score, in percent of a [`Ranking`]'s full range. A weight of
+    /// 100 outweighs any difference in load. A negative weight lowers the score.
     pub weight_percent: i16,
 }
 
-/// Spreads the tasks of a job over the values of a label: the value with the fewest tasks of the job comes first,
-/// whatever the score. Workers without a value together count as one more value.
+/// Spreads a job's tasks over the values of a label: the value with the fewest of the job's tasks wins,
+/// regardless of the score. Workers without a value count as one additional value.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Spread {
-    /// The label, such as `zone`.
+    /// The label to spread over, such as `zone`.
     pub label: LabelPath,
-    /// The most tasks of the job that may run at one value, the new one included; `None`: as many as must.
+    /// The maximum number of the job's tasks per label value, including the new one; `None` for no limit.
     pub tasks_max: Option<u32>,
 }
 
-/// Why [`Preferences`] do not take one more. They are gone; make them anew.
+/// An error from adding an affinity or a spread to [`Preferences`]. The preferences are consumed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum PreferencesError {
-    /// There are [`Preferences::AFFINITIES_MAX`] affinities.
-    #[error("more than {} affinities: join some with `||`", Preferences::AFFINITIES_MAX)]
+    /// The limit of [`Preferences::AFFINITIES_MAX`] affinities is reached.
+    #[error("more than {} affinities: combine some with `||`", Preferences::AFFINITIES_MAX)]
     TooManyAffinities,
-    /// There are [`Preferences::SPREADS_MAX`] spreads.
-    #[error("more than {} spreads: the last ones hardly decide anything", Preferences::SPREADS_MAX)]
+    /// The limit of [`Preferences::SPREADS_MAX`] spreads is reached.
+    #[error("more than {} spreads: remove the last ones, which have little effect", Preferences::SPREADS_MAX)]
     TooManySpreads,
 }
 
-/// Which worker is the best, of those that meet the requirements. What is read from elsewhere passes the same checks.
+/// The criteria that rank the workers that meet the requirements. Deserialization enforces the same limits as
+/// the builder methods.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "Unchecked", into = "Unchecked")]
 pub struct Preferences {
@@ -86,24 +89,25 @@ pub struct Preferences {
 }
 
 impl Preferences {
-    /// The most affinities: each is looked at for every worker.
+    /// The maximum number of affinities. Each one is evaluated for every worker.
     pub const AFFINITIES_MAX: usize = 16;
-    /// The most spreads: region, zone, rack and host.
+    /// The maximum number of spreads: enough for region, zone, rack and host.
     pub const SPREADS_MAX: usize = 4;
-    /// The greatest weight of an affinity, either way: ten times what load can weigh is never outweighed by it.
+    /// The maximum absolute weight of an affinity: ten times the range of a ranking.
     pub const WEIGHT_PERCENT_MAX: i16 = 1000;
-    /// The most workers that one choice ranks: a caller that so many refuse should ask anew.
+    /// The maximum number of workers that one choice ranks. A caller that all of them decline should choose
+    /// again.
     pub const RANKED_MAX: usize = 64;
-    /// How many a choice ranks if nothing is said.
+    /// The default number of workers that a choice ranks.
     pub const RANKED: usize = 3;
 
-    /// Only this ranking.
+    /// Creates preferences with this ranking, and no affinities or spreads.
     #[must_use]
     pub fn new(ranking: Ranking) -> Self {
         Self { ranking, affinities: Vec::new(), spreads: Vec::new(), ranked_max: Self::RANKED }
     }
 
-    /// One more affinity. A weight beyond [`WEIGHT_PERCENT_MAX`](Self::WEIGHT_PERCENT_MAX) counts as that.
+    /// Adds an affinity. The weight is clamped to ±[`WEIGHT_PERCENT_MAX`](Self::WEIGHT_PERCENT_MAX).
     ///
     /// # Errors
     /// [`PreferencesError::TooManyAffinities`].
@@ -116,7 +120,7 @@ impl Preferences {
         Ok(self)
     }
 
-    /// One more spread, which decides where those before it leave two workers equal.
+    /// Adds a spread, which breaks the ties that earlier spreads leave.
     ///
     /// # Errors
     /// [`PreferencesError::TooManySpreads`].
@@ -128,31 +132,31 @@ impl Preferences {
         Ok(self)
     }
 
-    /// How many workers a choice ranks: at least 1, at most [`RANKED_MAX`](Self::RANKED_MAX).
+    /// Sets how many workers a choice ranks, clamped to between 1 and [`RANKED_MAX`](Self::RANKED_MAX).
     #[must_use]
     pub fn ranked(self, count: usize) -> Self {
         Self { ranked_max: count.clamp(1, Self::RANKED_MAX), ..self }
     }
 
-    /// How workers are ranked.
+    /// Returns the base ranking.
     #[must_use]
     pub fn ranking(&self) -> Ranking {
         self.ranking
     }
 
-    /// Every affinity.
+    /// Returns the affinities.
     #[must_use]
     pub fn affinities(&self) -> &[Affinity] {
         &self.affinities
     }
 
-    /// Every spread, the most important first.
+    /// Returns the spreads, the most important first.
     #[must_use]
     pub fn spreads(&self) -> &[Spread] {
         &self.spreads
     }
 
-    /// How many workers a choice ranks.
+    /// Returns the maximum number of workers that a choice ranks.
     #[must_use]
     pub fn ranked_max(&self) -> usize {
         self.ranked_max
@@ -165,7 +169,7 @@ impl Default for Preferences {
     }
 }
 
-/// Preferences as they are written down, before they are checked.
+/// The serialized form of [`Preferences`], before validation.
 #[derive(Serialize, Deserialize)]
 struct Unchecked {
     ranking: Ranking,

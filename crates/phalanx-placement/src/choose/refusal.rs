@@ -1,4 +1,4 @@
-//! Why one worker is not chosen, and the conditions of which it fails one.
+//! The reasons why a worker is ineligible, and the conditions behind them.
 
 use std::fmt;
 
@@ -9,56 +9,57 @@ use super::worker::Class;
 use crate::selector::Clause;
 use crate::{LabelPath, Metric};
 
-/// Why a worker is not chosen; as a text it goes on after the worker's name.
+/// A reason why a worker is ineligible. It displays as a phrase that follows the worker's name, such as
+/// "lacks gpu".
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Refusal<'r> {
-    /// It does not have the class.
+    /// The worker lacks the required job class, or has another version of it.
     Class {
-        /// What is needed.
+        /// The required class and version.
         needed: &'r Class,
-        /// The version of that class which it has.
+        /// The version of that class that the worker has, if any.
         found: Option<u32>,
     },
-    /// Its labels fail this part of the selector.
+    /// The worker fails this clause of the selector.
     Clause(&'r Clause),
-    /// The caller does not want it.
+    /// The caller has excluded the worker.
     Excluded,
-    /// It is in a state in which it does not take such work.
+    /// The worker's status does not allow this kind of work.
     Status {
-        /// What it is needed for.
+        /// The kind of work that the worker is needed for.
         purpose: Purpose,
-        /// How it is.
+        /// The worker's status.
         found: NodeStatus,
     },
-    /// It runs as many tasks as it may.
+    /// The worker has reached the task limit.
     Tasks {
-        /// How many it runs.
+        /// The number of tasks that the worker runs.
         running: u32,
-        /// How many it may run.
+        /// The maximum number of tasks per worker.
         max: u32,
     },
-    /// It is too full.
+    /// The worker exceeds a usage limit.
     Used {
-        /// By which metric.
+        /// The metric whose limit is exceeded.
         metric: Metric,
-        /// The used share, from 0 to 1.
+        /// The worker's used share, from 0 to 1.
         used: f64,
-        /// How full it may be, in percent.
+        /// The usage limit, in percent.
         max_percent: u8,
     },
-    /// Where it is, there run as many tasks of the job as may.
+    /// The job has reached a spread's task limit at the worker's label value.
     Spread {
-        /// By the value of this label.
+        /// The label that the job is spread over.
         label: &'r LabelPath,
-        /// How many tasks of the job run there.
+        /// The number of the job's tasks at the worker's label value.
         running: u32,
-        /// How many may.
+        /// The maximum number of the job's tasks per label value.
         max: u32,
     },
 }
 
 impl Refusal<'_> {
-    /// The condition that the worker fails.
+    /// Returns the condition that the worker fails.
     #[must_use]
     pub fn condition(&self) -> Condition {
         match *self {
@@ -83,55 +84,55 @@ impl fmt::Display for Refusal<'_> {
             Self::Clause(clause) => f.write_str(&clause.failure(false)),
             Self::Excluded => f.write_str("is excluded"),
             Self::Status { found, .. } => write!(f, "is {found}"),
-            Self::Tasks { running, max } => write!(f, "runs {}, may run {max}", Tasks(*running)),
+            Self::Tasks { running, max } => write!(f, "runs {} (limit {max})", Tasks(*running)),
             Self::Used { metric, used, max_percent } => {
-                write!(f, "is {:.1} % full by {metric}, may be {max_percent} %", used * 100.0)
+                write!(f, "has {:.1} % {metric} usage (limit {max_percent} %)", used * 100.0)
             }
             Self::Spread { label, running, max } => {
-                write!(f, "is where {} of the job run by {label}, {max} may", Tasks(*running))
+                write!(f, "has {} of the job in its {label} (limit {max})", Tasks(*running))
             }
         }
     }
 }
 
-/// What a worker must meet; as a text it says that several workers do not.
+/// A condition that a worker must meet. It displays as the failure of several workers, such as "lack gpu".
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Condition {
-    /// It has the class.
+    /// The worker has this job class.
     Class(Class),
-    /// Its labels meet this part of the selector.
+    /// The worker meets this clause of the selector.
     Clause(Clause),
-    /// It is not among those that the caller excludes.
+    /// The caller has not excluded the worker.
     NotExcluded,
-    /// Its state is right for what it is needed for.
+    /// The worker's status allows this kind of work.
     Status(Purpose),
-    /// It may run at most so many tasks, the new one included.
+    /// The worker runs at most this many tasks, including the new one.
     TasksMax(u32),
-    /// It must not be fuller.
+    /// The worker's usage does not exceed a limit.
     UsedMax {
-        /// By which metric.
+        /// The metric that is limited.
         metric: Metric,
-        /// How full it may be, in percent.
+        /// The usage limit, in percent.
         max_percent: u8,
     },
-    /// Where it is may run at most so many tasks of the job, the new one included.
+    /// The job has at most `max` tasks at the worker's label value, including the new one.
     SpreadMax {
-        /// By the value of this label.
+        /// The label that the job is spread over.
         label: LabelPath,
-        /// How many may.
+        /// The maximum number of the job's tasks per label value.
         max: u32,
     },
 }
 
 impl Condition {
-    /// Whether it stays as it is for as long as neither the workers' programs nor their labels change. The others
-    /// change with time: a worker becomes ready, a task ends.
+    /// Whether the condition is permanent: its outcome changes only if a worker's job classes or labels do.
+    /// The others change over time, for example when a worker becomes ready or a task ends.
     #[must_use]
     pub fn is_lasting(&self) -> bool {
         matches!(self, Self::Class(_) | Self::Clause(_) | Self::NotExcluded)
     }
 
-    /// What is said of `count` workers that fail it.
+    /// Describes the failure of this condition, with the verb agreeing with `count` workers.
     pub(super) fn failure(&self, count: usize) -> String {
         let many = count != 1;
         let be = if many { "are" } else { "is" };
@@ -140,10 +141,14 @@ impl Condition {
             Self::Clause(clause) => clause.failure(many),
             Self::NotExcluded => format!("{be} excluded"),
             Self::Status(Purpose::Task) => format!("{be} not ready"),
-            Self::Status(Purpose::Request) => format!("{} no requests", if many { "run" } else { "runs" }),
+            Self::Status(Purpose::Request) => {
+                format!("{} no requests", if many { "accept" } else { "accepts" })
+            }
             Self::TasksMax(max) => format!("{} {} already", if many { "run" } else { "runs" }, Tasks(*max)),
-            Self::UsedMax { metric, max_percent } => format!("{be} over {max_percent} % full by {metric}"),
-            Self::SpreadMax { label, max } => format!("{be} where {} of the job run by {label}", Tasks(*max)),
+            Self::UsedMax { metric, max_percent } => format!("{be} above {max_percent} % {metric} usage"),
+            Self::SpreadMax { label, max } => {
+                format!("{be} in a {label} that already has {} of the job", Tasks(*max))
+            }
         }
     }
 }
@@ -154,7 +159,7 @@ impl fmt::Display for Condition {
     }
 }
 
-/// A number of tasks, in words.
+/// Formats a task count, such as "1 task" or "2 tasks".
 pub(super) struct Tasks(pub(super) u32);
 
 impl fmt::Display for Tasks {

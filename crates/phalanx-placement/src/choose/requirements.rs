@@ -1,4 +1,4 @@
-//! What a worker must be, or it is not chosen.
+//! Requirements: the conditions that a worker must meet to be eligible.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,18 +7,18 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Class, Metric, Selector};
 
-/// What a worker is chosen for: it decides in which states it may be.
+/// The kind of work that a worker is chosen for, which determines the statuses that it may have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub enum Purpose {
-    /// A new task, which only a ready worker takes.
+    /// A new task, which only a ready worker accepts.
     #[default]
     Task,
-    /// A request, which a worker on its way out answers too.
+    /// A request, which a draining worker also answers.
     Request,
 }
 
 impl Purpose {
-    /// Whether a worker in this state will do.
+    /// Returns whether a worker with this status accepts this kind of work.
     #[must_use]
     pub fn allows(self, status: NodeStatus) -> bool {
         match self {
@@ -28,21 +28,22 @@ impl Purpose {
     }
 }
 
-/// What every worker must meet to be chosen. The default asks for no more than a ready worker.
+/// The conditions that a worker must meet to be chosen. The default requires only that the worker is ready.
 ///
-/// A metric that a worker does not report refuses it nowhere.
+/// A usage limit does not apply to a worker that does not report the metric.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Requirements {
-    /// What the worker is for.
+    /// The kind of work that the worker is needed for.
     pub purpose: Purpose,
-    /// The class that it must have.
+    /// The job class that the worker must have.
     pub class: Option<Class>,
-    /// What its labels must be.
+    /// The selector that the worker's labels must match.
     pub selector: Selector,
     /// Workers that must not be chosen, such as those that have failed at the same work.
     pub excluded: BTreeSet<NodeId>,
-    /// The most tasks that a worker may run, the new one included.
+    /// The maximum number of tasks that a worker may run, including the new one.
     pub tasks_max: Option<u32>,
-    /// How full a worker may be by each metric before the work comes, in percent; from 100 on it may be full.
+    /// The maximum usage per metric before the work starts, in percent. A value of 100 or more means no
+    /// limit.
     pub used_max_percent: BTreeMap<Metric, u8>,
 }

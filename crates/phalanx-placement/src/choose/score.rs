@@ -1,4 +1,4 @@
-//! How good a worker is, with the parts that make it so.
+//! A worker's score and its components.
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -8,29 +8,31 @@ use super::refusal::Tasks;
 use super::worker::WorkerView;
 use crate::Metric;
 
-/// The free and the used share of a worker that does not report the metric: it is neither sought nor shunned.
+/// The free share assumed for a worker that does not report the metric, which neither favours nor penalizes
+/// it.
 const HALF: f64 = 0.5;
 
-/// How many tasks of the job run at the place of a worker, by each spread.
+/// The number of the job's tasks at a worker's label value, for each spread.
 pub(super) type CrowdsOf = [u32; Preferences::SPREADS_MAX];
 
-/// How good a worker is; it knows its parts, and prints them.
+/// The score of an eligible worker. It displays with its components.
 ///
-/// Workers are ordered by the spreads first (fewer tasks of the job are better), then by the total, then by the number of tasks.
+/// Workers are ordered by the spreads first (fewer tasks of the job are better), then by the total, then by
+/// their number of tasks.
 #[derive(Debug, Clone, Copy)]
 pub struct Score<'r> {
     preferences: &'r Preferences,
     crowds: CrowdsOf,
     ranking: f64,
-    /// How many tasks the worker runs.
+    /// The number of tasks that the worker runs.
     tasks: u32,
-    /// Which affinities match: the bit of the first is the lowest.
+    /// A bit mask of the matching affinities; the lowest bit is the first affinity.
     matched: u16,
     total: f64,
 }
 
 impl<'r> Score<'r> {
-    /// The score of a worker whose lot this is.
+    /// Scores a worker. `random` is the worker's pseudo-random number for this choice.
     pub(super) fn new(
         preferences: &'r Preferences,
         worker: &WorkerView<'_>,
@@ -56,44 +58,45 @@ impl<'r> Score<'r> {
         }
     }
 
-    /// What the ranking and the affinities give together; the greater, the better.
+    /// Returns the ranking score plus the weights of the matching affinities. Higher is better.
     #[must_use]
     pub fn total(&self) -> f64 {
         self.total
     }
 
-    /// What the [`Ranking`] gives, from 0 to 1.
+    /// Returns the score from the [`Ranking`] alone, from 0 to 1.
     #[must_use]
     pub fn ranking(&self) -> f64 {
         self.ranking
     }
 
-    /// The affinities that match.
+    /// Returns the affinities that the worker matches.
     pub fn affinities(&self) -> impl Iterator<Item = &'r Affinity> {
         let matched = self.matched;
         let numbered = self.preferences.affinities().iter().enumerate();
         numbered.filter(move |(place, _)| matched >> place & 1 == 1).map(|(_, affinity)| affinity)
     }
 
-    /// How many tasks of the job run where the worker is, by each spread.
+    /// Returns each spread with the number of the job's tasks at the worker's label value.
     pub fn crowds(&self) -> impl Iterator<Item = (&'r Spread, u32)> {
         self.preferences.spreads().iter().zip(self.crowds)
     }
 
-    /// Greater is better.
+    /// Compares two scores; the greater one is better.
     pub(super) fn compare(&self, other: &Self) -> Ordering {
         let total = self.total.total_cmp(&other.total);
         other.crowds.cmp(&self.crowds).then(total).then(other.tasks.cmp(&self.tasks))
     }
 }
 
-/// How many tasks make a third of what is free count as used.
+/// The number of tasks that reduces a worker's free share by a third.
 const TASKS_OF_A_THIRD: f64 = 64.0;
 
-/// The part of the free share that counts beside so many tasks: 1 without any, less with each, and never half or below.
+/// Returns the factor by which running tasks reduce a worker's free share: 1 without tasks, falling towards
+/// one half.
 ///
-/// Reports of load come seconds after a start. Of workers that report about the same load, the one with fewer tasks wins; of
-/// workers with very different loads, the less loaded one, however many small tasks it has.
+/// Load reports lag task starts by seconds. Among workers with similar load, the one with fewer tasks wins.
+/// If the loads differ widely, the less loaded one wins, however many small tasks it has.
 fn beside(tasks: u32) -> f64 {
     let tasks = f64::from(tasks);
     (TASKS_OF_A_THIRD + tasks) / (TASKS_OF_A_THIRD + 2.0 * tasks)
@@ -101,12 +104,12 @@ fn beside(tasks: u32) -> f64 {
 
 fn ranking_of(ranking: Ranking, worker: &WorkerView<'_>, lot: u64) -> f64 {
     let free = |metric: Metric| worker.metrics.free(metric).unwrap_or(HALF) * beside(worker.tasks);
-    // The upper 52 bits and half a step, which a float holds exactly: so neither 0 nor 1 is drawn.
+    // Use the upper 52 bits plus half a step, which a float holds exactly, so the result is never 0 or 1.
     let lot = ((lot >> 12) as f64 + 0.5) / (1_u64 << 52) as f64;
     match ranking {
         Ranking::LeastLoaded(metric) => free(metric),
         Ranking::Pack(metric) => 1.0 - free(metric),
-        // Falls with the wait, and stays a number where the wait is infinite.
+        // This decreases as `-ln(u) ÷ free` grows, and is still a number when that is infinite.
         Ranking::Weighted(metric) => 1.0 / (1.0 - lot.ln() / free(metric)),
         Ranking::Random => lot,
     }
@@ -122,7 +125,7 @@ impl fmt::Display for Score<'_> {
             write!(f, ", {:+.2} for {selector}", f64::from(*weight_percent) / 100.0)?;
         }
         for (spread, tasks) in self.crowds() {
-            write!(f, ", {} of the job by {}", Tasks(tasks), spread.label)?;
+            write!(f, ", {} of the job in its {}", Tasks(tasks), spread.label)?;
         }
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! Choices against a naive model, and what is said of them.
+//! Tests of choices against a naive model, and of their explanations.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::{Metric, Metrics, Selector};
 
-/// A worker that a view can borrow from.
+/// An owned worker that a [`WorkerView`] can borrow from.
 #[derive(Debug, Clone)]
 struct Worker {
     node: NodeId,
@@ -80,7 +80,7 @@ fn each_ranking_has_its_order() {
     assert_eq!(chosen(&Preferences::new(Ranking::LeastLoaded(cpu)), &workers, 1), ["b", "a", "c"]);
     assert_eq!(chosen(&Preferences::new(Ranking::Pack(cpu)), &workers, 1), ["c", "a", "b"]);
     assert_eq!(chosen(&Preferences::default(), &workers, 1), ["b", "a", "c"]);
-    // Who reports nothing counts as half full, and nonsense as nothing.
+    // A worker without a report counts as half full, and NaN counts as no report.
     let workers = [Worker::new("a", "").used(0.6), Worker::new("b", "").used(f64::NAN)];
     assert_eq!(chosen(&Preferences::default(), &workers, 1), ["b", "a"]);
 
@@ -90,7 +90,7 @@ fn each_ranking_has_its_order() {
     let preferences = Preferences::new(Ranking::Pack(cpu));
     let choice = choose(&requirements, &preferences, views(&packed), 1).unwrap();
     assert_eq!(names(&choice), ["w0.8", "w0.5"]);
-    // What is written as seven hundredths is not over seven percent.
+    // A usage of 0.07 must not exceed a limit of 7 % through rounding.
     requirements.used_max_percent.insert(cpu, 7);
     assert!(choose(&requirements, &preferences, views(&[Worker::new("w", "").used(0.07)]), 1).is_ok());
 }
@@ -106,7 +106,7 @@ fn lots_fall_by_the_free_share() {
         }
         wins.into_iter().collect::<Vec<_>>()
     };
-    // Nine parts, three, one and none, of thirteen; five standard deviations are 260 and 220 and 140.
+    // The free shares are 9 : 3 : 1 : 0. The tolerances of 260, 220 and 140 are five standard deviations.
     let weighted = wins(Ranking::Weighted(Metric::Cpu));
     assert_eq!(weighted.len(), 3, "{weighted:?}");
     for ((_, wins), (fair, tolerance)) in weighted.iter().zip([(7615, 260), (2538, 220), (846, 140)]) {
@@ -126,7 +126,7 @@ fn equal_workers_share_the_choices() {
     assert!(wins.len() == 50 && wins.values().all(|wins| (50..=150).contains(wins)), "{wins:?}");
 }
 
-/// Places so many tasks one after the other, while no report of load comes; how many each worker has then.
+/// Places `count` tasks one by one, without new load reports. Returns each worker's task count.
 fn placed(mut workers: Vec<Worker>, requirements: &Requirements, count: u64) -> Vec<u32> {
     for seed in 0..count {
         let best =
@@ -143,14 +143,14 @@ fn tasks_count_where_loads_are_about_equal() {
     let open = Requirements::default();
     assert_eq!(placed(two([0.1, 0.1]), &open, 100), [50, 50]);
     assert_eq!(placed(two([1.0, 1.0]), &open, 100), [50, 50]);
-    // What is measured differs a little on equal machines.
+    // Identical machines report slightly different loads.
     let uneven = placed(two([0.12, 0.14]), &open, 100);
     assert!(uneven[0] > uneven[1] && uneven[0] - uneven[1] <= 20, "{uneven:?}");
     // A worker with many small tasks is still the less loaded one.
     let busy =
         [Worker { tasks: 4_000, ..Worker::new("small", "").used(0.1) }, Worker::new("busy", "").used(0.6)];
     assert_eq!(chosen(&Preferences::default(), &busy, 1), ["small", "busy"]);
-    // Who packs takes the worker that has tasks already.
+    // Packing prefers the worker that already has tasks.
     let some = [Worker { tasks: 1, ..Worker::new("a", "") }, Worker::new("b", ""), Worker::new("c", "")];
     assert_eq!(chosen(&Preferences::new(Ranking::Pack(Metric::Mix)), &some, 1)[0], "a");
 }
@@ -183,14 +183,14 @@ fn a_job_spreads_over_zones_whatever_their_size_and_load() {
     };
     assert_eq!([tasks("a"), tasks("b"), tasks("x")], [3, 3, 3]);
 
-    // The cap counts what runs on workers that cannot be chosen, too.
+    // The limit also counts tasks on ineligible workers.
     let two = [Worker::new("a1", "n;zone=a").status(NodeStatus::NotConnected), Worker::new("a2", "n;zone=a")];
     let two = two.map(|worker| Worker { tasks_of_job: 1, ..worker });
     let (open, preferences) = (Requirements::default(), spread(Some(2)));
     let refused = choose(&open, &preferences, views(&two), 1).unwrap_err();
     assert_eq!(
         refused.to_string(),
-        "of 2 workers: 1 is not ready, 1 is where 2 tasks of the job run by n;zone"
+        "of 2 workers: 1 is not ready, 1 is in a n;zone that already has 2 tasks of the job"
     );
     assert!(refused.may_pass());
     assert_eq!(chosen(&spread(Some(3)), &two, 1), ["a2"]);
@@ -205,7 +205,7 @@ fn what_can_never_be_placed_says_why_at_once() {
             _ => worker.status = NodeStatus::Standby,
         }
     }
-    // Not ready either, but that would not help.
+    // This worker is not ready either, but is counted under its missing label.
     workers[0].status = NodeStatus::Launching;
     let preferences = Preferences::default();
     let (gpu, impossible) = (needs("gpu"), needs("spot && gpu"));
@@ -243,12 +243,10 @@ fn an_explanation_names_every_reason_and_every_part() {
     let preferences = preferences.spread_over("zone".parse().unwrap(), Some(8)).unwrap();
     assert_eq!(
         explain(&requirements, &preferences, views(&workers), 7).to_string(),
-        "chosen: good\n\
-         bad lacks class resize version 2, lacks gpu, does not match zone in (a, b), is standby, runs 4 tasks, may \
-         run 4, is 95.3 % full by cpu, may be 90 %\n\
-         good fits, 0.950: free mix 0.750, +0.20 for zone=a, 1 task of the job by zone\n\
-         old has version 1 of class resize, not 2, has spot\n\
-         out is excluded"
+        "chosen: good\nbad lacks class resize version 2, lacks gpu, does not match zone in (a, b), is \
+         standby, runs 4 tasks (limit 4), has 95.3 % cpu usage (limit 90 %)\ngood fits, 0.950: free mix \
+         0.750, +0.20 for zone=a, 1 task of the job in its zone\nold has version 1 of class resize, not \
+         2, has spot\nout is excluded"
     );
     let nobody = explain(&requirements, &preferences, views(&workers[..1]), 7).to_string();
     assert!(
@@ -276,7 +274,7 @@ fn any_worker() -> impl Strategy<Value = Worker> {
     let status = prop_oneof![3 => Just(NodeStatus::Ready), 1 => status];
     let labels =
         prop::sample::select(["", "gpu", "n;zone=a", "gpu,n;zone=a", "gpu,n;zone=b", "n;zone=b"].as_slice());
-    // Few values, so that there are ties.
+    // Use few distinct values, so that ties occur.
     let used = prop_oneof![Just(None), (0..5_u8).prop_map(|quarters| Some(f64::from(quarters) / 4.0))];
     (labels, status, used, 0..4_u32, 0..3_u32, prop::collection::vec(0..3_u32, 0..2)).prop_map(
         |(labels, status, cpu, tasks, tasks_of_job, versions)| Worker {
@@ -341,14 +339,14 @@ fn any_preferences() -> impl Strategy<Value = Preferences> {
     })
 }
 
-/// Tasks of the job in the zone of a worker, counted the slow way.
+/// Counts the job's tasks in a worker's zone, naively.
 fn crowd(workers: &[Worker], worker: &Worker) -> u32 {
     let zone =
         |worker: &Worker| worker.labels.item("n").and_then(|item| item.value("zone").map(str::to_owned));
     workers.iter().filter(|other| zone(other) == zone(worker)).map(|other| other.tasks_of_job).sum()
 }
 
-/// Whether a worker meets everything, said without the code under test.
+/// Whether a worker is eligible, computed independently of the code under test.
 fn will_do(
     requirements: &Requirements,
     preferences: &Preferences,
@@ -441,7 +439,7 @@ proptest! {
             prop_assert_eq!(is_refused, !will_do(&requirements, &preferences, &workers, worker));
         }
         if let Err(never) = &one {
-            // The more general reasons come first, so a caller that waits does so for a reason.
+            // Permanent conditions are checked first, so `may_pass` is true only if waiting can help.
             let lasting = |refusal: &Refusal<'_>| refusal.condition().is_lasting();
             let may_pass = explained.verdicts.iter().any(|(_, verdict)| match verdict {
                 Verdict::Refused(refusals) => !refusals.iter().any(lasting),

@@ -1,6 +1,6 @@
-//! What is known of a worker when one is chosen.
+//! The view of a worker that scheduling uses.
 //!
-//! A view borrows from whatever table the caller keeps, so that looking at 100,000 workers copies none of them.
+//! A view borrows from the caller's own table, so evaluating 100,000 workers copies none of them.
 
 use std::fmt;
 
@@ -9,12 +9,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::Metrics;
 
-/// A job class that a worker has, or that work needs: both the name and the version must be the same.
+/// A job class that a worker offers or that work requires. Both the name and the version must match.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Class {
     /// The name of the class.
     pub name: String,
-    /// The version of its types.
+    /// The version of the class's message types.
     pub version: u32,
 }
 
@@ -24,28 +24,28 @@ impl fmt::Display for Class {
     }
 }
 
-/// A worker as the caller sees it.
+/// A borrowed view of a worker's state, as input to scheduling.
 #[derive(Debug, Clone, Copy)]
 pub struct WorkerView<'w> {
-    /// Its id.
+    /// The worker's name.
     pub node: &'w NodeId,
-    /// Its labels, zones and racks among them.
+    /// The worker's labels, including its zone and rack.
     pub labels: &'w Labels,
-    /// How it is.
+    /// The worker's status.
     pub status: NodeStatus,
-    /// The classes that it has.
+    /// The job classes that the worker offers.
     pub classes: &'w [Class],
-    /// How full it is, [smoothed](Metrics::follow).
+    /// The worker's resource utilization, [smoothed](Metrics::follow).
     pub metrics: Metrics,
-    /// How many tasks it runs.
+    /// The number of tasks that the worker runs.
     pub tasks: u32,
-    /// How many of these belong to the job that a worker is chosen for; it decides only where there is a
-    /// [`Spread`](crate::Spread).
+    /// The number of the worker's tasks that belong to the job being scheduled. Only a
+    /// [`Spread`](crate::Spread) uses it.
     pub tasks_of_job: u32,
 }
 
 impl<'w> WorkerView<'w> {
-    /// A worker of which no more is known: without classes, metrics and tasks.
+    /// Creates a view of a worker without job classes, metrics or tasks.
     #[must_use]
     pub fn new(node: &'w NodeId, labels: &'w Labels, status: NodeStatus) -> Self {
         Self { node, labels, status, classes: &[], metrics: Metrics::default(), tasks: 0, tasks_of_job: 0 }

@@ -1,7 +1,8 @@
-//! Tasks that say whether they do their work, as a part of a selector: `!phalanx.unchecked`.
+//! The requirement of health check support, encoded as the selector clause `!phalanx.unchecked`.
 //!
-//! So it is kept wherever requirements are. No worker carries the label: a control node that knows nothing of health finds that all of
-//! them meet it, and goes on with the job. One that does looks at the classes of a worker.
+//! The encoding lets the requirement be stored wherever selectors are. No worker has this label, so a control
+//! node without health check support finds that every worker matches, and keeps running the job. A newer
+//! control node also checks the worker's job classes.
 
 use phalanx_base::Labels;
 
@@ -9,27 +10,27 @@ use super::expression::{Expression, Term};
 use super::{Clause, LabelPath, Selector, SelectorError};
 use crate::{Class, Requirements, WorkerView};
 
-/// The class that each worker has which knows health checks.
+/// The job class that every worker with health check support has.
 const HEALTH: &str = "phalanx.health";
 
 impl Requirements {
-    /// Asks for a worker that can say whether a task does its work. The task says it by `TaskContext::note_health`, and supervision takes an
-    /// instance for healthy only from then on.
+    /// Requires a worker that supports health checks. The task reports its health with
+    /// `TaskContext::note_health`, and the job supervisor considers an instance healthy only after that.
     ///
     /// # Errors
-    /// [`SelectorError`] where the selector becomes too long.
+    /// [`SelectorError`] if the selector becomes too long.
     pub fn checked(mut self) -> Result<Self, SelectorError> {
         self.selector = self.selector.checked()?;
         Ok(self)
     }
 
-    /// Whether that was asked for.
+    /// Returns whether health check support is required.
     #[must_use]
     pub fn is_checked(&self) -> bool {
         self.selector.clauses.iter().any(Clause::is_check)
     }
 
-    /// Whether a worker with these classes can say of a task what these requirements want to know.
+    /// Returns whether a worker with these job classes supports health checks, or none are required.
     #[must_use]
     pub fn knows_checks(&self, classes: &[Class]) -> bool {
         !self.is_checked() || knows_checks(classes)
@@ -53,7 +54,7 @@ impl Selector {
         }
     }
 
-    /// What it says of labels, as people have written it: without the part that asks for health checks.
+    /// Returns the selector as the user wrote it, without the clause that requires health checks.
     #[must_use]
     pub fn of_labels(&self) -> Self {
         Self { clauses: self.clauses.iter().filter(|clause| !clause.is_check()).cloned().collect() }
@@ -61,7 +62,7 @@ impl Selector {
 }
 
 impl Clause {
-    /// Whether this part asks for health checks.
+    /// Returns whether this is the clause that requires health checks.
     #[must_use]
     pub fn is_check(&self) -> bool {
         match &self.0 {
@@ -72,7 +73,8 @@ impl Clause {
         }
     }
 
-    /// Whether a worker meets it, by its labels or by what it knows.
+    /// Whether a worker matches the clause: by its labels, and for the health check clause also by its job
+    /// classes.
     pub(crate) fn is_met_by(&self, worker: &WorkerView<'_>) -> bool {
         self.matches(worker.labels) && (!self.is_check() || knows_checks(worker.classes))
     }
@@ -94,7 +96,11 @@ mod tests {
             let printed = checked.selector.to_string();
             assert_eq!(printed.parse().as_ref(), Ok(&checked.selector), "{printed}");
             assert_eq!(checked.selector.of_labels(), plain.selector);
-            assert_eq!(checked.clone().checked().as_ref(), Ok(&checked), "it is asked for once");
+            assert_eq!(
+                checked.clone().checked().as_ref(),
+                Ok(&checked),
+                "the clause should be added only once"
+            );
             let near = plain.near("photos/x").unwrap().checked().unwrap();
             assert!(near.is_checked() && near.object() == Some("photos/x"));
         }
@@ -110,9 +116,9 @@ mod tests {
         };
         assert_eq!(chosen(&[Class { name: HEALTH.to_owned(), version: 1 }]), Ok(()));
         let refused = chosen(&[]).unwrap_err();
-        assert_eq!(refused.to_string(), "of 1 worker: 1 knows no health checks, as before version 0.1.7");
+        assert_eq!(refused.to_string(), "of 1 worker: 1 supports no health checks (added in version 0.1.7)");
         assert!(!refused.may_pass());
-        // An earlier version looks at the labels alone.
+        // An earlier version checks only the labels.
         assert!(requirements.selector.matches(&labels));
     }
 }

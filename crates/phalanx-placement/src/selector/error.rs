@@ -1,119 +1,127 @@
-//! Why a text is no selector: where, and what to write instead.
+//! Selector parse errors, with their position and a suggested fix.
 
 use phalanx_base::ItemError;
 
 use super::Selector;
 
-/// Why a text is not a [`Selector`].
+/// An error from parsing a [`Selector`].
 ///
-/// Positions are bytes from the start of the text, and always lie between two characters of it.
+/// Positions are byte offsets into the text, and always lie on a character boundary.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SelectorError {
-    /// Something else must stand there.
+    /// The parser found an unexpected character, or the text ended early.
     #[error("expected {expected} at byte {at}, found {}", or_end(*.found))]
     Expected {
-        /// What can stand there.
+        /// The syntax that is valid at this position.
         expected: Expected,
-        /// The character that does; `None` at the end of the text.
+        /// The character that was found; `None` at the end of the text.
         found: Option<char>,
-        /// Where it is.
+        /// The byte offset of the error.
         at: usize,
     },
-    /// A word or a sign that other languages have for what is written otherwise here.
-    #[error("{found:?} at byte {at} means nothing here: write {instead:?}")]
+    /// The text uses an operator from another language, which is spelled differently in selectors.
+    #[error("unknown operator {found:?} at byte {at}: use {instead:?}")]
     Instead {
-        /// What stands there.
+        /// The operator that was found.
         found: &'static str,
-        /// What to write.
+        /// The operator to use instead.
         instead: &'static str,
-        /// Where it begins.
+        /// The byte offset of the operator.
         at: usize,
     },
-    /// A character that cannot stand raw in a name, key or value.
-    #[error("{found:?} at byte {at} {}, and in a name it is written {}", no_sign(*.found), escaped(*.found))]
+    /// A name, key or value contains a character that must be escaped.
+    #[error("{found:?} at byte {at} {}; to use it in a name, write {}", no_sign(*.found), escaped(*.found))]
     Forbidden {
-        /// The character.
+        /// The character that must be escaped.
         found: char,
-        /// Where it is.
+        /// The byte offset of the character.
         at: usize,
     },
-    /// A percent sign without two hexadecimal digits.
-    #[error("the percent sign at byte {at} needs two hexadecimal digits: write %25 for the sign itself")]
+    /// A percent sign is not followed by two hexadecimal digits.
+    #[error(
+        "the percent sign at byte {at} needs two hexadecimal digits: write %25 for a literal percent sign"
+    )]
     Escape {
-        /// Where the sign is.
+        /// The byte offset of the percent sign.
         at: usize,
     },
-    /// Escapes that are no UTF-8.
-    #[error("the escapes in the word at byte {at} are not UTF-8")]
+    /// The percent-escapes in a name, key or value do not decode to UTF-8.
+    #[error("the escapes in the name or value at byte {at} are not valid UTF-8")]
     NotUtf8 {
-        /// Where the word begins.
+        /// The byte offset of the name, key or value.
         at: usize,
     },
-    /// No label can be called so.
-    #[error("no label can be called like the word at byte {at}: {reason}")]
+    /// A name, key or value is not valid in a label, for example because it is too long.
+    #[error("invalid label at byte {at}: {reason}")]
     Label {
-        /// Where the word begins.
+        /// The byte offset of the name, key or value.
         at: usize,
-        /// What labels do not allow.
+        /// The rule for labels that is violated.
         reason: ItemError,
     },
-    /// A parenthesis that nothing closes.
-    #[error("the '(' at byte {at} is not closed: write ')' where it ends")]
+    /// An opening parenthesis is never closed.
+    #[error("the '(' at byte {at} is not closed: add a matching ')'")]
     Unclosed {
-        /// Where the parenthesis is.
+        /// The byte offset of the parenthesis.
         at: usize,
     },
-    /// Parentheses inside parentheses, deeper than [`Selector::DEPTH_MAX`].
-    #[error("the '(' at byte {at} is nested deeper than {}: write it flatter", Selector::DEPTH_MAX)]
+    /// Parentheses are nested deeper than [`Selector::DEPTH_MAX`].
+    #[error(
+        "the '(' at byte {at} is nested deeper than {} levels: simplify the selector",
+        Selector::DEPTH_MAX
+    )]
     TooDeep {
-        /// Where the parenthesis is that is one too many.
+        /// The byte offset of the first parenthesis beyond the limit.
         at: usize,
     },
     /// There are more terms than [`Selector::TERMS_MAX`].
-    #[error("the term at byte {at} is one more than {}: use `in` for many values", Selector::TERMS_MAX)]
+    #[error(
+        "the term at byte {at} exceeds the limit of {} terms: use `in` for many values",
+        Selector::TERMS_MAX
+    )]
     TooManyTerms {
-        /// Where the term begins that is one too many.
+        /// The byte offset of the first term beyond the limit.
         at: usize,
     },
     /// A list has more values than [`Selector::VALUES_MAX`].
-    #[error("the value at byte {at} is one more than {} of a list", Selector::VALUES_MAX)]
+    #[error("the value at byte {at} exceeds the limit of {} values per list", Selector::VALUES_MAX)]
     TooManyValues {
-        /// Where the value begins that is one too many.
+        /// The byte offset of the first value beyond the limit.
         at: usize,
     },
     /// The text, as given or as printed, is longer than [`Selector::LENGTH_MAX`].
-    #[error("a selector of {length} bytes is longer than {}", Selector::LENGTH_MAX)]
+    #[error("the selector is {length} bytes long, but the limit is {}", Selector::LENGTH_MAX)]
     TooLong {
-        /// The length in bytes.
+        /// The length of the selector in bytes.
         length: usize,
     },
 }
 
-/// What can stand at a place of a selector.
+/// The syntax that the selector parser expected at some position.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Expected {
-    /// A term begins.
+    /// The start of a term.
     #[error("a label such as `gpu`, `!spot` or `zone=a`")]
     Term,
-    /// A term has ended.
+    /// A logical operator or the end of the text, after a term.
     #[error("`&&`, `||` or the end")]
     Connective,
-    /// A label has ended.
+    /// A comparison, a logical operator or the end of the text, after a label.
     #[error("`=`, `!=`, `in`, `not in`, `&&`, `||` or the end")]
     Operator,
-    /// `not` stands behind a label.
+    /// The keyword `in`, after a label and `not`.
     #[error("`in`, as in `zone not in (a, b)`")]
     In,
-    /// A list begins.
+    /// The opening parenthesis of a list of values.
     #[error("a list of values such as `(a, b)`")]
     List,
-    /// A value of a list.
-    #[error("a value (for the empty one write `key=`)")]
+    /// A value in a list.
+    #[error("a value (to match the empty value, write `key=`)")]
     Value,
-    /// A value of a list has ended.
+    /// A comma or a closing parenthesis, after a value in a list.
     #[error("`,` or `)`")]
     ListEnd,
-    /// A path has ended.
+    /// The end of the text, after a label path.
     #[error("the end of the label: write `key` or `item;key`")]
     PathEnd,
 }
@@ -123,7 +131,7 @@ fn or_end(found: Option<char>) -> String {
 }
 
 fn no_sign(found: char) -> &'static str {
-    if matches!(found, '"' | '\'') { "has no other one that closes it" } else { "is no operator" }
+    if matches!(found, '"' | '\'') { "has no closing quote" } else { "is not an operator" }
 }
 
 fn escaped(found: char) -> String {

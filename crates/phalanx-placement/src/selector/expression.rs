@@ -1,7 +1,7 @@
-//! What a selector is once it is parsed: terms, joined by and, or and not.
+//! The syntax tree of a selector: terms combined with and, or and not.
 //!
-//! There is one shape for one meaning of the text: nothing is joined to a like list inside another, and a negation
-//! stands at a term or at a list, never at a negation. So what was printed parses to what it was.
+//! The tree is normalized: nested lists of the same operator are flattened, and double negations are removed.
+//! A printed expression therefore parses back to the same tree.
 
 use std::fmt::{self, Write as _};
 
@@ -10,11 +10,11 @@ use phalanx_base::Labels;
 use super::LabelPath;
 use super::word::print_into;
 
-/// One test of one label.
+/// A test of one label.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Term {
     pub(super) path: LabelPath,
-    /// Any of these values will do; none at all: the label only has to be there.
+    /// The accepted values. If empty, the label only has to exist.
     pub(super) values: Vec<String>,
     pub(super) is_negated: bool,
 }
@@ -33,11 +33,11 @@ impl Term {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Expression {
     Term(Term),
-    /// Two or more, none of which is `All`.
+    /// A conjunction of two or more operands, none of which is `All`.
     All(Vec<Expression>),
-    /// Two or more, none of which is `Any`.
+    /// A disjunction of two or more operands, none of which is `Any`.
     Any(Vec<Expression>),
-    /// Of an `All` or an `Any`.
+    /// The negation of an `All` or an `Any`.
     Not(Box<Expression>),
 }
 
@@ -85,7 +85,7 @@ impl Expression {
         }
     }
 
-    /// Prints the expression as a part of others that are joined by `&&`.
+    /// Prints the expression as an operand of `&&`, in parentheses if necessary.
     pub(super) fn print_as_part(&self, text: &mut String) {
         if matches!(self, Self::Any(_)) {
             text.push('(');
@@ -110,7 +110,7 @@ impl Expression {
     }
 }
 
-/// Prints each, with a separator between them.
+/// Prints each operand, with a separator between them.
 pub(super) fn join_into<T>(parts: &[T], separator: &str, text: &mut String, print: impl Fn(&T, &mut String)) {
     for (place, part) in parts.iter().enumerate() {
         if place > 0 {
@@ -133,7 +133,7 @@ impl Term {
             (_, false) => " in (",
             (_, true) => " not in (",
         };
-        // Writing to a string does not fail.
+        // Writing to a `String` cannot fail.
         let _ = write!(text, "{}{operator}", self.path);
         join_into(&self.values, ", ", text, |value, text| print_into(value, text));
         if self.values.len() > 1 {

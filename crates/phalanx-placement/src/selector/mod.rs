@@ -1,7 +1,8 @@
-//! Which workers may be chosen, by their labels: `group=group1 && gpu && zone in (a, b) && !spot`.
+//! Label selectors, which restrict the workers that may be chosen:
+//! `group=group1 && gpu && zone in (a, b) && !spot`.
 //!
-//! The selector is a value of its own, so that it can be checked where a person types it, printed where it is
-//! explained, and evaluated for many workers without parsing again.
+//! A selector is a parsed value, so that it can be validated on input, printed in explanations, and evaluated
+//! for many workers without parsing it again.
 
 mod checks;
 mod error;
@@ -25,60 +26,59 @@ pub use path::LabelPath;
 
 /// A condition on labels, such as `group=group1 && gpu && zone in (a, b) && !spot`.
 ///
-/// | text | holds for a worker |
+/// | syntax | matches a worker if |
 /// |---|---|
-/// | `gpu`, `!gpu` | that has an item or a key of this name; that has none |
-/// | `core;gpu` | whose item `core` has the key `gpu` (so everywhere below) |
-/// | `zone=a`, `zone != a` | one of whose items has the key `zone` with this value; none of whose items has |
-/// | `zone=` | whose key has the empty value (a key without a value has none) |
-/// | `zone in (a, b)`, `zone not in (a, b)` | with one of the values; with none of them |
-/// | `x && y`, `x \|\| y`, `!(x)` | both; either; not (`&&` binds closer than `\|\|`) |
-/// | nothing | every worker |
+/// | `gpu`, `!gpu` | it has an item or a key with this name; it has neither |
+/// | `core;gpu` | its item `core` has the key `gpu` (this prefix also works in the rows below) |
+/// | `zone=a`, `zone != a` | one of its items has the key `zone` with this value; none has |
+/// | `zone=` | the key has the empty value (which differs from having no value) |
+/// | `zone in (a, b)`, `zone not in (a, b)` | the key has one of the values; it has none of them |
+/// | `x && y`, `x \|\| y`, `!(x)` | both match; either matches; `x` does not (`&&` binds tighter than `\|\|`) |
+/// | empty | always |
 ///
-/// As in Kubernetes and in Nomad, a negation also holds where the label is not there at all, and the signs `,` (for
-/// `&&`), `==` and `notin` are taken too. Words are those of [`Labels`], and case counts. What has punctuation, white space or one of
-/// the signs `< > " ' ~ * { } %` stands in quotes, as in `room="hall 2"`, or has percent-escapes, such as `%20`. What was printed parses
-/// to an equal selector.
+/// As in Kubernetes and Nomad, a negation also matches if the label is absent, and `,` (for `&&`), `==` and
+/// `notin` are accepted. Names and values are those of [`Labels`], and are case-sensitive. If one contains
+/// punctuation, white space or any of `< > " ' ~ * { } %`, quote it, as in `room="hall 2"`, or use
+/// percent-escapes such as `%20`. A printed selector parses back to an equal one.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Selector {
     clauses: Vec<Clause>,
 }
 
-/// A part of a [`Selector`] which every worker must meet: what stands between `&&` on the outside.
+/// One of the top-level operands of `&&` in a [`Selector`]. A worker must match every clause.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Clause(Expression);
 
 impl Selector {
-    /// The greatest length of the text in bytes: as long as the text of the labels themselves.
+    /// The maximum length of a selector in bytes, the same as for the text of labels.
     pub const LENGTH_MAX: usize = 4096;
-    /// The greatest number of terms: what is looked at for each of 100,000 workers.
+    /// The maximum number of terms, which bounds the work for each of up to 100,000 workers.
     pub const TERMS_MAX: usize = 64;
-    /// The greatest number of values in one list, for the same reason.
+    /// The maximum number of values in one list, which bounds the work per worker.
     pub const VALUES_MAX: usize = 64;
-    /// How deep parentheses may stand in parentheses: no reader follows deeper ones, and the parser's stack stays small.
+    /// The maximum nesting depth of parentheses. It keeps selectors readable and the parser's stack small.
     pub const DEPTH_MAX: usize = 8;
 
-    /// Whether a worker with these labels meets it.
+    /// Returns whether these labels match the selector.
     #[must_use]
     pub fn matches(&self, labels: &Labels) -> bool {
         self.clauses.iter().all(|clause| clause.matches(labels))
     }
 
-    /// What a worker must meet, all of it.
+    /// Returns the clauses, all of which a worker must match.
     #[must_use]
     pub fn clauses(&self) -> &[Clause] {
         &self.clauses
     }
 
-    /// Whether every worker meets it, since it asks for nothing.
+    /// Returns whether the selector has no clauses, and so matches every worker.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.clauses.is_empty()
     }
 
-    /// A name, key or value as it is written in a selector: for those who put one together from words that may be
-    /// anything.
+    /// Escapes a label name, key or value, for building a selector from arbitrary strings.
     #[must_use]
     pub fn escape(word: &str) -> String {
         let mut text = String::new();
@@ -97,21 +97,21 @@ impl Selector {
 }
 
 impl Clause {
-    /// Whether a worker with these labels meets it.
+    /// Returns whether these labels match the clause.
     #[must_use]
     pub fn matches(&self, labels: &Labels) -> bool {
         self.0.matches(labels)
     }
 
-    /// What it says of those who do not meet it, of one or of `many`: "lacks gpu".
+    /// Describes a failure to match the clause, such as "lacks gpu". Uses a plural verb if `many` is set.
     pub(crate) fn failure(&self, many: bool) -> String {
         if let Some(object) = self.object() {
             return format!("{} the object {object}", if many { "lack" } else { "lacks" });
         }
         if self.is_check() {
             return format!(
-                "{} no health checks, as before version 0.1.7",
-                if many { "know" } else { "knows" }
+                "{} no health checks (added in version 0.1.7)",
+                if many { "support" } else { "supports" }
             );
         }
         let is_existence = |term: &expression::Term| term.values.is_empty();
@@ -136,7 +136,7 @@ impl FromStr for Selector {
             Some(other) => vec![Clause(other)],
         };
         let selector = Self { clauses };
-        // Spaces that the printer adds count too: what is printed must parse.
+        // Check the printed length too: the printer adds spaces, and its output must parse.
         let length = selector.print().len();
         if length > Self::LENGTH_MAX { Err(SelectorError::TooLong { length }) } else { Ok(selector) }
     }

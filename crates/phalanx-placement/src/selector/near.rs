@@ -1,6 +1,8 @@
-//! The object of data beside which a task is to run, as a part of a selector: `phalanx.near=photos/2026/cat.jpg`.
+//! The requirement to run next to a data object, encoded as a selector clause:
+//! `phalanx.near=photos/2026/cat.jpg`.
 //!
-//! So it travels and is kept wherever requirements are, and a control node that knows no data finds no worker for it.
+//! The encoding lets the requirement be sent and stored wherever selectors are. A control node without
+//! replicated storage finds no matching worker.
 
 use phalanx_base::{ItemError, ItemPart, Labels};
 
@@ -9,17 +11,17 @@ use super::{Clause, LabelPath, Selector, SelectorError};
 use crate::Requirements;
 
 impl Requirements {
-    /// Asks for a worker that has this object of a set whole, as `SET/NAME`. The task finds its path in `TaskContext::data`, and a program
-    /// in `$PHALANX_DATA`.
+    /// Requires a worker that has a complete replica of this object, given as `SET/NAME`. The task finds the
+    /// object's path in `TaskContext::data`, and a program finds it in `$PHALANX_DATA`.
     ///
     /// # Errors
-    /// [`SelectorError`] for a name of more than 256 bytes, the set's included, and where the selector becomes too long.
+    /// [`SelectorError`] if `object` is longer than 256 bytes, or the selector becomes too long.
     pub fn near(mut self, object: &str) -> Result<Self, SelectorError> {
         self.selector = self.selector.near(object)?;
         Ok(self)
     }
 
-    /// The object that was asked for by [`near`](Self::near).
+    /// Returns the object that was required with [`near`](Self::near), if any.
     #[must_use]
     pub fn object(&self) -> Option<&str> {
         self.selector.object()
@@ -43,7 +45,7 @@ impl Selector {
         }
     }
 
-    /// The object of data that a worker must have.
+    /// Returns the data object that the selector requires a worker to have, if any.
     #[must_use]
     pub fn object(&self) -> Option<&str> {
         self.clauses.iter().find_map(Clause::object)
@@ -51,7 +53,7 @@ impl Selector {
 }
 
 impl Clause {
-    /// The object of data that this part asks for, if it is about one.
+    /// Returns the data object that this clause requires, if any.
     #[must_use]
     pub fn object(&self) -> Option<&str> {
         match &self.0 {
@@ -79,7 +81,11 @@ mod tests {
             let near = selector.near("photos/2026/a cat (1).jpg").unwrap();
             assert_eq!(near.object(), Some("photos/2026/a cat (1).jpg"));
             assert_eq!(near.to_string().parse::<Selector>().as_ref(), Ok(&near), "{near}");
-            assert_eq!(near.near("photos/x").unwrap().object(), Some("photos/x"), "there is one");
+            assert_eq!(
+                near.near("photos/x").unwrap().object(),
+                Some("photos/x"),
+                "a second object should replace the first"
+            );
         }
         assert!(Selector::default().near(&"n".repeat(257)).is_err());
     }
@@ -97,7 +103,8 @@ mod tests {
         let refused = chosen(&labels).unwrap_err().to_string();
         assert_eq!(
             refused,
-            "of 1 worker: 1 lacks the object photos/y; write it by `phalanx data put`, or look where it is by `phalanx data show photos`"
+            "of 1 worker: 1 lacks the object photos/y; write it with `phalanx data put`, or check where \
+             it is stored with `phalanx data show photos`"
         );
     }
 }

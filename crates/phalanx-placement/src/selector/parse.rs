@@ -1,16 +1,18 @@
-//! From text to selector, by recursive descent; what it recurses into is capped, so that no text exhausts the stack.
+//! A recursive-descent parser for selectors. The nesting depth is limited, so no input can overflow the
+//! stack.
 //!
 //! ```text
 //! any   = all { "||" all }
 //! all   = unary { ( "&&" | "," ) unary }
 //! unary = { "!" } ( "(" any ")" | term )
-//! term  = path [ ( "=" | "==" | "!=" ) [ word ] | ( "in" | "not" "in" | "notin" ) "(" word { "," word } ")" ]
-//! path  = word [ ";" word ]
+//! term  = path [ ( "=" | "==" | "!=" ) [ token ] | ( "in" | "not" "in" | "notin" ) "(" token { "," token } ")" ]
+//! path  = token [ ";" token ]
 //! ```
 //!
-//! A word is one of a label's own text, with its escapes, or anything between quotes.
+//! A token is a label name, key or value, either with percent-escapes or in quotes.
 //!
-//! `,`, `==` and `notin` are what Kubernetes writes. `in` and `not` are words like others except behind a path.
+//! `,`, `==` and `notin` are the Kubernetes spellings. `in` and `not` are keywords only directly after a
+//! path.
 
 use phalanx_base::{ItemError, ItemPart};
 
@@ -18,7 +20,7 @@ use super::error::Expected;
 use super::expression::{Expression, Term};
 use super::{LabelPath, Selector, SelectorError, word};
 
-/// What other languages write, and what it is here.
+/// Operators of other languages, each with its spelling in selectors.
 const INSTEAD: &[(&str, &str)] =
     &[("and", "&&"), ("AND", "&&"), ("or", "||"), ("OR", "||"), ("is", "="), ("IN", "in"), ("NOT", "not in")];
 
@@ -39,7 +41,7 @@ impl<'a> Parser<'a> {
         Ok(parser)
     }
 
-    /// A selector and nothing behind it; `None` of a text of white space.
+    /// Parses the entire text as a selector. Returns `None` if it is only white space.
     pub(super) fn whole(mut self) -> Result<Option<Expression>, SelectorError> {
         if self.rest().is_empty() {
             return Ok(None);
@@ -48,7 +50,7 @@ impl<'a> Parser<'a> {
         if self.rest().is_empty() { Ok(Some(expression)) } else { Err(self.expected(Expected::Connective)) }
     }
 
-    /// A path and nothing behind it.
+    /// Parses the entire text as a label path.
     pub(super) fn whole_path(mut self) -> Result<LabelPath, SelectorError> {
         let path = self.path()?;
         if self.rest().is_empty() { Ok(path) } else { Err(self.expected(Expected::PathEnd)) }
@@ -71,7 +73,7 @@ impl<'a> Parser<'a> {
         Ok(Expression::all(parts))
     }
 
-    /// Behind a term: what looks like a connective and is none.
+    /// Rejects `&`, `|` and `;` after a term, and suggests the correct operator.
     fn refuse_other_connectives(&self) -> Result<(), SelectorError> {
         let at = self.at;
         match self.peek() {
@@ -94,7 +96,7 @@ impl<'a> Parser<'a> {
         Ok(if is_negated { expression.negated() } else { expression })
     }
 
-    /// What is inside parentheses, behind the opening one.
+    /// Parses a parenthesized expression, starting after the opening parenthesis at `opened`.
     fn group(&mut self, opened: usize) -> Result<Expression, SelectorError> {
         if self.depth == Selector::DEPTH_MAX {
             return Err(SelectorError::TooDeep { at: opened });
@@ -122,7 +124,8 @@ impl<'a> Parser<'a> {
         Ok(Expression::Term(Term { path, values, is_negated }))
     }
 
-    /// What stands behind the path of a term, which began at `start`: the values, and whether they are negated.
+    /// Parses the comparison after the path of the term at `start`. Returns the values, and whether the test
+    /// is negated.
     fn test(&mut self, start: usize) -> Result<(Vec<String>, bool), SelectorError> {
         if self.take("!=") {
             return Ok((vec![self.value()?], true));
@@ -151,7 +154,7 @@ impl<'a> Parser<'a> {
         Ok((self.list()?, false))
     }
 
-    /// Why a word or a parenthesis that stands behind the path at `start` is no operator.
+    /// Builds the error for a token or parenthesis that follows the path at `start` but is not an operator.
     fn no_operator(&self, start: usize, word: &str) -> SelectorError {
         let before = self.text[start..self.at].trim_end();
         if matches!(before, "not" | "NOT") {
@@ -222,7 +225,7 @@ impl<'a> Parser<'a> {
         Ok(LabelPath { item: Some(first), key })
     }
 
-    /// The next word, with what labels allow of such a part, and the space behind it.
+    /// Parses the next token and the white space after it, and validates the token as this part of a label.
     fn word(&mut self, part: ItemPart) -> Result<String, SelectorError> {
         let at = self.at;
         let (raw, word) = match word::quoted(self.rest()) {

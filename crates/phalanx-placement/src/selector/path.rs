@@ -1,4 +1,4 @@
-//! The name of a label: a key, or the key of one item.
+//! Label paths, which name a key of any item or of one specific item.
 
 use std::fmt;
 use std::str::FromStr;
@@ -10,8 +10,9 @@ use super::SelectorError;
 use super::parse::Parser;
 use super::word::print_into;
 
-/// Names a label: `gpu` is the item of that name or the key `gpu` of any item, `core;group` the key `group` of the
-/// item `core`. Written as in [`Labels`], with the escapes of a [`Selector`](crate::Selector).
+/// The name of a label. `gpu` means the item `gpu` or the key `gpu` of any item; `core;group` means the key
+/// `group` of the item `core`. The syntax is that of [`Labels`], with the escapes of a
+/// [`Selector`](crate::Selector).
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct LabelPath {
@@ -20,7 +21,7 @@ pub struct LabelPath {
 }
 
 impl LabelPath {
-    /// Whether the label is there, with or without a value.
+    /// Returns whether `labels` contain this label, with or without a value.
     #[must_use]
     pub fn is_in(&self, labels: &Labels) -> bool {
         match &self.item {
@@ -29,8 +30,8 @@ impl LabelPath {
         }
     }
 
-    /// Every value of the label, in the order of the items: more than one where several items have the key, and none
-    /// of a key without a value or of an item.
+    /// Returns the label's values in item order. There are several if several items have the key. An item
+    /// name, or a key without a value, yields none.
     pub fn values<'l>(&self, labels: &'l Labels) -> impl Iterator<Item = &'l str> {
         let named = |item: &str| self.item.as_deref().is_none_or(|own| own == item);
         labels.items().iter().filter(move |item| named(item.name())).filter_map(|item| item.value(&self.key))

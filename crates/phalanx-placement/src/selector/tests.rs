@@ -1,4 +1,4 @@
-//! Selectors against a naive model of their own, and what people get wrong.
+//! Tests of selectors against a naive model, and of common syntax mistakes.
 
 use phalanx_base::{Item, ItemError, ItemPart, Labels};
 use proptest::prelude::*;
@@ -123,9 +123,9 @@ fn refusals_say_where_and_what_to_write() {
     let reason = ItemError::TooLong { part: ItemPart::Value, length: 257 };
     assert_eq!(refusal(&format!("a={}", "x".repeat(257))), SelectorError::Label { at: 2, reason });
     assert_eq!(refusal("zone=a zone=b").to_string(), "expected `&&`, `||` or the end at byte 7, found 'z'");
-    assert_eq!(refusal("a*").to_string(), "'*' at byte 1 is no operator, and in a name it is written %2A");
-    assert!(refusal("a='b").to_string().contains("has no other one that closes it"));
-    assert_eq!(refusal("a or b").to_string(), "\"or\" at byte 2 means nothing here: write \"||\"");
+    assert_eq!(refusal("a*").to_string(), "'*' at byte 1 is not an operator; to use it in a name, write %2A");
+    assert!(refusal("a='b").to_string().contains("has no closing quote"));
+    assert_eq!(refusal("a or b").to_string(), "unknown operator \"or\" at byte 2: use \"||\"");
 }
 
 #[test]
@@ -144,12 +144,12 @@ fn limits_hold() {
     assert_eq!(refusal(&long), SelectorError::TooManyValues { at: 6 + 64 * 4 });
 
     assert_eq!(refusal(&" ".repeat(4097)), SelectorError::TooLong { length: 4097 });
-    // Sixteen terms of 255 bytes fit as given, and not with the spaces that the printer adds.
+    // Sixteen terms of 255 bytes fit as typed, but not with the spaces that the printer adds.
     let wide = vec![format!("a={}", "v".repeat(253)); 16].join(",");
     assert_eq!(refusal(&wide), SelectorError::TooLong { length: 16 * 255 + 15 * 4 });
 }
 
-/// The model: a tree as it is written, evaluated over a flat list of what a worker has.
+/// A reference model: an unnormalized syntax tree, evaluated over a flat list of a worker's labels.
 #[derive(Debug, Clone)]
 enum Model {
     Has(Option<&'static str>, &'static str),
@@ -166,7 +166,7 @@ fn escaped(word: &str) -> String {
 }
 
 impl Model {
-    /// Written with more parentheses than are needed.
+    /// Prints the model as a selector, with redundant parentheses.
     fn text(&self) -> String {
         let path = |item: &Option<&str>, key: &str| match item {
             Some(item) => format!("{} ;{}", escaped(item), escaped(key)),
@@ -290,7 +290,7 @@ proptest! {
                 | SelectorError::Unclosed { at } | SelectorError::TooDeep { at }
                 | SelectorError::TooManyTerms { at } | SelectorError::TooManyValues { at }
             ) => prop_assert!(text.is_char_boundary(at), "{} in {:?}", at, text),
-            Err(SelectorError::TooLong { .. }) => prop_assert!(false, "these texts are short"),
+            Err(SelectorError::TooLong { .. }) => prop_assert!(false, "the generated texts are below the length limit"),
         }
         if let Ok(path) = text.parse::<LabelPath>() {
             prop_assert_eq!(path.to_string().parse::<LabelPath>(), Ok(path));

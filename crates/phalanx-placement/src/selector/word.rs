@@ -1,20 +1,20 @@
-//! The words of a selector: which characters stand raw, and the escapes of the others.
+//! The tokens of a selector: which characters may appear literally, and how the others are escaped.
 //!
-//! Words are names, keys and values of labels, and escaped as labels are in their own text, only that a selector has
-//! more punctuation. Signs that have a meaning in the selectors of other systems (globs, comparisons) are refused raw, so that no
-//! user takes a literal for a pattern. What is typed may stand in quotes instead; what is printed has escapes only, since earlier
-//! versions read no quotes.
+//! Tokens are label names, keys and values. They are escaped as in the text of labels, except that a selector
+//! has more punctuation. Characters with a meaning in other systems' selectors (globs, comparisons) must be
+//! escaped, so that no user mistakes a literal for a pattern. Input may use quotes instead. Output uses only
+//! escapes, since earlier versions cannot parse quotes.
 
 use super::SelectorError;
 
 const HEX: &[u8; 16] = b"0123456789ABCDEF";
 
-/// Whether a character ends a word.
+/// Whether a character ends a token.
 pub(super) fn is_end(c: char) -> bool {
     c.is_whitespace() || matches!(c, '=' | '!' | '&' | '|' | '(' | ')' | ',' | ';')
 }
 
-/// Whether a character is refused in a word, though it does not end it.
+/// Whether a character must be escaped in a token, although it does not end the token.
 fn is_forbidden(c: char) -> bool {
     c.is_control() || matches!(c, '<' | '>' | '"' | '\'' | '~' | '*' | '{' | '}')
 }
@@ -30,7 +30,7 @@ pub(super) fn print_into(word: &str, text: &mut String) {
     }
 }
 
-/// Appends a character as escapes of its UTF-8 bytes.
+/// Appends a character as percent-escapes of its UTF-8 bytes.
 pub(super) fn escape_into(c: char, text: &mut String) {
     for byte in c.encode_utf8(&mut [0; 4]).bytes() {
         text.push('%');
@@ -39,14 +39,15 @@ pub(super) fn escape_into(c: char, text: &mut String) {
     }
 }
 
-/// A word that stands in quotes, with them and without. What is in them stands for itself.
+/// Parses a quoted token at the start of `text`. Returns it with and without its quotes. The content is
+/// literal: escapes are not decoded.
 pub(super) fn quoted(text: &str) -> Option<(&str, &str)> {
     let quote = text.chars().next().filter(|quote| matches!(quote, '"' | '\''))?;
     let word = text[1..].split(quote).next().filter(|word| word.len() + 1 < text.len())?;
     Some((&text[..word.len() + 2], word))
 }
 
-/// A word without its escapes; `at` is where it begins.
+/// Decodes the percent-escapes of a token. `at` is the token's byte offset, for errors.
 pub(super) fn decode(raw: &str, at: usize) -> Result<String, SelectorError> {
     let mut bytes = Vec::with_capacity(raw.len());
     let mut rest = raw.char_indices();

@@ -1,8 +1,8 @@
-//! Golden vectors: what the placement of some rosters is, for ever. Two nodes of different versions that
-//! disagree about one of these would fight over workers, so a change here is a change of the wire format.
+//! Golden vectors: placements that must never change. Nodes of different versions that disagreed on one would
+//! compete for workers, so a change here is a change of the wire format.
 //!
-//! A second program, written from the documents only and without the crates that this one builds on, gave the
-//! same.
+//! An independent implementation, written from the documentation alone and without this crate's dependencies,
+//! produced the same values.
 
 use phalanx_base::{AddressList, Generation, NodeId, Owner, Partition, RosterEntry, RosterState, RosterView};
 use phalanx_placement::{Placement, partition};
@@ -24,7 +24,7 @@ fn line(owner: &Owner) -> String {
     std::iter::once(&owner.node).chain(&owner.standbys).map(NodeId::as_str).collect::<Vec<_>>().join(" ")
 }
 
-/// FNV-1a (64 bits) over the lines of all partitions: stands for the whole table.
+/// Hashes the owners and standbys of all partitions with 64-bit FNV-1a, as a fingerprint of the whole table.
 fn digest(placement: &Placement) -> u64 {
     let mut hash: u64 = 0xcbf2_9ce4_8422_2325;
     for partition in (0..=u16::MAX).map(Partition) {

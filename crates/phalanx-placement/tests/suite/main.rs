@@ -1,4 +1,4 @@
-//! Placements that never change, their properties, and what they cost.
+//! Integration tests of placement: golden vectors, properties and performance.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
 

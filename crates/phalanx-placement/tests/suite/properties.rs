@@ -1,5 +1,5 @@
-//! What holds for every roster: equal rosters give equal owners, shares keep to the cap, few partitions move,
-//! and standbys stand elsewhere.
+//! Properties of every roster: equal rosters give equal owners, shares respect the cap, few partitions move,
+//! and standbys are in other zones.
 
 use std::collections::BTreeSet;
 
@@ -7,9 +7,10 @@ use phalanx_base::{AddressList, Generation, NodeId, Partition, RosterEntry, Rost
 use phalanx_placement::{Placement, Plan};
 use proptest::prelude::*;
 
-/// The most that one change may move, as a multiple of what the joiner gains or the leaver loses.
+/// The maximum number of moves for one change, as a multiple of what the joining node gains or the leaving
+/// node loses.
 const MOVES_MAX: f64 = 1.15;
-/// The most that a node may own, as a multiple of its fair share.
+/// The maximum share that a node may own, as a multiple of its fair share.
 const SHARE_MAX: f64 = 1.12;
 
 fn entry(name: &str, weight: u16, zone: &str) -> RosterEntry {
@@ -32,14 +33,15 @@ fn partitions() -> impl Iterator<Item = Partition> {
     (0..=u16::MAX).map(Partition)
 }
 
-/// The greatest share as a multiple of the fair one, by weight.
+/// Returns the largest ratio of a node's share to its fair share by weight.
 fn imbalance(placement: &Placement, entries: &[RosterEntry]) -> f64 {
     let weights: f64 = entries.iter().map(|entry| f64::from(entry.weight)).sum();
     let fair = |entry: &RosterEntry| Partition::COUNT as f64 * f64::from(entry.weight) / weights;
     entries.iter().map(|entry| placement.share(&entry.node) as f64 / fair(entry)).fold(0.0, f64::max)
 }
 
-/// Asserts what must hold when the last of these entries joins, and so when it leaves.
+/// Asserts that the last entry joining or leaving moves few partitions and keeps the shares balanced. Returns
+/// the moves as a multiple of the ideal.
 fn check_last_joins_and_leaves(entries: &[RosterEntry]) -> f64 {
     let (last, others) = entries.split_last().expect("these tests have entries");
     let (without, with) = (placement(others), placement(entries));
@@ -72,7 +74,7 @@ fn standbys_stand_in_other_zones_where_there_are_any() {
     let zone_of = |entries: &[RosterEntry], node: &NodeId| {
         entries.iter().find(|entry| entry.node == *node).map(|entry| entry.zone.clone()).unwrap()
     };
-    // How many different zones owner and standbys cover together, at the least and at the most.
+    // Each case has the minimum and maximum number of zones that an owner and its standbys cover.
     for (names, least, most) in [
         (&["a", "a", "a", "b", "b", "c"][..], 3, 3),
         (&["a", "a", "a", "a", "b"][..], 2, 2),
@@ -124,7 +126,10 @@ fn what_a_node_leaves_goes_to_its_heirs() {
                 assert!(zones == 1 || owner.standbys.iter().any(is_away), "{owner:?}");
             }
         }
-        assert!(heirs * 20 >= all * 19, "{heirs} of {all} change hands once in a cluster of {size}");
+        assert!(
+            heirs * 20 >= all * 19,
+            "only {heirs} of {all} partitions go to their first standby in a cluster of {size}"
+        );
     }
 }
 
@@ -166,7 +171,7 @@ fn a_roster_beyond_the_cap_and_absurd_weights_are_borne() {
     assert_eq!(self::placement(&absurd), self::placement(&sane));
 }
 
-/// A roster of up to 12 nodes with any names, weights and zones.
+/// Generates a roster of fewer than 12 nodes with arbitrary names, weights and zones.
 fn rosters() -> impl Strategy<Value = Vec<RosterEntry>> {
     let facts = (1_u16..=4, "[ab]?", 1_u64..9, any::<u64>());
     prop::collection::btree_map("[a-zA-Z0-9._-]{1,12}", facts, 1..12).prop_map(|entries| {
@@ -194,7 +199,7 @@ proptest! {
         restarted[0].generation = Generation::from_u64(boot);
         restarted[0].addresses = "a:1".parse().unwrap();
         prop_assert_eq!(&placement(&restarted), &expected);
-        // Nor does a newer version of the same record, or a node that does not own.
+        // Neither does a newer version of the same record, or a node that is not active.
         restarted[0].version += 1;
         restarted.push(RosterEntry { state: RosterState::Joining, ..entry("newcomer", 1, "") });
         prop_assert!(Plan::between(&expected, &placement(&restarted)).is_empty());

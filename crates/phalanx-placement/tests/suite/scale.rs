@@ -1,4 +1,5 @@
-//! How long a choice among 100,000 workers takes: `cargo test -p phalanx-placement --test suite scale:: -- --ignored --nocapture`.
+//! Measures a choice among 100,000 workers: `cargo test -p phalanx-placement --test suite scale:: --
+//! --ignored --nocapture`.
 
 use std::time::{Duration, Instant};
 
@@ -9,8 +10,8 @@ use phalanx_placement::{
 
 const WORKERS: usize = 100_000;
 
-/// What a choice may take: a control node makes some per second and does other work as well. Five times the slowest
-/// that was measured in a build for tests, since machines differ.
+/// The time limit for one choice: a control node makes several per second besides its other work. It is five
+/// times the slowest time measured in a test build, since machines differ.
 const CHOICE_MAX: Duration = Duration::from_millis(500);
 
 struct Worker {
@@ -77,7 +78,8 @@ fn a_choice_among_a_hundred_thousand_workers_is_quick() {
         timed("a selector of four terms, class, limit", || choose(&strict, &plain, views.clone(), 1).is_ok());
     let lots = Preferences::new(Ranking::Weighted(Metric::Mix)).ranked(Preferences::RANKED_MAX);
     let lots = lots.prefer("gpu".parse().expect("a selector"), 20).expect("one affinity");
-    let (_, lot) = timed("by lot, an affinity, 64 ranked", || choose(&open, &lots, views.clone(), 1).is_ok());
+    let (_, lot) =
+        timed("weighted, an affinity, 64 ranked", || choose(&open, &lots, views.clone(), 1).is_ok());
     let spread =
         Preferences::default().spread_over("zone".parse().expect("a label"), None).expect("one spread");
     let spread = spread.spread_over("rack".parse().expect("a label"), None).expect("two spreads");
