@@ -1,4 +1,4 @@
-//! A tracer for nodes that makes their spans with OpenTelemetry.
+//! A node tracer that creates its spans with OpenTelemetry.
 
 use opentelemetry::global::{self, BoxedTracer};
 use opentelemetry::trace::{
@@ -9,24 +9,26 @@ use opentelemetry::{Context, KeyValue};
 use phalanx_base::TraceParent;
 use phalanx_jobs::{Span, SpanInfo, SpanKind, Tracer};
 
-/// The scope of the spans.
+/// The instrumentation scope of a node's spans.
 pub(crate) const SCOPE: &str = "phalanx";
 
-/// Makes the spans of a node with a tracer of OpenTelemetry.
+/// A node tracer that creates its spans with an OpenTelemetry tracer.
 ///
-/// The spans of the program are found where they are the current context of OpenTelemetry. Those of `tracing` are, with the layer of
-/// `tracing-opentelemetry`. The spans of handlers hang on those of their calls in the same way.
+/// An application span becomes the parent of a call if it is in the current OpenTelemetry context. For
+/// `tracing` spans, that requires the `tracing-opentelemetry` layer. In the same way, spans created in a
+/// handler become children of its call's span.
 #[derive(Debug, Clone)]
 pub struct OpenTelemetry<T>(T);
 
-/// The tracer for a program that has set a [global provider](global::set_tracer_provider) before.
+/// Returns a node tracer that uses the [global provider](global::set_tracer_provider), which must already be
+/// set.
 #[must_use]
 pub fn tracer() -> OpenTelemetry<BoxedTracer> {
     OpenTelemetry(global::tracer(SCOPE))
 }
 
 impl<T> OpenTelemetry<T> {
-    /// With a tracer of another provider than the global one.
+    /// Wraps an OpenTelemetry tracer, for example from a provider other than the global one.
     #[must_use]
     pub fn new(tracer: T) -> Self {
         Self(tracer)
@@ -52,7 +54,7 @@ where
             SpanBuilder::from_name(info.to_string()).with_kind(kind).with_attributes(attributes(info));
         let parent = context_of(info.parent);
         let begun = Begun(parent.with_span(self.0.build_with_context(builder, &parent)));
-        // Without a provider there is no span.
+        // Without a provider, the span context is invalid and there is no span.
         parent_of(&begun.0).is_some().then(|| Box::new(begun) as Box<dyn Span>)
     }
 }
@@ -64,7 +66,8 @@ fn attributes(info: &SpanInfo<'_>) -> Vec<KeyValue> {
     attributes
 }
 
-/// The context that a span hangs on. One of the program's own is there with all that it has, such as baggage.
+/// Returns the parent context for a new span. If the parent is the application's current span, its full
+/// context is used, including baggage.
 fn context_of(parent: Option<TraceParent>) -> Context {
     let Some(parent) = parent else { return Context::new() };
     let current = Context::current();
@@ -76,19 +79,19 @@ fn context_of(parent: Option<TraceParent>) -> Context {
     Context::new().with_remote_span_context(SpanContext::new(trace, span, flags, true, TraceState::default()))
 }
 
-/// The span of a context, as it travels.
+/// Returns the span of a context as a `TraceParent`, or `None` if it has no valid span.
 fn parent_of(context: &Context) -> Option<TraceParent> {
     let span = context.span();
     let span = span.span_context();
     TraceParent::new(span.trace_id().to_bytes(), span.span_id().to_bytes(), span.is_sampled()).ok()
 }
 
-/// A span, in the context that what hangs on it finds.
+/// A started span, held in the context that its children use as their parent.
 struct Begun(Context);
 
 impl Span for Begun {
     fn trace(&self) -> TraceParent {
-        parent_of(&self.0).expect("it was looked at when it began")
+        parent_of(&self.0).expect("the span context was validated when the span began")
     }
 
     fn within(&self, work: &mut dyn FnMut()) {

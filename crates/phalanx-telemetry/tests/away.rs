@@ -1,4 +1,4 @@
-//! A collector that is away, refuses, or never answers costs a node nothing but spans.
+//! Tests that an unreachable, failing or unresponsive collector costs a node only its spans.
 
 #![cfg(feature = "otlp")]
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
@@ -14,7 +14,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 use tokio::time::timeout;
 
-/// Bytes that count.
+/// A deterministic entropy source that yields increasing bytes.
 #[derive(Default)]
 struct Counting(AtomicU8);
 
@@ -37,7 +37,8 @@ fn tell(otlp: &Otlp, spans: usize) {
     (0..spans).for_each(|_| drop(tracer.start("span")));
 }
 
-/// A collector that answers each connection once so, or never.
+/// Starts a mock collector that sends `answer` once on each connection, or never responds if it is `None`.
+/// Returns its port.
 async fn collector(answer: Option<&'static str>) -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();
@@ -80,7 +81,7 @@ async fn a_silent_collector_fills_a_queue_and_holds_up_neither_spans_nor_the_end
         collector(None).await,
         &[("OTEL_BSP_MAX_QUEUE_SIZE", "8"), ("OTEL_BSP_MAX_EXPORT_BATCH_SIZE", "2")],
     );
-    // Nothing here waits: there is no other task that could take a span meanwhile.
+    // This does not yield, so the export task cannot take a span from the queue meanwhile.
     tell(&otlp, 20);
     assert_eq!(otlp.dropped(), 12);
     timeout(Duration::from_secs(20), otlp.close(Duration::from_millis(50))).await.unwrap();

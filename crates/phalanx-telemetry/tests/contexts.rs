@@ -1,4 +1,4 @@
-//! The spans of a node and those of its program are in one trace.
+//! Tests that a node's spans join the application's trace.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 

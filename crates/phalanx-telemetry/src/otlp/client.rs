@@ -1,4 +1,4 @@
-//! The client for HTTP: the one that this workspace has anyway, with ring, and within the runtime of its caller.
+//! The exporter's HTTP client: the workspace's existing reqwest with ring, running on the caller's runtime.
 
 use std::fs;
 use std::path::PathBuf;
@@ -17,37 +17,37 @@ use rustls::{ClientConfig, RootCertStore};
 
 use super::Variables;
 
-/// The longest answer of a collector: it says how many spans it has refused, and why.
+/// The maximum size of a collector's response, which only reports how many spans were rejected and why.
 const ANSWER_BYTES_MAX: usize = 64 << 10;
 
-/// What names the authorities that a collector is trusted by.
+/// The environment variables that name the CA certificates for verifying the collector.
 const CERTIFICATES: [&str; 2] = ["OTEL_EXPORTER_OTLP_TRACES_CERTIFICATE", "OTEL_EXPORTER_OTLP_CERTIFICATE"];
 
-/// What goes with each request, such as a token.
+/// The environment variables that hold headers for each request, such as an authorization token.
 const HEADERS: [&str; 2] = ["OTEL_EXPORTER_OTLP_TRACES_HEADERS", "OTEL_EXPORTER_OTLP_HEADERS"];
 
-/// Where systems keep those that they trust.
+/// The usual paths of the system's CA certificate bundle.
 const SYSTEM_CERTIFICATES: [&str; 3] =
     ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/cert.pem"];
 
-/// Why there is no client.
+/// An error from creating the exporter's HTTP client.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ClientError {
-    /// The authorities that a collector is trusted by cannot be read.
-    #[error("{path}: {words}")]
+    /// The CA certificates for verifying the collector cannot be read.
+    #[error("cannot load CA certificates from {path}: {words}")]
     #[non_exhaustive]
     Certificates {
-        /// The file.
+        /// The path of the certificate file.
         path: String,
-        /// What is wrong with it.
+        /// The reason why the file cannot be used.
         words: String,
     },
-    /// The library refuses the settings.
-    #[error("no client for HTTP: {0}")]
+    /// reqwest rejected the client's settings.
+    #[error("cannot create the HTTP client: {0}")]
     Http(#[from] reqwest::Error),
-    /// The library refuses the protocols.
-    #[error("no TLS: {0}")]
+    /// rustls rejected the TLS protocol versions.
+    #[error("cannot configure TLS: {0}")]
     Tls(#[from] rustls::Error),
 }
 
@@ -85,7 +85,8 @@ impl Client {
     }
 }
 
-/// Pairs as `name=value`, with commas between them. One that is no header is left out, as other exporters do.
+/// Parses the configured headers: comma-separated `name=value` pairs. Invalid pairs are skipped, as other
+/// exporters do.
 fn headers(variables: &Variables) -> HeaderMap {
     let given = HEADERS.iter().find_map(|name| variables.get(*name)).map_or("", String::as_str);
     let header = |entry: &str| {
@@ -95,7 +96,7 @@ fn headers(variables: &Variables) -> HeaderMap {
     given.split(',').filter_map(header).collect()
 }
 
-/// What a text says in which `%20` stands for a space, and so on.
+/// Decodes percent-escapes such as `%20`.
 fn decoded(text: &str) -> Vec<u8> {
     let (mut bytes, mut rest) = (Vec::with_capacity(text.len()), text.as_bytes());
     while let Some((first, others)) = rest.split_first() {
@@ -112,9 +113,13 @@ fn certificates(path: &PathBuf) -> Result<RootCertStore, ClientError> {
     let fail = |words: String| ClientError::Certificates { path: path.display().to_string(), words };
     let pem = fs::read(path).map_err(|error| fail(error.to_string()))?;
     let mut roots = RootCertStore::empty();
-    // Those of a system may have some that this library does not know.
+    // A system bundle may contain certificates that rustls cannot parse.
     roots.add_parsable_certificates(CertificateDer::pem_slice_iter(&pem).filter_map(Result::ok));
-    if roots.is_empty() { Err(fail("there is no certificate in PEM".to_owned())) } else { Ok(roots) }
+    if roots.is_empty() {
+        Err(fail("the file contains no usable PEM certificate".to_owned()))
+    } else {
+        Ok(roots)
+    }
 }
 
 #[async_trait]
@@ -124,7 +129,7 @@ impl HttpClient for Client {
         let mut body = BytesMut::new();
         while let Some(chunk) = answer.chunk().await? {
             if body.len() + chunk.len() > ANSWER_BYTES_MAX {
-                return Err("the collector's answer is too long".into());
+                return Err("the collector's response is too large".into());
             }
             body.extend_from_slice(&chunk);
         }

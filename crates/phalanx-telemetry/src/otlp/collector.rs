@@ -1,4 +1,4 @@
-//! Gives spans to the collector, batch by batch, and tells once when it does not take them.
+//! Exports spans to the collector in batches, and logs each outage once.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,27 +12,27 @@ use super::queue::Dropped;
 
 pub(super) struct Collector {
     pub(super) exporter: SpanExporter,
-    /// As the variable has it, for the log.
+    /// The collector's URL, for log messages.
     pub(super) endpoint: String,
     pub(super) batch_max: usize,
-    /// How long a span waits for others.
+    /// How long a span waits for its batch to fill.
     pub(super) delay: Duration,
     pub(super) dropped: Dropped,
-    /// Told when nothing follows.
+    /// Notified when the exporter is closed.
     pub(super) last: Arc<Notify>,
 }
 
-/// What was told of the spans that are dropped.
+/// The state that keeps warnings about dropped spans from repeating.
 #[derive(Default)]
 struct Told {
-    /// How many there were then.
+    /// The number of dropped spans at the last log message.
     dropped: u64,
-    /// That is how it still is.
+    /// Whether an outage was logged and has not ended yet.
     is_outage: bool,
 }
 
 impl Collector {
-    /// Goes on until nothing follows, and then sends what is left.
+    /// Exports batches until shutdown, and then flushes the queue.
     pub(super) async fn run(self, mut spans: mpsc::Receiver<SpanData>) {
         let (mut told, mut goes_on) = (Told::default(), true);
         while goes_on {
@@ -54,7 +54,8 @@ impl Collector {
         }
     }
 
-    /// Waits for a span, and a little for others. Dropping the future leaves in the batch what has come.
+    /// Waits for one span, and then up to the batch delay for more. Returns `false` if the queue is closed.
+    /// If the future is dropped, the received spans stay in `batch`.
     async fn gather(&self, spans: &mut mpsc::Receiver<SpanData>, batch: &mut Vec<SpanData>) -> bool {
         if spans.recv_many(batch, self.batch_max).await == 0 {
             return false;
@@ -64,7 +65,7 @@ impl Collector {
                 && spans.recv_many(batch, self.batch_max - batch.len()).await > 0
             {}
         };
-        // When the time is over, it goes with what there is.
+        // On timeout, export the partial batch.
         let _ = timeout(self.delay, fill).await;
         true
     }
@@ -81,19 +82,19 @@ impl Collector {
         let (collector, dropped) = (&self.endpoint, self.dropped.count());
         match taken {
             Err(error) if !told.is_outage => {
-                tracing::warn!(collector, %error, dropped, "the collector takes no spans: they are dropped until it does");
+                tracing::warn!(collector, %error, dropped, "cannot export spans to the collector; dropping them until it recovers");
                 told.is_outage = true;
             }
             Err(_) => {}
             Ok(()) if told.is_outage => {
-                tracing::info!(collector, dropped, "the collector takes spans again");
+                tracing::info!(collector, dropped, "the collector accepts spans again");
                 *told = Told { dropped, is_outage: false };
             }
             Ok(()) if dropped > 0 && told.dropped == 0 => {
                 tracing::warn!(
                     collector,
                     dropped,
-                    "more spans come than the collector takes: some are dropped"
+                    "spans are produced faster than the collector accepts them; some are dropped"
                 );
                 told.dropped = dropped;
             }

@@ -1,4 +1,4 @@
-//! The ids of traces and spans, from the same source as all randomness of the node.
+//! Generates trace and span IDs from the node's source of randomness.
 
 use std::fmt;
 use std::sync::Arc;

@@ -1,7 +1,7 @@
-//! Spans on their way to a collector, by OTLP over HTTP, as the variables `OTEL_…` say.
+//! Exports spans to a collector with OTLP over HTTP, configured by the `OTEL_…` environment variables.
 //!
-//! The threads of a node only put a span into a queue. What finds no room there, and what the collector does not take, is dropped and
-//! counted: a trace is no reason for a node to wait.
+//! A node's threads only put spans into a queue. Spans that do not fit, or that the collector does not
+//! accept, are dropped and counted, so tracing never blocks a node.
 
 mod client;
 mod collector;
@@ -29,71 +29,75 @@ use self::ids::Ids;
 use self::queue::{Dropped, Queue};
 use crate::tracer::{OpenTelemetry, SCOPE};
 
-/// What is on the way to a collector. It goes on for as long as a tracer of it lives, unless it is [closed](Self::close).
+/// An OTLP span exporter. It runs for as long as one of its tracers exists, unless it is
+/// [closed](Self::close).
 pub struct Otlp {
     provider: SdkTracerProvider,
     dropped: Dropped,
-    /// Says that nothing follows.
+    /// Signals the export task to flush the queue and stop.
     last: Arc<Notify>,
     sending: JoinHandle<()>,
 }
 
-/// Why no spans can be sent, though a collector is named.
+/// An error from setting up the export to a configured collector.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum OtlpError {
-    /// A variable says what cannot be.
+    /// An environment variable has an unsupported value.
     #[error("{variable}={value}: {words}")]
     #[non_exhaustive]
     Variable {
-        /// Its name.
+        /// The name of the environment variable.
         variable: &'static str,
-        /// What it says.
+        /// The unsupported value.
         value: String,
-        /// What to do.
+        /// An explanation of how to fix the value.
         words: &'static str,
     },
-    /// The exporter refuses what the variables say.
-    #[error("the variables OTEL_… name no collector that can be used: {0}")]
+    /// The OTLP exporter rejected the configuration.
+    #[error("invalid collector configuration in the OTEL_… environment variables: {0}")]
     Exporter(#[from] ExporterBuildError),
-    /// There is no client for HTTP.
-    #[error("no connection to a collector can be made: {0}")]
+    /// The HTTP client could not be created.
+    #[error("cannot set up the connection to the collector: {0}")]
     Client(#[from] ClientError),
 }
 
-/// What names a collector: for traces alone, with the whole path, and for everything.
+/// The environment variables for the collector's URL: the full URL for traces, and the base URL for all
+/// signals.
 const TRACES_ENDPOINT: &str = "OTEL_EXPORTER_OTLP_TRACES_ENDPOINT";
 const ENDPOINT: &str = "OTEL_EXPORTER_OTLP_ENDPOINT";
 
-/// How long a collector may take for a batch, in milliseconds.
+/// The environment variables for the export timeout of a batch, and its default, in milliseconds.
 const TIMEOUTS: [&str; 2] = ["OTEL_EXPORTER_OTLP_TRACES_TIMEOUT", "OTEL_EXPORTER_OTLP_TIMEOUT"];
 const TIMEOUT: usize = 10_000;
 
-/// How many spans wait, how many go at one time, and for how many milliseconds a span waits for others: what OpenTelemetry says where
-/// the variable does not.
+/// The environment variables for the queue size, the batch size and the batch delay in milliseconds, each
+/// with OpenTelemetry's default.
 const QUEUE: (&str, usize) = ("OTEL_BSP_MAX_QUEUE_SIZE", 2_048);
 const BATCH: (&str, usize) = ("OTEL_BSP_MAX_EXPORT_BATCH_SIZE", 512);
 const DELAY: (&str, usize) = ("OTEL_BSP_SCHEDULE_DELAY", 5_000);
 
-/// The longest queue, some hundred megabytes of spans.
+/// The maximum queue size, which corresponds to a few hundred megabytes of spans.
 const QUEUE_MAX: usize = 1 << 18;
 
-/// The name of the service where no variable has one.
+/// The service name to use if no environment variable sets one.
 const SERVICE: &str = "phalanx";
 
-/// What names the service.
+/// The resource attribute that holds the service name.
 const SERVICE_NAME: &str = "service.name";
 
-/// The environment of a process, or what a test gives instead.
+/// The environment variables of the process, or a substitute in tests.
 type Variables = BTreeMap<String, String>;
 
 impl Otlp {
-    /// Sends spans where the variables of this process say; `None` where they name no collector, or turn traces off. The attributes are those of
-    /// the node, as far as `OTEL_RESOURCE_ATTRIBUTES` has no others. The ids of spans are drawn from `entropy`. Call it within a tokio
-    /// runtime, which carries the spans.
+    /// Starts an exporter as configured by this process's environment variables. Returns `None` if they name
+    /// no collector or disable tracing.
+    ///
+    /// `attributes` describe the node; `OTEL_RESOURCE_ATTRIBUTES` overrides them. Span IDs are drawn from
+    /// `entropy`. Must be called within a tokio runtime, which runs the export task.
     ///
     /// # Errors
-    /// [`OtlpError`] says which variable to change.
+    /// [`OtlpError`] if an environment variable is invalid or the HTTP client cannot be created.
     pub fn from_environment(
         attributes: impl IntoIterator<Item = (&'static str, String)>,
         entropy: Arc<dyn Entropy>,
@@ -103,10 +107,11 @@ impl Otlp {
         Self::from_variables(variables, attributes, entropy)
     }
 
-    /// As [`from_environment`](Self::from_environment), with these variables instead of those of the process: for several nodes in one.
+    /// Starts an exporter like [`from_environment`](Self::from_environment), but with the given environment
+    /// variables. This allows several nodes in one process.
     ///
     /// # Errors
-    /// As [`from_environment`](Self::from_environment).
+    /// Fails like [`from_environment`](Self::from_environment).
     pub fn from_variables(
         variables: impl IntoIterator<Item = (String, String)>,
         attributes: impl IntoIterator<Item = (&'static str, String)>,
@@ -150,26 +155,26 @@ impl Otlp {
         Ok(Some(Self { provider, dropped, last, sending: tokio::spawn(collector.run(spans)) }))
     }
 
-    /// The tracer for a node's builder.
+    /// Returns the tracer to pass to a node's builder.
     #[must_use]
     pub fn tracer(&self) -> OpenTelemetry<SdkTracer> {
         OpenTelemetry::new(self.provider.tracer(SCOPE))
     }
 
-    /// The provider, for the program's own spans: with [`set_tracer_provider`](opentelemetry::global::set_tracer_provider) all of OpenTelemetry
-    /// finds it.
+    /// Returns the tracer provider, for the application's own spans. Pass it to
+    /// [`set_tracer_provider`](opentelemetry::global::set_tracer_provider) to make it the global one.
     #[must_use]
     pub fn provider(&self) -> &SdkTracerProvider {
         &self.provider
     }
 
-    /// How many spans were dropped so far: more came than the collector took, or it took none.
+    /// Returns the number of spans dropped so far, because the queue was full or an export failed.
     #[must_use]
     pub fn dropped(&self) -> u64 {
         self.dropped.count()
     }
 
-    /// Sends what waits, for so long at most. Spans that come later are dropped.
+    /// Exports the queued spans, waiting at most `flush_timeout`. Spans that end later are dropped.
     pub async fn close(self, patience: Duration) {
         let Self { last, sending, .. } = self;
         last.notify_one();
@@ -180,7 +185,7 @@ impl Otlp {
     }
 }
 
-/// Where the collector is, if one is asked for.
+/// Returns the collector's URL for traces, or `None` if none is configured or tracing is disabled.
 fn endpoint(variables: &Variables) -> Result<Option<String>, OtlpError> {
     let is = |name: &str, value: &str| {
         variables.get(name).is_some_and(|given| given.trim().eq_ignore_ascii_case(value))
@@ -193,7 +198,8 @@ fn endpoint(variables: &Variables) -> Result<Option<String>, OtlpError> {
     for variable in ["OTEL_EXPORTER_OTLP_TRACES_PROTOCOL", "OTEL_EXPORTER_OTLP_PROTOCOL"] {
         let Some(value) = variables.get(variable) else { continue };
         if value != "http/protobuf" {
-            let words = "spans go as http/protobuf only: say so, or leave the variable out, and name the collector's port for it, which is 4318 mostly";
+            let words = "only http/protobuf is supported: set that or unset the variable, and use the \
+                 collector's HTTP port, usually 4318";
             return Err(OtlpError::Variable { variable, value: value.clone(), words });
         }
         break;
@@ -201,7 +207,7 @@ fn endpoint(variables: &Variables) -> Result<Option<String>, OtlpError> {
     Ok(Some(endpoint))
 }
 
-/// What the spans are said to come from.
+/// Builds the resource that describes the spans' origin. Attributes set in the environment take precedence.
 fn resource(variables: &Variables, attributes: impl IntoIterator<Item = (&'static str, String)>) -> Resource {
     let given = variables.get("OTEL_RESOURCE_ATTRIBUTES").map_or("", String::as_str);
     let mut known: Vec<&str> =
@@ -251,6 +257,10 @@ mod tests {
         assert_eq!(value(&usual, SERVICE_NAME), Some(Value::from("phalanx")));
         assert_eq!(value(&usual, "service.instance.id"), Some(Value::from("control-1")));
         let given = variables(&[("OTEL_RESOURCE_ATTRIBUTES", "a=b, service.instance.id = other")]);
-        assert_eq!(value(&resource(&given, of_node()), "service.instance.id"), None, "the process has none");
+        assert_eq!(
+            value(&resource(&given, of_node()), "service.instance.id"),
+            None,
+            "the test process does not set this attribute"
+        );
     }
 }

@@ -1,4 +1,4 @@
-//! The spans that wait for the collector. A thread that ends a span never waits here.
+//! The queue of spans that wait for export. Ending a span never blocks.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -9,7 +9,7 @@ use opentelemetry_sdk::error::OTelSdkResult;
 use opentelemetry_sdk::trace::{Span, SpanData, SpanProcessor};
 use tokio::sync::mpsc;
 
-/// How many spans were dropped.
+/// A shared counter of dropped spans.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Dropped(Arc<AtomicU64>);
 
@@ -44,12 +44,12 @@ impl SpanProcessor for Queue {
         }
     }
 
-    /// What waits goes by itself, soon.
+    /// Does nothing: queued spans are exported after the batch delay.
     fn force_flush(&self) -> OTelSdkResult {
         Ok(())
     }
 
-    /// [`Otlp::close`](super::Otlp::close) sends what waits.
+    /// Does nothing: [`Otlp::close`](super::Otlp::close) flushes the queue.
     fn shutdown_with_timeout(&self, _: Duration) -> OTelSdkResult {
         Ok(())
     }
