@@ -1,5 +1,5 @@
-//! Finds control nodes as a node that starts would, and says what was asked for it:
-//! `cargo run --example find -- localhost 10.0.0.5:7001 'example.org;discover=srv'`.
+//! Finds control nodes like a starting node does, and prints the queries it made: `cargo run --example find
+//! -- localhost 10.0.0.5:7001 'example.org;discover=srv'`.
 
 use phalanx_discovery::{Discover, DiscoverContext, Journal, StrategyAddress};
 
@@ -28,7 +28,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
             }
             Err(error) => println!("  {error}"),
         }
-        println!("  next look in {}", strategy.refresh());
+        println!("  next lookup in {}", strategy.refresh());
     }
     Ok(())
 }

@@ -1,29 +1,29 @@
-//! What a look-up finds: sockets to dial, and the addresses that they stand for.
+//! The result of a lookup: socket addresses to dial, and the addresses they were resolved from.
 
 use std::net::SocketAddr;
 
 use phalanx_base::Address;
 
-/// A socket that may belong to a control node.
+/// A socket address at which a discovery strategy expects a control node.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Candidate {
-    /// The address as it was given, for messages to people and for its parameters.
+    /// The address before name resolution. Used in messages, and for parameters such as the transport.
     pub address: Address,
-    /// The socket to dial.
+    /// The resolved socket address to dial.
     pub socket: SocketAddr,
 }
 
-/// Candidates in the order in which to dial them, without repeats: no two have the same socket and transport.
+/// A list of candidates in dialing order. No two have the same socket address and transport.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Candidates(Vec<Candidate>);
 
 impl Candidates {
-    /// The greatest number of candidates: four sockets for each of 128 control nodes. What answers a look-up
-    /// may be wrong or hostile, and each candidate costs an attempt to dial.
+    /// The maximum number of candidates: four socket addresses for each of 128 control nodes. The source of a
+    /// lookup may be wrong or hostile, and each candidate costs a connection attempt.
     pub const LENGTH_MAX: usize = 512;
 
-    /// Adds a candidate at the end and says whether it did: not where it repeats another one or where there are
-    /// [`Candidates::LENGTH_MAX`] already.
+    /// Appends a candidate. Returns `false`, without adding it, if it is a duplicate or the list already has
+    /// [`Candidates::LENGTH_MAX`] entries.
     pub fn add(&mut self, candidate: Candidate) -> bool {
         let way = |candidate: &Candidate| (candidate.socket, candidate.address.transport());
         let repeats = self.0.iter().any(|known| way(known) == way(&candidate));
@@ -34,18 +34,18 @@ impl Candidates {
         takes
     }
 
-    /// The candidates, in the order in which to dial them.
+    /// Iterates over the candidates in dialing order.
     pub fn iter(&self) -> std::slice::Iter<'_, Candidate> {
         self.0.iter()
     }
 
-    /// How many there are.
+    /// Returns the number of candidates.
     #[must_use]
     pub fn len(&self) -> usize {
         self.0.len()
     }
 
-    /// Whether there is none.
+    /// Returns `true` if there are no candidates.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
@@ -61,7 +61,7 @@ impl Extend<Candidate> for Candidates {
 }
 
 impl FromIterator<Candidate> for Candidates {
-    /// Keeps the first [`Candidates::LENGTH_MAX`] that do not repeat.
+    /// Collects the first [`Candidates::LENGTH_MAX`] distinct candidates.
     fn from_iter<I: IntoIterator<Item = Candidate>>(candidates: I) -> Self {
         let mut found = Self::default();
         found.extend(candidates);

@@ -1,4 +1,4 @@
-//! What a strategy is given at each call: the seams, and the cluster whose nodes it looks for.
+//! The context of each call to a strategy: the resolver, the random source and the cluster to look for.
 
 use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -7,67 +7,71 @@ use phalanx_base::{AddressList, Boot, ClusterSeal, Entropy};
 
 use crate::Resolver;
 
-/// How many attempts a [`Journal`] holds: what a person may want to read.
+/// The maximum number of attempts in a [`Journal`], which is meant to be read by a person.
 const ATTEMPTS_MAX: usize = 1_024;
 
-/// What a strategy takes from outside. Cheap to clone.
+/// The dependencies that are passed to a discovery strategy on each call. Cheap to clone.
 #[derive(Clone)]
 pub struct DiscoverContext {
-    /// How names become addresses.
+    /// The resolver for host names and DNS records.
     pub resolver: Arc<dyn Resolver>,
-    /// Random bytes, for shuffles and jitter.
+    /// The random source for shuffling and jitter.
     pub entropy: Arc<dyn Entropy>,
-    /// Whose nodes are looked for; `None` where only addresses are of interest, as for who has no credential.
+    /// The cluster whose nodes to look for. `None` if only addresses matter, for example to a caller that has
+    /// no credential.
     pub cluster: Option<ClusterScope>,
     journal: Option<Journal>,
 }
 
-/// The cluster whose nodes are looked for, so that strangers in the same place are told apart.
+/// The identity of the cluster to look for. Strategies use it to ignore nodes of other clusters that share a
+/// discovery source.
 #[derive(Clone)]
 pub struct ClusterScope {
-    /// The id of the cluster as text: letters and digits, all nodes of the cluster have the same one, and no other cluster has it.
+    /// The cluster's ID, in letters and digits. It is the same on all nodes of the cluster and unique among
+    /// clusters.
     pub id: String,
-    /// Tells what a control node of the cluster has published from what a stranger has.
+    /// The signer and verifier of announcements, which proves that a control node of this cluster published
+    /// them.
     pub seal: Arc<dyn ClusterSeal>,
 }
 
-/// The operating system's random numbers.
+/// The operating system's random number generator.
 #[cfg(feature = "hickory")]
 struct SystemEntropy;
 
 #[cfg(feature = "hickory")]
 impl Entropy for SystemEntropy {
     fn fill(&self, bytes: &mut [u8]) {
-        getrandom::fill(bytes).expect("every system that we support has a random source");
+        getrandom::fill(bytes).expect("every supported platform has a random source");
     }
 }
 
-/// What a control node tells of itself, for others to find.
+/// The record that a control node publishes so that others can discover it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Announcement {
-    /// Its name and this start of it.
+    /// The node's name and generation.
     pub boot: Boot,
-    /// Where it is reached, best first.
+    /// The addresses at which the node is reachable, in order of preference.
     pub addresses: AddressList,
 }
 
-/// One question that a strategy asked, and what came of it.
+/// One query that a discovery strategy made, and its result.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Attempt {
-    /// What was asked for: `A`, `AAAA`, `SRV`, `NAPTR`, `endpointslices`, `etcd` and the like.
+    /// The type of query, such as `A`, `AAAA`, `SRV`, `NAPTR`, `endpointslices` or `etcd`.
     pub kind: &'static str,
-    /// Of what: a name, a path, a URL without secrets.
+    /// The subject of the query: a DNS name, a path, or a URL without secrets.
     pub name: String,
-    /// The answer, a line for each record, or why there is none.
+    /// The response, with one line per record, or the reason why the query failed.
     pub outcome: Result<Vec<String>, String>,
 }
 
-/// The attempts of strategies in their order, for people to read. Cheap to clone; the first 1,024 are kept.
+/// A diagnostic log of the queries that strategies made, in order. Keeps the first 1,024. Cheap to clone.
 #[derive(Debug, Clone, Default)]
 pub struct Journal(Arc<Mutex<Vec<Attempt>>>);
 
 impl Journal {
-    /// What was tried so far.
+    /// Returns the attempts recorded so far.
     #[must_use]
     pub fn attempts(&self) -> Vec<Attempt> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
@@ -75,32 +79,32 @@ impl Journal {
 }
 
 impl DiscoverContext {
-    /// A context without a cluster and without a journal.
+    /// Creates a context without a cluster or a journal.
     #[must_use]
     pub fn new(resolver: Arc<dyn Resolver>, entropy: Arc<dyn Entropy>) -> Self {
         Self { resolver, entropy, cluster: None, journal: None }
     }
 
-    /// A context of this system: its names and its random numbers.
+    /// Creates a context that uses the operating system's resolver configuration and random source.
     #[cfg(feature = "hickory")]
     #[must_use]
     pub fn system() -> Self {
         Self::new(Arc::new(crate::SystemResolver::new()), Arc::new(SystemEntropy))
     }
 
-    /// The same for the nodes of one cluster.
+    /// Restricts discovery to the nodes of `cluster`.
     #[must_use]
     pub fn with_cluster(self, cluster: ClusterScope) -> Self {
         Self { cluster: Some(cluster), ..self }
     }
 
-    /// The same, with every attempt written down.
+    /// Records every query that a strategy makes in `journal`.
     #[must_use]
     pub fn with_journal(self, journal: Journal) -> Self {
         Self { journal: Some(journal), ..self }
     }
 
-    /// Writes down what was tried, where a caller wants to know.
+    /// Records an attempt in the journal. Does not call `attempt` if there is no journal or it is full.
     pub fn tried(&self, attempt: impl FnOnce() -> Attempt) {
         if let Some(Journal(attempts)) = &self.journal {
             let mut attempts = attempts.lock().unwrap_or_else(PoisonError::into_inner);

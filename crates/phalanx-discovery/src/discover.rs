@@ -1,4 +1,4 @@
-//! The trait that every way to find control nodes implements.
+//! The trait that every discovery strategy implements.
 
 use std::fmt;
 use std::future::{pending, ready};
@@ -6,13 +6,15 @@ use std::sync::Arc;
 
 use crate::{Announcement, BoxFuture, Candidates, DiscoverContext, Refresh, ResolveError};
 
-/// A way to find control nodes to call.
+/// A strategy for finding control nodes to connect to.
 ///
-/// Discovery only *adds* candidates. One that is no longer found is not thereby gone: who is dead, the failure
-/// detector decides. A candidate need not be a control node either; the handshake finds out.
+/// Discovery only *adds* candidates. A node that is no longer found is not considered dead: the failure
+/// detector decides that. A candidate may also turn out not to be a control node, which the handshake
+/// detects.
 ///
-/// Only [`find`](Self::find) must be there. A strategy that hears of changes says so by [`changed`](Self::changed), one
-/// with which nodes publish themselves does that in [`announce`](Self::announce).
+/// Only [`find`](Self::find) is required. A strategy that can detect changes also implements
+/// [`changed`](Self::changed), and one that lets nodes publish themselves implements
+/// [`announce`](Self::announce).
 ///
 /// ```
 /// use phalanx_discovery::{Candidate, Candidates, Discover, DiscoverContext, DiscoverError};
@@ -29,34 +31,33 @@ use crate::{Announcement, BoxFuture, Candidates, DiscoverContext, Refresh, Resol
 /// }
 /// ```
 pub trait Discover: Send + Sync + 'static {
-    /// Looks once, and answers with everything that is there *now*, best first. It is called again and again
-    /// for as long as the node lives, so it keeps nothing that can grow stale; names are looked up through
-    /// the context's resolver, each time anew.
+    /// Performs one lookup and returns all *current* candidates, in order of preference. This is called
+    /// repeatedly for as long as the node runs, so it must not cache anything that can go stale. Resolve
+    /// names through the context's resolver on every call.
     ///
-    /// `Ok` with no candidates means that there are none, an error that the look-up failed. What failed in part
-    /// is `Ok` with the rest. Must be cancellation safe: the caller gives up on a look-up by dropping it.
+    /// An empty `Ok` means that there are no candidates; an error means that the lookup failed. After a
+    /// partial failure, return `Ok` with the candidates that were found. Must be cancellation safe: the
+    /// caller cancels a lookup by dropping the future.
     ///
-    /// # Errors
-    /// [`DiscoverError`], when nothing was found because something failed. The caller keeps what it knew and
-    /// tries again.
+    /// # Errors Returns [`DiscoverError`] if a failure left no candidates. The caller keeps its previous
+    /// candidates and retries.
     fn find(
         &self,
         context: &DiscoverContext,
     ) -> impl Future<Output = Result<Candidates, DiscoverError>> + Send;
 
-    /// Returns when [`find`](Self::find) may have another answer than it had when this was called; never, where the
-    /// strategy cannot know. It must not return at once again and again. Must be cancellation safe.
+    /// Waits until the result of [`find`](Self::find) may have changed since this call. Never returns if the
+    /// strategy cannot detect changes. Must not repeatedly return immediately, and must be cancellation safe.
     fn changed(&self, context: &DiscoverContext) -> impl Future<Output = ()> + Send {
         let _ = context;
         pending()
     }
 
-    /// Publishes a control node for others to find, keeps it published until `withdrawn` ends, and takes it back then.
-    /// Where the strategy is for finding only, it returns at once. Dropping the future leaves what is published to run out
-    /// by itself.
+    /// Publishes a control node's announcement, keeps it published until `withdrawn` completes, and then
+    /// removes it. Returns immediately if the strategy only supports lookups. If the future is dropped, the
+    /// announcement is left to expire.
     ///
-    /// # Errors
-    /// [`DiscoverError`] when it cannot publish now; the caller calls again.
+    /// # Errors Returns [`DiscoverError`] if the announcement cannot be published now. The caller retries.
     fn announce(
         &self,
         context: &DiscoverContext,
@@ -67,36 +68,36 @@ pub trait Discover: Send + Sync + 'static {
         ready(Ok(()))
     }
 
-    /// How often to look while the cluster is not formed; every 5 s unless a strategy knows better.
+    /// Returns how often to repeat the lookup until the cluster has formed. The default is every 5 s.
     fn refresh(&self) -> Refresh {
         Refresh::default()
     }
 
-    /// What people call it, in status and logs: its type's name, unless a strategy knows better.
+    /// Returns the strategy's name for status output and logs. The default is the name of the type.
     fn name(&self) -> &'static str {
         let name = std::any::type_name::<Self>();
         name.rsplit("::").next().unwrap_or(name)
     }
 }
 
-/// Why a look-up failed as a whole.
+/// An error from a lookup or an announcement that failed completely.
 #[derive(Debug, thiserror::Error)]
 pub enum DiscoverError {
-    /// None of the names could be resolved, and there was nothing else.
+    /// No name could be resolved, and there were no other candidates.
     #[error("found no control node: {first}{}", others(*.failed))]
     Unresolved {
-        /// The first failure.
+        /// The first name resolution error.
         first: ResolveError,
-        /// How many names failed.
+        /// The number of names that could not be resolved.
         failed: usize,
     },
-    /// The strategy's own source failed.
+    /// The strategy's source, such as a file or an API server, failed.
     #[error("found no control node: {0}")]
     Other(#[source] Box<dyn std::error::Error + Send + Sync>),
 }
 
 impl DiscoverError {
-    /// The failure of a strategy's own source.
+    /// Wraps an error from a strategy's source.
     pub fn other(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Self {
         Self::Other(error.into())
     }
@@ -109,12 +110,12 @@ fn others(failed: usize) -> String {
     }
 }
 
-/// Any strategy, its type forgotten: what a list of strategies holds. Cheap to clone.
+/// A type-erased discovery strategy, so that one list can hold strategies of different types. Cheap to clone.
 #[derive(Clone)]
 pub struct DynDiscover(Arc<dyn Erased>);
 
 impl DynDiscover {
-    /// Forgets the type of a strategy.
+    /// Erases the type of `strategy`.
     #[must_use]
     pub fn new(strategy: impl Discover) -> Self {
         Self(Arc::new(strategy))
@@ -154,7 +155,7 @@ impl fmt::Debug for DynDiscover {
     }
 }
 
-/// [`Discover`] in the shape that `dyn` needs.
+/// A dyn-compatible version of [`Discover`].
 trait Erased: Send + Sync + 'static {
     fn find_boxed<'a>(
         &'a self,

@@ -1,14 +1,14 @@
-//! Makes the strategy that a text asks for, as far as this build has it.
+//! Builds the strategy that an address selects, if it is compiled in.
 
-#[allow(unused_imports, reason = "a build without strategies names no kind")]
+#[allow(unused_imports, reason = "unused in a build without any strategy")]
 use crate::StrategyKind;
 use crate::{DynDiscover, StrategyAddress, StrategyError};
 
 impl StrategyAddress {
-    /// Makes the strategy. It does no I/O.
+    /// Builds the strategy that this address describes, without doing any I/O.
     ///
-    /// # Errors
-    /// [`StrategyError`] says what is wrong with the text, or that this build lacks the strategy.
+    /// # Errors Returns [`StrategyError`] if the address is invalid or this build does not include the
+    /// strategy.
     pub fn strategy(mut self) -> Result<DynDiscover, StrategyError> {
         let made = self.make()?;
         self.finish()?;
@@ -33,7 +33,7 @@ impl StrategyAddress {
             StrategyKind::Kubernetes => crate::kubernetes::from_address(self),
             #[cfg(feature = "etcd")]
             StrategyKind::Etcd => crate::etcd::from_address(self),
-            #[allow(unreachable_patterns, reason = "there is none left where every feature is on")]
+            #[allow(unreachable_patterns, reason = "unreachable when every feature is enabled")]
             kind => Err(StrategyError::NotBuilt { text: self.text().to_owned(), kind }),
         }
     }

@@ -1,8 +1,8 @@
-//! A list in a file.
+//! Discovery from a list of addresses in a file.
 //!
-//! The file is read anew at each look-up, so that a person or a configuration tool can write it
-//! at any time. An address that is wrong costs no other one. Where none can be read the look-up fails, and the caller keeps
-//! what it knew.
+//! The file is read again at each lookup, so a person or a configuration tool can change it at any time. An
+//! invalid address does not affect the others. If no address can be read, the lookup fails and the caller
+//! keeps its previous candidates.
 
 use std::borrow::Cow;
 use std::fs::File;
@@ -20,20 +20,22 @@ use crate::{
     StaticPeers, StrategyAddress, StrategyError,
 };
 
-/// How often [`Discover::changed`] looks at the file: soon enough for a user who has just saved it.
+/// How often [`Discover::changed`] polls the file: often enough for a user who has just saved it.
 const LOOK_PAUSE: Duration = Duration::from_secs(1);
 
-/// Control nodes at addresses that stand in a file, which may change at any time.
+/// A strategy that reads the addresses of control nodes from a file, which may change at any time.
 ///
-/// Addresses are separated by line ends, white space or commas; what follows a `#` up to the end of its line is a comment.
-/// Names are looked up at each try. At most [`PeersFile::BYTES_MAX`] bytes and [`StaticPeers::PEERS_MAX`] addresses.
+/// Addresses are separated by newlines, white space or commas. A `#` starts a comment that runs to the end of
+/// the line. Host names are resolved at each lookup. The file may have at most [`PeersFile::BYTES_MAX`] bytes
+/// and [`StaticPeers::PEERS_MAX`] addresses.
 ///
-/// The file is looked at each second ([`Discover::changed`]: modification time, length and inode, so that editors that
-/// replace it are noticed too), and read at each look-up, by default every 5 s. An address that is wrong is left out, with a
-/// warning that names its line. Where the file is missing or too long, or has wrong addresses only, the look-up fails and says
-/// so, and the caller keeps what it knew. Replace the file by renaming another one, so that no node reads half of it.
+/// The file is read at each lookup, every 5 s by default. [`Discover::changed`] polls its modification time,
+/// length and inode every second, so it also notices editors that replace the file. An invalid address is
+/// ignored with a warning that gives its line number. If the file is missing, is too long or has only invalid
+/// addresses, the lookup fails and the caller keeps its previous candidates. Update the file by renaming a
+/// new one over it, so that no node reads a partial file.
 ///
-/// As text: `phalanx:///etc/phalanx/peers;discover=file`, with `refresh=` (default `5s`).
+/// Address syntax: `phalanx:///etc/phalanx/peers;discover=file`, optionally with `refresh=` (default `5s`).
 ///
 /// ```
 /// use phalanx_discovery::{PeersFile, Refresh};
@@ -44,55 +46,56 @@ const LOOK_PAUSE: Duration = Duration::from_secs(1);
 pub struct PeersFile {
     file: Watched,
     refresh: Refresh,
-    /// What was read last, so that a name that goes on failing is not logged as if it had just begun to.
+    /// The contents last read. Reusing their `StaticPeers` avoids repeating the warning for a name that keeps
+    /// failing.
     last: Mutex<Option<Known>>,
     odd: OddLines,
 }
 
-/// A text that was read, and its peers.
+/// The text of a peers file, and the peers parsed from it.
 #[derive(Debug, Clone)]
 struct Known {
     text: Arc<str>,
     peers: Arc<StaticPeers>,
-    /// What was left out.
+    /// The entries that were ignored because they are not valid addresses.
     odd: Arc<[OddLine]>,
 }
 
-/// Why the file gave no peers.
+/// An error from reading or parsing a peers file.
 #[derive(Debug, thiserror::Error)]
 enum FileError {
-    #[error("the file {0} does not exist: create it, with an address on each line")]
+    #[error("the peers file {0} does not exist: create it, with one address per line")]
     Missing(PathBuf),
-    #[error("{0} is not a file: give the path of one")]
+    #[error("the peers file path {0} is not a file")]
     NotAFile(PathBuf),
-    #[error("cannot read {0}: {1}; check that this user may")]
+    #[error("cannot read the peers file {0}: {1}; check its permissions")]
     Unreadable(PathBuf, #[source] io::Error),
-    #[error("{0} is longer than {max} bytes: is it the right file?", max = PeersFile::BYTES_MAX)]
+    #[error("the peers file {0} is longer than {max} bytes: check that the path is correct", max = PeersFile::BYTES_MAX)]
     TooLong(PathBuf),
     #[error("{0}: {1}")]
     Peers(PathBuf, #[source] PeersError),
-    #[error("{0} has no address that can be read: {1}")]
+    #[error("{0} contains no valid address: {1}")]
     NoneReadable(PathBuf, OddLine),
 }
 
 impl PeersFile {
-    /// The greatest length of the file, in bytes: 128 bytes for each of 512 addresses.
+    /// The maximum size of the peers file in bytes: 128 bytes for each of 512 addresses.
     pub const BYTES_MAX: u64 = 64 * 1_024;
 
-    /// The list at this path. The file is not looked at before the first look-up.
+    /// Creates a strategy for the file at `path`. The file is not accessed until the first lookup.
     #[must_use]
     pub fn new(path: impl Into<PathBuf>) -> Self {
         let (file, refresh) = (Watched::new(path.into()), Refresh::default());
         Self { file, refresh, last: Mutex::new(None), odd: OddLines::default() }
     }
 
-    /// How often to read it while the cluster is not formed.
+    /// Sets how often the file is read until the cluster has formed.
     #[must_use]
     pub fn refresh(self, refresh: Refresh) -> Self {
         Self { refresh, ..self }
     }
 
-    /// What stands in the file now.
+    /// Reads and parses the current contents of the peers file.
     async fn read(&self) -> Result<Known, DiscoverError> {
         let path = self.file.path().to_owned();
         let read = tokio::task::spawn_blocking(move || (Stamp::of(&path), read(&path)));
@@ -122,7 +125,7 @@ impl PeersFile {
     }
 }
 
-/// The addresses of a text, and what stands there and is none.
+/// Parses `text` into valid addresses and invalid entries.
 fn addresses(text: &str) -> (Vec<Address>, Vec<OddLine>) {
     let (mut addresses, mut odd) = (Vec::new(), Vec::new());
     for (number, line) in (1..).zip(text.trim_start_matches('\u{feff}').lines()) {
@@ -137,33 +140,34 @@ fn addresses(text: &str) -> (Vec<Address>, Vec<OddLine>) {
     (addresses, odd)
 }
 
-/// Reads the whole file, which may be anything.
+/// Reads the peers file as text. The path may refer to any type of file, of any size or encoding.
 fn read(path: &Path) -> Result<String, FileError> {
     let owned = || path.to_owned();
     let unreadable = |error: io::Error| match error.kind() {
         io::ErrorKind::NotFound => FileError::Missing(owned()),
         _ => FileError::Unreadable(owned(), error),
     };
-    // Opening a pipe would wait for a writer.
+    // Check the type first, because opening a FIFO would block until it has a writer.
     if !std::fs::metadata(path).map_err(unreadable)?.is_file() {
         return Err(FileError::NotAFile(owned()));
     }
     let mut bytes = Vec::new();
     let file = File::open(path).map_err(unreadable)?;
-    // One byte more than the cap tells that there are too many, however long the file is.
+    // Reading one byte past the limit detects an oversized file without reading all of it.
     file.take(PeersFile::BYTES_MAX + 1).read_to_end(&mut bytes).map_err(unreadable)?;
     if bytes.len() as u64 > PeersFile::BYTES_MAX {
         return Err(FileError::TooLong(owned()));
     }
-    // A comment in an old code page costs no address. An address with such letters is an odd one.
+    // Decode lossily, so that a comment in a legacy code page does no harm. An address with such characters
+    // is reported as invalid.
     Ok(saved_text(&bytes).map_or_else(|_| String::from_utf8_lossy(&bytes).into_owned(), Cow::into_owned))
 }
 
 impl Known {
-    /// What was read, for people.
+    /// Returns the valid addresses and the ignored entries as lines for the journal.
     fn lines(&self) -> Vec<String> {
         let peers = self.peers.addresses().map(ToString::to_string);
-        peers.chain(self.odd.iter().map(|odd| format!("left out: {odd}"))).collect()
+        peers.chain(self.odd.iter().map(|odd| format!("ignored: {odd}"))).collect()
     }
 }
 
@@ -187,14 +191,15 @@ impl Discover for PeersFile {
     }
 }
 
-/// The strategy of an address.
+/// Builds a file strategy from a strategy address.
 pub(crate) fn from_address(address: &mut StrategyAddress) -> Result<DynDiscover, StrategyError> {
     let path = match (address.hosts(), address.path()) {
         ([], Some(path)) if path.len() > 1 => path.to_owned(),
         _ => {
-            return Err(
-                address.wrong("a file has a path and no host: phalanx:///etc/phalanx/peers;discover=file")
-            );
+            return Err(address.wrong(
+                "file discovery takes a path and no host, as in \
+                 phalanx:///etc/phalanx/peers;discover=file",
+            ));
         }
     };
     let refresh = address.take_refresh()?;
@@ -225,9 +230,9 @@ mod tests {
         let lines = known.lines();
         assert_eq!(lines[..3], ["phalanx://10.0.0.1", "phalanx://10.0.0.2", "phalanx://head"]);
         assert_eq!(known.odd.iter().map(|odd| odd.number).collect::<Vec<_>>(), [2, 3, 4], "{lines:?}");
-        assert!(lines[3].starts_with("left out: line 2, \"10.0.0\": "), "{lines:?}");
+        assert!(lines[3].starts_with("ignored: line 2, \"10.0.0\": "), "{lines:?}");
         let error = file.parse("# ours\n10.0.0\n").map(|_| ()).unwrap_err().to_string();
-        assert!(error.starts_with("peers has no address that can be read: line 2, \"10.0.0\""), "{error}");
+        assert!(error.starts_with("peers contains no valid address: line 2, \"10.0.0\""), "{error}");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! The resolver of the C library: what every program of the machine uses, for addresses only.
+//! A resolver that uses the C library, like other programs on the machine. It supports address lookups only.
 
 use std::net::{IpAddr, ToSocketAddrs};
 use std::sync::Arc;
@@ -11,14 +11,15 @@ use tokio::time::timeout;
 
 use crate::{BoxFuture, NaptrRecord, RecordName, ResolveError, Resolver, SrvRecord};
 
-/// How long a caller waits. The C library itself may take half a minute, and cannot be interrupted.
+/// The timeout for one name lookup. The C library itself may take 30 s and cannot be interrupted.
 const LOOKUP_TIME_MAX: Duration = Duration::from_secs(10);
 
-/// How many look-ups run at one time, each on a thread of its own.
+/// The maximum number of concurrent lookups, each of which has its own thread.
 const LOOKUPS_MAX: usize = 8;
 
-/// Names by `getaddrinfo`: hosts file, name servers and whatever else this machine is set up for. It needs no crates, but the C
-/// library has no way to ask for service records: `SystemResolver` of the feature `hickory` finds them.
+/// A resolver that calls `getaddrinfo`, and so uses the hosts file, name servers and any other source
+/// configured on this machine. It needs no extra crates, but cannot query SRV or NAPTR records. For those,
+/// use `SystemResolver` from the `hickory` feature.
 #[derive(Debug, Clone)]
 pub struct HostResolver {
     places: Arc<Semaphore>,
@@ -31,20 +32,21 @@ impl Default for HostResolver {
 }
 
 impl HostResolver {
-    /// A resolver that has asked nothing yet.
+    /// Creates a resolver that uses the C library.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// The thread keeps its place until the C library answers, so that slow name servers do not make threads without end.
+    /// Calls `getaddrinfo` on a new thread. The thread holds its permit until the call returns, so slow name
+    /// servers cannot cause an unbounded number of threads.
     async fn lookup(&self, name: &DnsName) -> Result<Vec<IpAddr>, String> {
         let place = self.places.clone().acquire_owned().await.map_err(|error| error.to_string())?;
         let (answer, answered) = oneshot::channel();
         let host = name.as_str().to_owned();
         let lookup = move || {
             let found = (host.as_str(), 0).to_socket_addrs();
-            // The caller may have gone.
+            // The caller may have stopped waiting.
             let _ = answer.send(found.map(|found| found.map(|socket| socket.ip()).collect()));
             drop(place);
         };
@@ -52,7 +54,7 @@ impl HostResolver {
             .name("phalanx-names".to_owned())
             .spawn(lookup)
             .map_err(|error| error.to_string())?;
-        let found = answered.await.map_err(|_| "the look-up ended without an answer".to_owned())?;
+        let found = answered.await.map_err(|_| "the lookup thread exited without a result".to_owned())?;
         found.map_err(|error| error.to_string())
     }
 }
@@ -61,13 +63,13 @@ impl Resolver for HostResolver {
     fn resolve<'a>(&'a self, name: &'a DnsName) -> BoxFuture<'a, Result<Vec<IpAddr>, ResolveError>> {
         Box::pin(async move {
             let found = timeout(LOOKUP_TIME_MAX, self.lookup(name)).await;
-            match found.unwrap_or_else(|_| Err("the C library has not answered in time".to_owned())) {
+            match found.unwrap_or_else(|_| Err("getaddrinfo timed out".to_owned())) {
                 Ok(ips) if ips.is_empty() => Err(ResolveError::NotFound { name: name.clone() }),
                 Ok(mut ips) => {
                     ips.dedup();
                     Ok(ips)
                 }
-                // `getaddrinfo` does not say through std whether the answer was *no*.
+                // The standard library does not reveal whether `getaddrinfo` failed or got a negative answer.
                 Err(reason) => Err(ResolveError::Failed { name: name.clone(), reason }),
             }
         })
@@ -84,7 +86,8 @@ impl Resolver for HostResolver {
 
 fn cannot_ask(kind: &'static str, owner: &RecordName) -> ResolveError {
     let reason =
-        "this program is built without a resolver for records (the feature `dns` of phalanx)".to_owned();
+        "this build cannot query DNS records other than addresses (enable the feature `dns` of phalanx)"
+            .to_owned();
     ResolveError::NoAnswer { kind, owner: owner.clone(), reason }
 }
 
@@ -101,7 +104,7 @@ mod tests {
         let refused = resolver.srv(&owner).await.unwrap_err();
         assert!(!refused.is_no() && refused.to_string().contains("feature `dns`"), "{refused}");
         assert!(resolver.naptr(&owner).await.is_err());
-        // The thread of the look-up gives its place back a moment after the answer.
+        // The lookup thread releases its permit shortly after it sends the result.
         let all = u32::try_from(LOOKUPS_MAX).unwrap();
         assert!(resolver.places.acquire_many(all).await.is_ok());
     }

@@ -1,5 +1,5 @@
 #![cfg_attr(feature = "hickory", doc = include_str!("../README.md"))]
-#![cfg_attr(not(feature = "hickory"), doc = "Whom a Phalanx node calls first; see the README.")]
+#![cfg_attr(not(feature = "hickory"), doc = "Discovery of Phalanx control nodes; see the README.")]
 
 mod candidates;
 mod context;

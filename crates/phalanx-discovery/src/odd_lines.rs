@@ -1,4 +1,5 @@
-//! Lines of a file that cannot be read: each costs itself and nothing else, and people are told of it once.
+//! Invalid lines in configuration files. Each is skipped without affecting the rest of the file, and logged
+//! once.
 
 use std::fmt::Display;
 use std::path::Path;
@@ -6,20 +7,20 @@ use std::sync::{Mutex, PoisonError};
 
 use tracing::warn;
 
-/// The longest text of a line that is quoted.
+/// The maximum number of characters to quote from an invalid line.
 const QUOTED_CHARS_MAX: usize = 60;
 
-/// How many lines of one file are told: a file of another kind has nothing but odd ones.
+/// The maximum number of invalid lines to log per file. In a file of the wrong type, every line is invalid.
 const TOLD_MAX: usize = 16;
 
-/// A line, or a word of one, that is left out.
+/// A line of a file, or an entry on a line, that is ignored because it is invalid.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct OddLine {
-    /// Counted from 1.
+    /// The line number, starting at 1.
     pub(crate) number: usize,
-    /// What stands there, fit for a line of the log.
+    /// The invalid text, truncated and without control characters.
     pub(crate) text: String,
-    /// What is wrong with it.
+    /// The reason why the text is invalid.
     pub(crate) reason: String,
 }
 
@@ -38,17 +39,17 @@ impl std::fmt::Display for OddLine {
     }
 }
 
-/// What was told of a file that is read again and again.
+/// The invalid lines already logged for a file that is read repeatedly.
 #[derive(Debug, Default)]
 pub(crate) struct OddLines(Mutex<Vec<OddLine>>);
 
 impl OddLines {
-    /// Warns of each line that was not odd when the file was read before.
+    /// Logs a warning for each invalid line that was not reported at the previous read.
     pub(crate) fn tell(&self, file: &Path, mut odd: Vec<OddLine>) {
         odd.truncate(TOLD_MAX);
         let mut told = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         for line in odd.iter().filter(|line| !told.contains(line)) {
-            warn!(file = %file.display(), line = line.number, text = ?line.text, reason = %line.reason, "left out: correct or remove it");
+            warn!(file = %file.display(), line = line.number, text = ?line.text, reason = %line.reason, "ignoring an invalid entry in a file: correct or remove it");
         }
         *told = odd;
     }

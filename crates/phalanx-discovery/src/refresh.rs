@@ -1,4 +1,4 @@
-//! How often a strategy looks.
+//! The interval between a strategy's lookups.
 
 use std::fmt;
 use std::str::FromStr;
@@ -6,30 +6,30 @@ use std::time::Duration;
 
 use phalanx_base::TimeSpan;
 
-/// How often a strategy looks while the cluster is not formed.
+/// How often a strategy repeats its lookup until the cluster has formed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Refresh {
-    /// Again and again, with this pause.
+    /// Repeat the lookup at this interval.
     Every(Duration),
-    /// Once, and then only where the strategy itself says that something has changed; a look-up that fails is repeated
-    /// until one succeeds.
+    /// Look up once, and again only when the strategy reports a change. A failed lookup is retried until it
+    /// succeeds.
     Once,
 }
 
-/// Why a text is not a [`Refresh`].
+/// An error from parsing a [`Refresh`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is no refresh interval: write 500ms, 5s, 2m, up to a day, or infinity")]
+#[error("invalid refresh interval {0:?}: expected 100ms to 24h, such as 500ms, 5s or 2m, or infinity")]
 pub struct RefreshError(String);
 
 impl Refresh {
-    /// The shortest pause: a strategy asks another operator's server.
+    /// The minimum refresh interval, which protects the servers that strategies query.
     pub const PAUSE_MIN: Duration = Duration::from_millis(100);
-    /// The longest: who wants more wants `infinity`.
+    /// The maximum refresh interval. For anything longer, use `infinity`.
     pub const PAUSE_MAX: Duration = Duration::from_secs(24 * 3_600);
 }
 
 impl Default for Refresh {
-    /// Every five seconds.
+    /// Returns an interval of five seconds.
     fn default() -> Self {
         Self::Every(Duration::from_secs(5))
     }

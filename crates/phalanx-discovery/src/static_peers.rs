@@ -1,4 +1,4 @@
-//! The simplest strategy: addresses that the user gives.
+//! The simplest strategy: a fixed list of addresses.
 
 use std::net::IpAddr;
 use std::str::FromStr;
@@ -12,14 +12,14 @@ use crate::{
     Attempt, Candidate, Candidates, Discover, DiscoverContext, DiscoverError, Refresh, ResolveError, Resolver,
 };
 
-/// How many names are looked up at the same time: enough that one dead name holds up few others, and few enough
-/// that a long list is no flood for a name server.
+/// The maximum number of concurrent name lookups: enough that one dead name delays few others, but not enough
+/// for a long list to flood a name server.
 const LOOKUPS_MAX: usize = 16;
 
-/// Control nodes at addresses that are given once and for all.
+/// A strategy that finds control nodes at a fixed list of addresses.
 ///
-/// A host name may stand for many control nodes, whose addresses may change: it is looked up at each try. A
-/// name that fails does not hide the others; it is logged as a warning when it begins to fail.
+/// A host name may resolve to many control nodes and may change, so it is resolved at each lookup. A name
+/// that fails does not affect the others, and is logged as a warning when it starts failing.
 #[derive(Debug, Default)]
 pub struct StaticPeers {
     peers: Vec<Peer>,
@@ -29,49 +29,51 @@ pub struct StaticPeers {
 #[derive(Debug)]
 struct Peer {
     address: Address,
-    /// Whether its last look-up failed, so that not each try logs a warning.
+    /// Whether the peer's last lookup failed, so that retries do not repeat the warning.
     failing: AtomicBool,
 }
 
-/// Why a text is not a list of peers.
+/// An error from parsing a list of peer addresses.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PeersError {
-    /// There are more than [`StaticPeers::PEERS_MAX`].
-    #[error("more than {} peers: give fewer, or a name that stands for many", StaticPeers::PEERS_MAX)]
+    /// The list has more than [`StaticPeers::PEERS_MAX`] addresses.
+    #[error(
+        "more than {} peers: give fewer, or use a DNS name that resolves to many",
+        StaticPeers::PEERS_MAX
+    )]
     TooMany,
-    /// One of the addresses is wrong.
+    /// An address in the list is invalid.
     #[error("peer {number}, {text:?}: {reason}")]
     Address {
-        /// Which one, counted from 1.
+        /// The address's position in the list, starting at 1.
         number: usize,
-        /// What stands there.
+        /// The text of the invalid address.
         text: String,
-        /// What is wrong with it; positions are bytes of this text.
+        /// The parse error. Its positions are byte offsets into `text`.
         reason: AddressError,
     },
 }
 
 impl StaticPeers {
-    /// The greatest number of peers: no more of them could become candidates.
+    /// The maximum number of peers, equal to the maximum number of candidates.
     pub const PEERS_MAX: usize = Candidates::LENGTH_MAX;
 
-    /// Peers at these addresses, the first to be dialled first. Those after the first
-    /// [`StaticPeers::PEERS_MAX`] are left out, with a warning in the log.
+    /// Creates a strategy that dials `addresses` in order. Addresses beyond [`StaticPeers::PEERS_MAX`] are
+    /// ignored with a warning.
     #[must_use]
     pub fn new(addresses: impl IntoIterator<Item = impl Into<Address>>) -> Self {
         let mut addresses = addresses.into_iter().map(Into::into);
         let peer = |address| Peer { address, failing: AtomicBool::new(false) };
         let peers = addresses.by_ref().take(Self::PEERS_MAX).map(peer).collect();
         if addresses.next().is_some() {
-            warn!(peers_max = Self::PEERS_MAX, "too many static peers: the last ones are left out");
+            warn!(peers_max = Self::PEERS_MAX, "too many static peers; ignoring those beyond the limit");
         }
         Self { peers, refresh: Refresh::default() }
     }
 
-    /// Peers from addresses that are separated by commas or white space; none in an empty text.
+    /// Parses a list of addresses separated by commas or white space. An empty string gives an empty list.
     ///
-    /// # Errors
-    /// [`PeersError`] says which one is wrong, and what.
+    /// # Errors Returns [`PeersError`] if an address is invalid or there are too many.
     pub fn parse(text: &str) -> Result<Self, PeersError> {
         let mut addresses = Vec::new();
         let texts = text.split(|c: char| c == ',' || c.is_whitespace()).filter(|text| !text.is_empty());
@@ -85,20 +87,20 @@ impl StaticPeers {
         Ok(Self::new(addresses))
     }
 
-    /// The same, looking this often; every 5 s unless it is told.
+    /// Sets how often the peers' names are resolved. Defaults to every 5 s.
     #[must_use]
     pub fn refresh(self, refresh: Refresh) -> Self {
         Self { refresh, ..self }
     }
 
-    /// The addresses, as they were given.
+    /// Iterates over the peers' addresses, before name resolution.
     pub fn addresses(&self) -> impl ExactSizeIterator<Item = &Address> {
         self.peers.iter().map(|peer| &peer.address)
     }
 }
 
 impl Peer {
-    /// The candidates that this peer stands for now, and the questions for its name.
+    /// Resolves this peer into candidates, and also returns the journal entries for its DNS queries.
     async fn find(&self, resolver: &dyn Resolver) -> (Result<Vec<Candidate>, ResolveError>, Vec<Attempt>) {
         let name = match self.address.host() {
             Host::Ip(ip) => return (Ok(vec![self.candidate(*ip)]), Vec::new()),
@@ -110,7 +112,7 @@ impl Peer {
         match &ips {
             Err(error) => self.log_failure(error),
             Ok(_) if self.failing.swap(false, Ordering::Relaxed) => {
-                info!(address = %self.address, "the name of a peer is resolved again");
+                info!(address = %self.address, "a peer's name resolves again");
             }
             Ok(_) => {}
         }
@@ -123,16 +125,17 @@ impl Peer {
 
     fn log_failure(&self, error: &ResolveError) {
         if self.failing.swap(true, Ordering::Relaxed) {
-            debug!(address = %self.address, %error, "still no address for a peer");
+            debug!(address = %self.address, %error, "a peer's name still cannot be resolved");
         } else {
-            warn!(address = %self.address, %error, "no address for a peer; it is tried again");
+            warn!(address = %self.address, %error, "cannot resolve a peer's name; retrying");
         }
     }
 }
 
 impl Discover for StaticPeers {
     async fn find(&self, context: &DiscoverContext) -> Result<Candidates, DiscoverError> {
-        // Answers are taken in the order of the peers, whichever comes first, so that a run can be replayed.
+        // Process results in the order of the peers, not in completion order, so that a simulation run is
+        // reproducible.
         let lookups: Vec<_> = self.peers.iter().map(|peer| peer.find(context.resolver.as_ref())).collect();
         let mut answers = futures_util::stream::iter(lookups).buffered(LOOKUPS_MAX);
         let mut found = Candidates::default();

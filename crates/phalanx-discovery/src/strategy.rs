@@ -1,7 +1,8 @@
-//! Strategies as text: `phalanx://HOST[:PORT][,HOST[:PORT]…][/PATH][;discover=KIND][;name=value]…`.
+//! Strategy addresses: `phalanx://HOST[:PORT][,HOST[:PORT]…][/PATH][;discover=KIND][;name=value]…`.
 //!
-//! One line of a configuration or of a command makes one strategy. The text is taken apart here, once; each strategy
-//! takes the parameters that it knows, and what it leaves is refused by name.
+//! One address, from a configuration file or the command line, describes one strategy. It is parsed once,
+//! here. Each strategy then removes the parameters that it supports, and any that remain are rejected by
+//! name.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -11,39 +12,41 @@ use phalanx_base::{Address, Host, HostError};
 
 use crate::Refresh;
 
-/// The longest text: room for several hosts, a path and every parameter.
+/// The maximum length of a strategy address: enough for several hosts, a path and every parameter.
 const TEXT_BYTES_MAX: usize = 2_048;
 
-/// The most hosts of one text: the members of a large etcd cluster, or all control nodes.
+/// The maximum number of hosts in a strategy address: enough for a large etcd cluster or for all control
+/// nodes.
 const HOSTS_MAX: usize = 128;
 
-/// Which strategy a text asks for: the word after `discover=`.
+/// The type of a discovery strategy, as selected by `discover=` in its address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum StrategyKind {
-    /// IP addresses, and names with a port or a transport: A and AAAA. Names without either: [`StrategyKind::Naptr`].
+    /// Chooses per host: an IP address is used directly, a name with a port or transport is resolved with A
+    /// and AAAA, and any other name is looked up as by [`StrategyKind::Naptr`].
     Auto,
-    /// A and AAAA.
+    /// DNS A and AAAA records.
     Dns,
-    /// SRV, then A and AAAA.
+    /// DNS SRV records, then the A and AAAA records of their targets.
     Srv,
-    /// NAPTR, then SRV, then A and AAAA.
+    /// DNS NAPTR records, then SRV, then A and AAAA.
     Naptr,
-    /// Beacons in the local network.
+    /// Multicast beacons on the local network.
     Multicast,
-    /// The nodes of this machine.
+    /// A directory in which the nodes of this machine register.
     Registry,
-    /// A list in a file.
+    /// A list of addresses in a file.
     File,
     /// The Kubernetes API.
     Kubernetes,
-    /// A headless service of Kubernetes.
+    /// The DNS records of a Kubernetes headless service.
     KubernetesDns,
-    /// etcd, version 3.
+    /// Node records in etcd v3.
     Etcd,
 }
 
 impl StrategyKind {
-    /// All of them.
+    /// All strategy kinds.
     pub const ALL: [Self; 10] = [
         Self::Auto,
         Self::Dns,
@@ -57,7 +60,7 @@ impl StrategyKind {
         Self::Etcd,
     ];
 
-    /// The word for it.
+    /// Returns the value of `discover=` that selects this strategy.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -81,85 +84,87 @@ impl fmt::Display for StrategyKind {
     }
 }
 
-/// Why a text makes no strategy.
+/// An error from parsing a strategy address or building its strategy.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum StrategyError {
-    /// It is longer than any strategy needs.
-    #[error("an address of {bytes} bytes is longer than {TEXT_BYTES_MAX}")]
+    /// The address is longer than 2,048 bytes.
+    #[error("the discovery address is too long: {bytes} bytes, but the limit is {TEXT_BYTES_MAX}")]
     TooLong {
-        /// How long it is.
+        /// The address's length in bytes.
         bytes: usize,
     },
-    /// It does not begin with `phalanx://`.
-    #[error("{text:?}: unknown scheme; write {}://host:port", Address::SCHEME)]
+    /// The address has a scheme other than `phalanx://`.
+    #[error("{text:?}: unknown scheme; use {}://host:port", Address::SCHEME)]
     Scheme {
-        /// The text.
+        /// The strategy address, without its parameters.
         text: String,
     },
-    /// There are more than 128 hosts.
-    #[error("{text:?}: more than {HOSTS_MAX} hosts; give fewer, or a name that stands for many")]
+    /// The address has more than 128 hosts.
+    #[error("{text:?}: more than {HOSTS_MAX} hosts; give fewer, or use a DNS name that resolves to many")]
     TooManyHosts {
-        /// The text.
+        /// The strategy address, without its parameters.
         text: String,
     },
-    /// One of the hosts is wrong.
-    #[error("{text:?}: bad host: {reason}")]
+    /// A host in the address is invalid.
+    #[error("{text:?}: invalid host: {reason}")]
     Host {
-        /// The text.
+        /// The strategy address, without its parameters.
         text: String,
-        /// What is wrong.
+        /// The reason why the host is invalid.
         reason: HostError,
     },
-    /// What stands after a colon is not a port.
-    #[error("{text:?}: {found:?} is not a port: write a number from 1 to 65535")]
+    /// The text after a host's colon is not a valid port.
+    #[error("{text:?}: {found:?} is not a port: expected a number from 1 to 65535")]
     Port {
-        /// The text.
+        /// The strategy address, without its parameters.
         text: String,
-        /// What stands there.
+        /// The text that was given as the port.
         found: String,
     },
-    /// A part after a semicolon is not `name=value`, or comes twice.
-    #[error("{text:?}: {found:?} is no parameter or is given twice: write name=value, each once")]
+    /// A parameter does not have the form `name=value`, or is given twice.
+    #[error("{text:?}: parameter {found:?} is malformed or given twice: give each once, as name=value")]
     Parameter {
-        /// The text.
+        /// The strategy address, without its parameters.
         text: String,
-        /// What stands there.
+        /// The name of the malformed or repeated parameter.
         found: String,
     },
-    /// The word after `discover=` is none.
-    #[error("{text:?}: unknown strategy {found:?}; there are {}", kinds())]
+    /// The value of `discover=` is not a known strategy.
+    #[error("{text:?}: unknown strategy {found:?}; expected one of {}", kinds())]
     Kind {
-        /// The text.
+        /// The strategy address, without its parameters.
         text: String,
-        /// What stands there.
+        /// The unknown value of `discover=`.
         found: String,
     },
-    /// The strategy knows no such parameter.
-    #[error("{text:?}: {kind} knows no parameter {name:?}")]
+    /// The address has a parameter that its strategy does not support.
+    #[error("{text:?}: unknown parameter {name:?} for {kind} discovery")]
     UnknownParameter {
-        /// The text.
+        /// The strategy address, without its parameters.
         text: String,
-        /// The strategy.
+        /// The strategy that the address selects.
         kind: StrategyKind,
-        /// The parameter.
+        /// The name of the unsupported parameter.
         name: String,
     },
-    /// The value of a parameter is wrong, or something is missing or too much.
+    /// A parameter has an invalid value, or the address has a missing or superfluous part.
     #[error("{text:?}: {reason}")]
     Value {
-        /// The text.
+        /// The strategy address, without its parameters.
         text: String,
-        /// What is wrong and what to write instead.
+        /// A description of the problem and how to fix it.
         reason: String,
     },
-    /// The strategy is not part of this build: its feature is off, or the system has no such thing.
+    /// This build does not include the strategy, because its feature is disabled or the platform does not
+    /// support it.
     #[error(
-        "{text:?}: this build has no {kind}; build phalanx-discovery with its feature (multicast is for Linux only)"
+        "{text:?}: this build does not include {kind} discovery; enable its feature in \
+         phalanx-discovery (multicast requires Linux)"
     )]
     NotBuilt {
-        /// The text.
+        /// The strategy address, without its parameters.
         text: String,
-        /// The strategy.
+        /// The strategy that is missing from this build.
         kind: StrategyKind,
     },
 }
@@ -168,7 +173,7 @@ fn kinds() -> String {
     StrategyKind::ALL.map(StrategyKind::as_str).join(", ")
 }
 
-/// The text of a strategy, taken apart. Each strategy takes out what it knows.
+/// The parsed address of a discovery strategy, such as `phalanx://example.org;discover=srv`.
 #[derive(Debug, Clone)]
 pub struct StrategyAddress {
     text: String,
@@ -178,38 +183,39 @@ pub struct StrategyAddress {
     parameters: BTreeMap<String, String>,
 }
 
-#[allow(dead_code, reason = "without any feature there is no strategy that takes something out")]
+#[allow(dead_code, reason = "unused if no strategy feature is enabled")]
 impl StrategyAddress {
-    /// Which strategy is asked for.
+    /// Returns the kind of strategy that the address selects.
     #[must_use]
     pub fn kind(&self) -> StrategyKind {
         self.kind
     }
 
-    /// The hosts, each with the port where one was given. None in `phalanx://;discover=registry`.
+    /// Returns the hosts, each with its port if one was given. The list may be empty, as in
+    /// `phalanx://;discover=registry`.
     #[must_use]
     pub fn hosts(&self) -> &[(Host, Option<u16>)] {
         &self.hosts
     }
 
-    /// What stands after the hosts, its first `/` included.
+    /// Returns the path that follows the hosts, including its leading `/`.
     #[must_use]
     pub fn path(&self) -> Option<&str> {
         self.path.as_deref()
     }
 
-    /// The text for messages to people: as it was given, its parameters left out.
+    /// Returns the address for use in messages: as it was given, but without its parameters.
     #[must_use]
     pub fn text(&self) -> &str {
         &self.text
     }
 
-    /// Takes out a parameter.
+    /// Removes the parameter `name` and returns its value.
     pub(crate) fn take(&mut self, name: &str) -> Option<String> {
         self.parameters.remove(name)
     }
 
-    /// Takes out a parameter and reads it.
+    /// Removes the parameter `name` and parses its value.
     pub(crate) fn take_parsed<T>(&mut self, name: &str) -> Result<Option<T>, StrategyError>
     where
         T: FromStr<Err: fmt::Display>,
@@ -219,17 +225,17 @@ impl StrategyAddress {
         value.parse().map(Some).map_err(wrong)
     }
 
-    /// Takes out `refresh`.
+    /// Removes and parses the `refresh` parameter, or returns the default interval.
     pub(crate) fn take_refresh(&mut self) -> Result<Refresh, StrategyError> {
         Ok(self.take_parsed("refresh")?.unwrap_or_default())
     }
 
-    /// The error that something is wrong with a value.
+    /// Creates a [`StrategyError::Value`] for this address.
     pub(crate) fn wrong(&self, reason: impl Into<String>) -> StrategyError {
         StrategyError::Value { text: self.text.clone(), reason: reason.into() }
     }
 
-    /// Refuses what the strategy has not taken out.
+    /// Fails if any parameter remains that the strategy has not removed.
     pub(crate) fn finish(self) -> Result<(), StrategyError> {
         match self.parameters.into_keys().next() {
             None => Ok(()),
@@ -273,7 +279,8 @@ impl FromStr for StrategyAddress {
     }
 }
 
-/// A text as errors and logs quote it: without the parameters, one of which may be a password by mistake.
+/// Returns the address without its parameters, for errors and logs. A parameter may contain a password by
+/// mistake.
 fn quotable(text: &str) -> String {
     match text.split_once(';') {
         Some((place, _)) => format!("{place};…"),
@@ -284,7 +291,7 @@ fn quotable(text: &str) -> String {
 fn parse_host(host: &str, text: &str) -> Result<(Host, Option<u16>), StrategyError> {
     let name_end = host.rfind(']').map_or(0, |bracket| bracket + 1);
     let (name, port) = match host[name_end..].find(':').map(|colon| name_end + colon) {
-        // An IPv6 address without brackets is told so by the host's own error.
+        // Leave an IPv6 address without brackets to the host parser, whose error explains the problem.
         Some(colon) if !host[colon + 1..].contains(':') => (&host[..colon], Some(&host[colon + 1..])),
         _ => (host, None),
     };
@@ -349,7 +356,7 @@ mod tests {
             ("phalanx://a;b", "parameter"),
             ("phalanx://a;b=1;b=2", "twice"),
             ("phalanx://a;discover=carrier-pigeon", "kubernetes-dns"),
-            ("phalanx://a*b", "bad host"),
+            ("phalanx://a*b", "invalid host"),
         ] {
             let error = text.parse::<StrategyAddress>().unwrap_err().to_string();
             assert!(error.contains(part), "{text}: {error}");

@@ -1,7 +1,7 @@
-//! Notices that a file or a folder is not what it was, by looking at it now and then.
+//! Detects changes to a file or directory by polling its metadata.
 //!
-//! Looking works on every file system and needs nothing to be set up. What happens twice within one tick of the file
-//! system's clock, and leaves length and inode as they were, goes unseen until the next refresh.
+//! Polling works on every file system and needs no setup. A second change within one tick of the file
+//! system's clock is missed until the next refresh if it keeps the same length and inode.
 
 use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt;
@@ -9,7 +9,8 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
 
-/// What tells one state from another. An editor that replaces a file by renaming another one changes the inode.
+/// The metadata that identifies one version of a file or directory. The inode detects editors that replace a
+/// file by renaming another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Stamp {
     modified: Option<SystemTime>,
@@ -19,7 +20,7 @@ pub(crate) struct Stamp {
 }
 
 impl Stamp {
-    /// The stamp of what stands at a path now; `None` where there is nothing that can be looked at.
+    /// Returns the current version of the file at `path`, or `None` if its metadata cannot be read.
     pub(crate) fn of(path: &Path) -> Option<Self> {
         std::fs::metadata(path).ok().as_ref().map(Self::from)
     }
@@ -36,7 +37,7 @@ impl From<&Metadata> for Stamp {
     }
 }
 
-/// A path, and what stood there when it was last looked at. `None` inside means that nothing was there.
+/// A polled path and its last seen version. An inner `None` means that the path did not exist.
 #[derive(Debug)]
 pub(crate) struct Watched {
     path: PathBuf,
@@ -52,18 +53,20 @@ impl Watched {
         &self.path
     }
 
-    /// Notes what stands there, and says whether that is something else than was noted before. A reader takes the
-    /// stamp *before* it reads, so that what comes in between is seen as a change.
+    /// Stores `version` and returns whether it differs from the previous one. A reader must take the version
+    /// *before* it reads the file, so that a write in between is detected as a change.
     pub(crate) fn note(&self, stamp: Option<Stamp>) -> bool {
         let before = self.seen.lock().unwrap_or_else(PoisonError::into_inner).replace(stamp);
         before.is_some_and(|before| before != stamp)
     }
 
-    /// Returns once something else stands there than was last noted. Looks at once, and then again with this pause.
+    /// Waits until the path's version differs from the stored one. Checks immediately, and then every
+    /// `interval`.
     pub(crate) async fn changed(&self, pause: Duration) {
         loop {
             let path = self.path.clone();
-            // Only a runtime that ends lets a look fail; then no caller is left to tell.
+            // The blocking task fails only when the runtime shuts down, and then there is no caller to
+            // notify.
             if let Ok(stamp) = tokio::task::spawn_blocking(move || Stamp::of(&path)).await
                 && self.note(stamp)
             {

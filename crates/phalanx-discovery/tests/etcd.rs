@@ -1,4 +1,5 @@
-//! The strategy of etcd against a real one: what is published is found, by whom it should and for as long as it should.
+//! Tests the etcd strategy against a real etcd: published nodes are found by the right cluster and for the
+//! right duration.
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod certificates;
@@ -24,7 +25,7 @@ use serde_json::json;
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
-/// Knows one name.
+/// A resolver that knows only `etcd.example`.
 struct OneName;
 
 impl Resolver for OneName {
@@ -38,7 +39,7 @@ impl Resolver for OneName {
     }
 }
 
-/// Counts.
+/// A deterministic random source that counts up.
 struct Counting(AtomicU64);
 
 impl Entropy for Counting {
@@ -49,7 +50,7 @@ impl Entropy for Counting {
     }
 }
 
-/// Nothing is sealed in etcd, which has users of its own.
+/// A seal that signs nothing. The etcd strategy relies on etcd's own access control.
 struct NoSeal;
 
 impl ClusterSeal for NoSeal {
@@ -78,7 +79,7 @@ fn sockets(found: &Candidates) -> Vec<String> {
     found.iter().map(|candidate| candidate.socket.to_string()).collect()
 }
 
-/// Looks until this is found.
+/// Repeats the lookup until it returns exactly `expected`.
 async fn wait_for(strategy: &Etcd, context: &DiscoverContext, expected: &[&str]) {
     let mut last = None;
     let looking = async {
@@ -92,10 +93,10 @@ async fn wait_for(strategy: &Etcd, context: &DiscoverContext, expected: &[&str])
         }
     };
     let found = timeout(Duration::from_secs(20), looking).await;
-    found.unwrap_or_else(|_| panic!("{expected:?} is not found, but {last:?}"));
+    found.unwrap_or_else(|_| panic!("expected {expected:?}, but the last lookup returned {last:?}"));
 }
 
-/// A node that is announced until it is told to stop, or dropped.
+/// A node that stays announced in etcd until it is stopped or crashed.
 struct Announced {
     task: tokio::task::JoinHandle<Result<(), String>>,
     stop: oneshot::Sender<()>,
@@ -106,7 +107,7 @@ impl Announced {
         let (stop, stopped) = oneshot::channel::<()>();
         let task = tokio::spawn(async move {
             let withdrawn = Box::pin(async move {
-                // A test that ends drops the sender: that is no order to withdraw.
+                // The sender is dropped when a test ends, which must not withdraw the node.
                 if stopped.await.is_err() {
                     std::future::pending::<()>().await;
                 }
@@ -121,7 +122,7 @@ impl Announced {
         self.task.await.unwrap().unwrap();
     }
 
-    /// As a crash: nothing is taken back.
+    /// Simulates a crash by aborting the task without revoking the lease.
     async fn crash(self) {
         self.task.abort();
         assert!(self.task.await.unwrap_err().is_cancelled());
@@ -145,7 +146,7 @@ async fn a_node_is_found_until_it_withdraws() {
         Announced::start(etcd.strategy(), member_of("abc"), who("media-1", "10.0.0.1:7001,10.0.1.1:7001"));
     let two = Announced::start(etcd.strategy(), member_of("abc"), who("media-2", "etcd.example:7002"));
     let other = Announced::start(etcd.strategy(), member_of("xyz"), who("media-1", "10.9.9.9:7001"));
-    // A name is told as a name, and looked up by who finds it.
+    // A host name is published as is, and resolved by the node that finds it.
     let both = ["10.0.0.1:7001", "127.0.0.1:7002", "10.0.1.1:7001"];
     let found = etcd.strategy();
     wait_for(&found, &member_of("abc"), &both).await;
@@ -161,9 +162,13 @@ async fn a_node_is_found_until_it_withdraws() {
     );
     assert_eq!(attempt.outcome.unwrap()[1], "/phalanx/abc/media-2 phalanx://etcd.example:7002");
 
-    // Not after the time to live, which is fifteen seconds.
-    timeout(Duration::from_secs(5), one.stop()).await.expect("it is quick");
-    assert_eq!(sockets(&found.find(&member_of("abc")).await.unwrap()), [both[1]], "gone at once");
+    // The record is removed well before the 15 s TTL expires.
+    timeout(Duration::from_secs(5), one.stop()).await.expect("withdrawing is fast");
+    assert_eq!(
+        sockets(&found.find(&member_of("abc")).await.unwrap()),
+        [both[1]],
+        "the record is removed immediately"
+    );
     two.stop().await;
     other.stop().await;
     assert!(found.find(&nobody()).await.unwrap().is_empty());
@@ -177,15 +182,15 @@ async fn a_node_that_crashes_is_gone_after_its_time_to_live() {
         Announced::start(etcd.strategy().ttl(ttl), member_of("abc"), who("media-1", "10.0.0.1:1"));
     let found = etcd.strategy();
     wait_for(&found, &member_of("abc"), &["10.0.0.1:1"]).await;
-    // It lives on by its renewals, whenever one looks.
+    // Lease renewals keep the record present at every lookup.
     for _ in 0..30 {
         sleep(Duration::from_millis(200)).await;
         assert_eq!(found.find(&member_of("abc")).await.unwrap().len(), 1);
     }
     announced.crash().await;
-    assert_eq!(found.find(&member_of("abc")).await.unwrap().len(), 1, "nothing is taken back");
+    assert_eq!(found.find(&member_of("abc")).await.unwrap().len(), 1, "a crash does not remove the record");
     let gone = timeout(Duration::from_secs(10), wait_for(&found, &member_of("abc"), &[])).await;
-    gone.expect("it is gone after its time to live");
+    gone.expect("the record expires after its TTL");
 }
 
 #[tokio::test]
@@ -207,7 +212,7 @@ async fn a_lease_or_a_key_that_is_lost_is_made_anew() {
     assert!(found.find(&context).await.unwrap().is_empty());
     wait_for(&found, &context, &["10.0.0.1:1"]).await;
     announced.stop().await;
-    assert!(found.find(&context).await.unwrap().is_empty(), "it was under the lease again");
+    assert!(found.find(&context).await.unwrap().is_empty(), "the recreated key was attached to the lease");
 }
 
 #[tokio::test]
@@ -232,10 +237,10 @@ async fn neighbours_and_strangers_are_left_out() {
     assert_eq!(sockets(&found), ["10.0.0.1:1"]);
     let lines = journal.attempts().remove(0).outcome.unwrap();
     for part in [
-        "b left out: it is of another cluster",
-        "c left out: the key",
-        "d left out",
-        "e left out: the value is too long",
+        "b ignored: the record belongs to another cluster",
+        "c ignored: the key",
+        "d ignored",
+        "e ignored: the value is too long",
     ] {
         assert!(lines.iter().any(|line| line.contains(part)), "{part}: {lines:?}");
     }
@@ -262,26 +267,33 @@ async fn a_watch_wakes_for_other_records_and_for_nothing_else() {
         timeout(Duration::from_secs(5), &mut changed).await.expect("a node was added");
     }
     assert_eq!(found.find(&context).await.unwrap().len(), 2);
-    // What happens between a look-up and the next watch is not missed, nor between the first ones, and told once.
+    // A change between a lookup and the next watch, including the first watch, is reported exactly once.
     let fresh = etcd.strategy();
     assert_eq!(fresh.find(&context).await.unwrap().len(), 2);
     etcd.post("/v3/kv/deleterange", &json!({"key": STANDARD.encode("/phalanx/abc/a")})).await;
-    timeout(Duration::from_secs(5), fresh.changed(&context)).await.expect("a node was deleted before");
-    timeout(Duration::from_secs(5), found.changed(&context)).await.expect("a node was deleted before");
+    timeout(Duration::from_secs(5), fresh.changed(&context))
+        .await
+        .expect("a node was deleted before the watch");
+    timeout(Duration::from_secs(5), found.changed(&context))
+        .await
+        .expect("a node was deleted before the watch");
     let mut changed = pin!(found.changed(&context));
-    assert!(timeout(Duration::from_millis(500), &mut changed).await.is_err(), "told only once");
-    // The server goes away and comes back, with another node: the watch goes on.
+    assert!(
+        timeout(Duration::from_millis(500), &mut changed).await.is_err(),
+        "a change is reported only once"
+    );
+    // The watch survives an etcd restart and reports a node that is added afterwards.
     etcd.kill();
-    assert!(timeout(Duration::from_millis(500), &mut changed).await.is_err(), "no answer is no change");
+    assert!(timeout(Duration::from_millis(500), &mut changed).await.is_err(), "an outage is not a change");
     let error = found.find(&context).await.unwrap_err().to_string();
-    assert!(error.contains("no member of etcd answers") && error.contains("onnect"), "{error}");
+    assert!(error.contains("no etcd member responded") && error.contains("onnect"), "{error}");
     etcd.restart().await;
     put(&etcd, "/phalanx/abc/c", &record("abc", "c", "10.0.0.3:1")).await;
     timeout(Duration::from_secs(20), &mut changed).await.expect("a node was added after the restart");
     assert_eq!(sockets(&found.find(&context).await.unwrap()), ["10.0.0.2:1", "10.0.0.3:1"]);
 }
 
-/// As a node does for life: it looks, waits for a change for a while, and looks again.
+/// Follows a node's usual cycle: look up, wait a while for a change, and look up again.
 #[tokio::test]
 async fn one_list_and_one_watch_live_across_all_look_ups() {
     let etcd = RealEtcd::start().await;
@@ -301,7 +313,7 @@ async fn one_list_and_one_watch_live_across_all_look_ups() {
     }
     assert_eq!(etcd.count(ranges).await - before, 1);
     assert_eq!(etcd.count("etcd_debugging_mvcc_watch_stream_total").await, 1);
-    // What comes while no caller waits is in the next look-up.
+    // A change that occurs while no caller is waiting appears in the next lookup.
     put(&etcd, "/phalanx/abc/b", &record("abc", "b", "10.0.0.2:1")).await;
     wait_for(&found, &context, &["10.0.0.1:1", "10.0.0.2:1"]).await;
     assert_eq!(etcd.count("etcd_debugging_mvcc_watch_stream_total").await, 1);
@@ -332,12 +344,13 @@ async fn an_announcement_that_cannot_be_kept_says_so() {
     let announced = Announced::start(strategy, member_of("abc"), who("media-1", "10.0.0.1:1"));
     wait_for(&etcd.strategy(), &member_of("abc"), &["10.0.0.1:1"]).await;
     etcd.kill();
-    let ended = timeout(Duration::from_secs(10), announced.task).await.expect("two seconds are over");
+    let ended =
+        timeout(Duration::from_secs(10), announced.task).await.expect("the two-second TTL has expired");
     let error = ended.unwrap().unwrap_err();
-    assert!(error.contains("lease could not be renewed") && error.contains("no member"), "{error}");
+    assert!(error.contains("lease could not be renewed") && error.contains("no etcd member"), "{error}");
     let again = Announced::start(etcd.strategy(), member_of("abc"), who("media-1", "10.0.0.1:1"));
     let error = timeout(Duration::from_secs(10), again.task).await.unwrap().unwrap().unwrap_err();
-    assert!(error.contains("no member of etcd answers"), "{error}");
+    assert!(error.contains("no etcd member responded"), "{error}");
     let nameless = Announced::start(etcd.strategy(), nobody(), who("media-1", "10.0.0.1:1"));
     assert!(nameless.task.await.unwrap().unwrap_err().contains("cluster"));
 }
@@ -346,7 +359,7 @@ async fn an_announcement_that_cannot_be_kept_says_so() {
 async fn dead_members_hold_up_nobody() {
     let mut members = RealEtcd::start_three().await;
     put(&members[1], "/phalanx/abc/a", &record("abc", "a", "10.0.0.1:1")).await;
-    // One that refuses, one that takes connections and never answers, and the three.
+    // The endpoints are a closed port, a listener that never responds, and the three real members.
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let mut ports = vec![free_port(), silent.local_addr().unwrap().port()];
     ports.extend(members.iter().map(|member| member.port));
@@ -354,12 +367,13 @@ async fn dead_members_hold_up_nobody() {
     let context = member_of("abc");
     let journal = Journal::default();
     let with_journal = context.clone().with_journal(journal.clone());
-    let first =
-        timeout(Duration::from_secs(4), found.find(&with_journal)).await.expect("one try of two seconds");
+    let first = timeout(Duration::from_secs(4), found.find(&with_journal))
+        .await
+        .expect("only one request waits for its two-second timeout");
     assert_eq!(first.unwrap().len(), 1);
     let outcomes: Vec<_> = journal.attempts().iter().map(|attempt| attempt.outcome.is_ok()).collect();
     assert_eq!(outcomes, [false, false, true]);
-    // Who answered is asked first.
+    // The member that responded is tried first.
     let journal = Journal::default();
     found.find(&context.clone().with_journal(journal.clone())).await.unwrap();
     assert_eq!(journal.attempts().len(), 1);
@@ -371,13 +385,14 @@ async fn dead_members_hold_up_nobody() {
     wait_for(&found, &context, &["10.0.0.1:1", "10.0.0.2:1"]).await;
     announced.stop().await;
     wait_for(&found, &context, &["10.0.0.1:1"]).await;
-    // Without a majority there is no answer, and the error names every member.
+    // Without a quorum, the lookup fails and the error names every member.
     members[1].kill();
     let error = found.find(&context).await.unwrap_err().to_string();
     assert!(ports.iter().all(|port| error.contains(&format!("127.0.0.1:{port}: "))), "{error}");
 }
 
-/// Adds root and a user `media` with the password `secret-1` and the right to this prefix, and asks for users from then on.
+/// Creates the users `root`, `guest` and `media` (password `secret-1`, with access to `/phalanx/`), and
+/// enables authentication.
 async fn enable_users(etcd: &RealEtcd) {
     etcd.post("/v3/auth/user/add", &json!({"name": "root", "password": "root-1"})).await;
     etcd.post("/v3/auth/user/add", &json!({"name": "media", "password": "secret-1"})).await;
@@ -400,18 +415,22 @@ async fn users_and_passwords_are_used_where_etcd_asks_for_them() {
     let (media, guest) = (as_user("media"), as_user("guest"));
     let context = member_of("abc");
     put(&etcd, "/phalanx/abc/a", &record("abc", "a", "10.0.0.1:1")).await;
-    assert_eq!(media.find(&context).await.unwrap().len(), 1, "no user is needed as yet");
+    assert_eq!(media.find(&context).await.unwrap().len(), 1, "authentication is not enabled yet");
 
     enable_users(&etcd).await;
     let error = etcd.strategy().find(&context).await.unwrap_err().to_string();
     assert!(error.contains("give user and password-file"), "{error}");
     assert_eq!(media.find(&context).await.unwrap().len(), 1);
     let error = guest.find(&context).await.unwrap_err().to_string();
-    assert!(error.contains("refuses the user") && !error.contains("secret-1"), "{error}");
+    assert!(error.contains("rejected the user") && !error.contains("secret-1"), "{error}");
     std::fs::write(&password_file, "guest-1").unwrap();
     let error = guest.find(&context).await.unwrap_err().to_string();
-    assert!(error.contains("may not read /phalanx/abc/") && error.contains("grant-permission"), "{error}");
-    // The token of before is still good, so that nobody asks for the password, which is not media's now.
+    assert!(
+        error.contains("not permitted to read /phalanx/abc/") && error.contains("grant-permission"),
+        "{error}"
+    );
+    // The cached token is still valid, so the password file, which now has another user's password, is not
+    // read.
     assert_eq!(media.find(&context).await.unwrap().len(), 1);
 
     std::fs::write(&password_file, "secret-1").unwrap();
@@ -422,7 +441,7 @@ async fn users_and_passwords_are_used_where_etcd_asks_for_them() {
     );
     wait_for(&media, &context, &["10.0.0.1:1", "10.0.0.2:1"]).await;
     let woken = async {
-        timeout(Duration::from_secs(20), media.changed(&context)).await.expect("b is taken back");
+        timeout(Duration::from_secs(20), media.changed(&context)).await.expect("b was withdrawn");
     };
     tokio::join!(woken, announced.stop());
     assert_eq!(media.find(&context).await.unwrap().len(), 1);
@@ -431,7 +450,7 @@ async fn users_and_passwords_are_used_where_etcd_asks_for_them() {
     assert_eq!(
         media.find(&context).await.unwrap().len(),
         1,
-        "a restart forgets the tokens; a new one is got"
+        "a restart invalidates tokens, so the client authenticates again"
     );
     let shown = format!("{media:?}");
     assert!(!shown.contains("secret-1") && shown.contains("media"), "{shown}");
@@ -476,26 +495,28 @@ async fn https_checks_the_member_and_shows_a_certificate() {
     for (strategy, part) in [
         (etcd.strategy().ca_file(&ca), "ertificate"),
         (etcd.strategy().ca_file(stranger).identity(&client, &client_key), "ertificate"),
-        (etcd.strategy().ca_file("/nowhere/ca.pem"), "could not read /nowhere/ca.pem"),
+        (etcd.strategy().ca_file("/nowhere/ca.pem"), "cannot read /nowhere/ca.pem"),
         (etcd.strategy().ca_file(&ca).identity(&client, &ca), "private key"),
-        (etcd.strategy(), "no member of etcd answers"),
+        (etcd.strategy(), "no etcd member responded"),
     ] {
         let error = strategy.find(&context).await.unwrap_err().to_string();
         assert!(error.contains(part), "{part}: {error}");
     }
 }
 
-/// The settings and certificates by which people's etcd refuses its gateway, each with words that say what to do.
+/// Checks that each common misconfiguration of etcd's gateway or certificates produces an error with a hint.
 #[tokio::test]
 async fn every_trap_of_the_gateway_is_named() {
     let refused = async |strategy: Etcd, part: &str| {
         let error = strategy.find(&member_of("abc")).await.unwrap_err().to_string();
         assert!(error.contains(part), "{part}: {error}");
     };
-    // A configuration file turns it off.
+    // The gateway is disabled, as it is by default with a configuration file.
     let off = RealEtcd::start_with("http", &["--enable-grpc-gateway=false".to_owned()]).await;
-    refused(off.strategy(), "404 page not found; its HTTP gateway is off: set enable-grpc-gateway").await;
-    // A later etcd may have another address for HTTP. This one, of gRPC only, begins with a frame of HTTP/2.
+    refused(off.strategy(), "404 page not found; etcd's HTTP gateway is disabled: set enable-grpc-gateway")
+        .await;
+    // Newer etcd versions can serve HTTP on a separate address. This listener imitates a gRPC-only port by
+    // sending an HTTP/2 frame.
     let grpc = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = grpc.local_addr().unwrap().port();
     tokio::spawn(async move {
@@ -534,15 +555,16 @@ async fn every_trap_of_the_gateway_is_named() {
     let only_common_name = flags(pair("old", named(&[], Some("127.0.0.1"))));
     let old = RealEtcd::start_https(&only_common_name).await;
     let strategy = old.strategy().ca_file(&ca).identity(&with_name.0, &with_name.1);
-    refused(strategy, "a CommonName does not count").await;
+    refused(strategy, "a CommonName is not enough").await;
 
     let mut for_servers = named(&["127.0.0.1"], None);
     for_servers.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
     let one_way = RealEtcd::start_https(&flags(pair("one-way", for_servers))).await;
     let strategy = one_way.strategy().ca_file(&ca).identity(&with_name.0, &with_name.1);
-    refused(strategy, "which must be good for clients too").await;
+    refused(strategy, "which must also be valid for client authentication").await;
 
-    // With users the CommonName of a client is refused, and does not stand for a user either.
+    // With authentication enabled, a client certificate with a CommonName is rejected, and one without does
+    // not identify a user.
     let mut etcd = RealEtcd::start().await;
     enable_users(&etcd).await;
     etcd.kill();

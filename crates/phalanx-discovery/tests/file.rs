@@ -1,4 +1,4 @@
-//! A list in a real file, which is written, replaced, cut and removed.
+//! Tests the file strategy with a real file that is written, replaced, truncated and removed.
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use std::fs;
@@ -61,23 +61,23 @@ async fn every_way_to_change_it_is_noticed() {
     let list = List::new();
     list.write("10.0.0.1:1\n");
     assert_eq!(list.find().await.unwrap(), ["10.0.0.1:1"]);
-    // As editors do: another file takes the name, with the same length.
+    // Replace the file by renaming, as editors do, with one of the same length.
     fs::write(list.path("peers.new"), "10.0.0.1:2\n").unwrap();
     fs::rename(list.path("peers.new"), list.path("peers")).unwrap();
     list.changed().await;
     assert_eq!(list.find().await.unwrap(), ["10.0.0.1:2"]);
-    // Written over.
+    // Overwrite the file in place.
     list.write("10.0.0.1:33\n");
     list.changed().await;
     assert_eq!(list.find().await.unwrap(), ["10.0.0.1:33"]);
-    // Gone, and back.
+    // Delete the file and create it again.
     fs::remove_file(list.path("peers")).unwrap();
     list.changed().await;
     assert!(list.find().await.unwrap_err().contains("does not exist"));
     list.write("10.0.0.1:4\n");
     list.changed().await;
     assert_eq!(list.find().await.unwrap(), ["10.0.0.1:4"]);
-    // Nothing more: neither at once nor after looking twice.
+    // No further change is reported, even after two more polls.
     assert!(timeout(Duration::from_millis(2_500), list.strategy.changed(&list.context)).await.is_err());
 }
 

@@ -1,4 +1,4 @@
-//! The strategy of the Kubernetes API against a fake of it, which is told to misbehave in every way that is known of.
+//! Tests the Kubernetes strategy against a fake API server, with every known kind of server failure injected.
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod certificates;
@@ -19,7 +19,7 @@ use phalanx_discovery::{
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
-/// Knows one name.
+/// A resolver that knows only `fake.example`.
 struct OneName;
 
 impl Resolver for OneName {
@@ -33,7 +33,7 @@ impl Resolver for OneName {
     }
 }
 
-/// Counts.
+/// A deterministic random source that counts up.
 struct Counting(AtomicU64);
 
 impl Entropy for Counting {
@@ -52,7 +52,7 @@ fn sockets(found: &Candidates) -> Vec<String> {
     found.iter().map(|candidate| candidate.socket.to_string()).collect()
 }
 
-/// A slice of service `media`, with port 7000 and these addresses, which are ready.
+/// Returns an EndpointSlice of the service `media`, with port 7000 and these ready addresses.
 fn slice(name: &str, ips: &[&str]) -> Value {
     let endpoint = |ip: &&str| {
         json!({"addresses": [ip], "conditions": {"ready": true, "serving": true, "terminating": false},
@@ -107,7 +107,7 @@ async fn the_slices_of_a_service_are_found_together() {
     assert_eq!((attempts.len(), attempts[0].kind), (1, "endpointslices"));
     assert!(attempts[0].name.ends_with("endpointslices?labelSelector=kubernetes.io/service-name=media"));
     assert_eq!(attempts[0].outcome.as_ref().unwrap()[0], "media-v4 10.0.0.1:7000 ready");
-    assert!(!format!("{attempts:?}").contains("first"), "the token is a secret");
+    assert!(!format!("{attempts:?}").contains("first"), "the journal must not contain the token");
 
     let of_family = |family| fake.reach(Kubernetes::service("media").unwrap()).family(family);
     assert_eq!(sockets(&of_family(IpFamily::Ipv6).find(&context()).await.unwrap()), [all[3]]);
@@ -169,11 +169,11 @@ async fn pages_are_put_together_and_begun_anew_where_one_is_gone() {
     for gone in [1, 2] {
         fake.state().requests.clear();
         for _ in 0..gone {
-            // The first page of each turn is good, the second is gone.
+            // In each round, the first page succeeds and the second fails with 410.
             fake.fail(Verb::List, Fault::Body(first_page()));
             fake.fail(Verb::List, Fault::Status(410, None));
         }
-        assert_eq!(strategy.find(&context()).await.unwrap().len(), 120, "gone {gone} times");
+        assert_eq!(strategy.find(&context()).await.unwrap().len(), 120, "expired continue tokens: {gone}");
         assert_eq!(fake.requests(Verb::List).len(), 2 * gone + 3);
     }
     for _ in 0..3 {
@@ -184,7 +184,7 @@ async fn pages_are_put_together_and_begun_anew_where_one_is_gone() {
     assert!(error.contains("410"), "{error}");
 }
 
-/// A page that promises another one.
+/// Returns a list page that has a continue token.
 fn first_page() -> String {
     json!({"metadata": {"resourceVersion": "1", "continue": "1|a"}, "items": [slice("stale", &["10.8.8.8"])]})
         .to_string()
@@ -212,20 +212,20 @@ async fn every_refusal_says_what_to_do() {
     for (fault, parts) in [
         (
             Fault::Status(403, None),
-            vec!["may not list endpointslices in namespace prod", "discovery.k8s.io", "watch"],
+            vec!["not permitted to list endpointslices in namespace prod", "discovery.k8s.io", "watch"],
         ),
         (Fault::Status(429, Some(1)), vec!["busy (429)"]),
-        (Fault::Status(500, None), vec!["500", "told to say so"]),
+        (Fault::Status(500, None), vec!["500", "injected fault"]),
         (Fault::ProxyPage(503), vec!["busy (503)", "Service Unavailable"]),
         (Fault::ProxyPage(404), vec!["404", "Not Found"]),
-        (Fault::Cut, vec!["no answer", "127.0.0.1"]),
-        (Fault::HalfBody, vec!["no answer"]),
-        (Fault::BlackHole, vec!["nothing within 2 s"]),
-        (Fault::Body("<html>".to_owned()), vec!["cannot be read"]),
-        (Fault::Body("{\"metadata\":{}}".to_owned()), vec!["cannot be read", "resourceVersion"]),
+        (Fault::Cut, vec!["no response", "127.0.0.1"]),
+        (Fault::HalfBody, vec!["no response"]),
+        (Fault::BlackHole, vec!["timed out after 2 s"]),
+        (Fault::Body("<html>".to_owned()), vec!["invalid response"]),
+        (Fault::Body("{\"metadata\":{}}".to_owned()), vec!["invalid response", "resourceVersion"]),
     ] {
         let text = format!("{fault:?}");
-        // The client may try a connection again that was cut before any answer.
+        // The client may retry a connection that was closed before any response.
         let times = if matches!(fault, Fault::Cut) { 3 } else { 1 };
         for _ in 0..times {
             fake.fail(Verb::List, fault.clone());
@@ -236,7 +236,7 @@ async fn every_refusal_says_what_to_do() {
             assert!(error.contains(part), "{text}: {error}");
         }
         assert!(journal.attempts()[0].outcome.is_err());
-        assert!(!error.contains("first"), "the token is a secret: {error}");
+        assert!(!error.contains("first"), "the error must not contain the token: {error}");
         fake.state().faults.clear();
     }
     assert!(strategy.find(&context()).await.unwrap().is_empty());
@@ -249,20 +249,20 @@ async fn the_token_is_read_anew_at_each_request() {
     fake.write_token("second");
     fake.accept_only("second");
     assert_eq!(strategy.find(&context()).await.unwrap().len(), 1);
-    assert_eq!(fake.requests(Verb::List).len(), 2, "the new token was read at once");
-    // Rotated between reading and asking: asked once more.
+    assert_eq!(fake.requests(Verb::List).len(), 2, "the new token was used without a retry");
+    // If the token is rotated between reading it and sending the request, the request is retried once.
     fake.fail(Verb::List, Fault::Status(401, None));
     assert_eq!(strategy.find(&context()).await.unwrap().len(), 1);
     fake.accept_only("third");
     let error = strategy.find(&context()).await.unwrap_err().to_string();
     assert!(error.contains("401") && error.contains("token-file") && !error.contains("second"), "{error}");
-    assert_eq!(fake.requests(Verb::List).len(), 6, "once more, and not again");
+    assert_eq!(fake.requests(Verb::List).len(), 6, "a 401 is retried only once");
     std::fs::write(fake.token_file(), "bad\u{1}token").unwrap();
     let error = strategy.find(&context()).await.unwrap_err().to_string();
     assert!(!error.contains("bad"), "{error}");
     std::fs::remove_file(fake.token_file()).unwrap();
     let error = strategy.find(&context()).await.unwrap_err().to_string();
-    assert!(error.contains("could not read") && error.contains("token-file"), "{error}");
+    assert!(error.contains("cannot read") && error.contains("token-file"), "{error}");
 }
 
 #[tokio::test]
@@ -271,14 +271,14 @@ async fn a_server_that_the_ca_does_not_vouch_for_gets_no_token() {
     let good = std::fs::read(fake.ca_file()).unwrap();
     std::fs::write(fake.ca_file(), Authority::new().pem()).unwrap();
     let error = strategy.find(&context()).await.unwrap_err().to_string();
-    assert!(error.contains("ca-file does not vouch for it"), "{error}");
+    assert!(error.contains("cannot be verified with ca-file"), "{error}");
     for wrong in ["", "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n"] {
         std::fs::write(fake.ca_file(), wrong).unwrap();
         let error = strategy.find(&context()).await.unwrap_err().to_string();
-        assert!(error.contains("could not read"), "{error}");
+        assert!(error.contains("cannot read"), "{error}");
     }
     std::fs::write(fake.ca_file(), &good).unwrap();
-    // The certificate names the address only.
+    // The server's certificate covers only its IP address.
     let named = fake.reach(Kubernetes::service("media").unwrap());
     let named = named.server(&format!("https://fake.example:{}", fake.port)).unwrap();
     let error = named.find(&context()).await.unwrap_err().to_string();
@@ -286,8 +286,8 @@ async fn a_server_that_the_ca_does_not_vouch_for_gets_no_token() {
     let unknown = fake.reach(Kubernetes::service("media").unwrap()).server("https://nobody.example").unwrap();
     let error = unknown.find(&context()).await.unwrap_err().to_string();
     assert!(error.contains("nobody.example has no IP address"), "{error}");
-    assert!(fake.requests(Verb::List).is_empty(), "nothing was sent");
-    // The CA is read anew too.
+    assert!(fake.requests(Verb::List).is_empty(), "no request was sent");
+    // The CA file is also read again at each lookup.
     assert_eq!(strategy.find(&context()).await.unwrap().len(), 1);
 }
 
@@ -304,7 +304,8 @@ async fn a_watch_wakes_for_what_changes_the_candidates_and_for_nothing_else() {
         (watch.query["allowWatchBookmarks"].as_str(), watch.query["resourceVersion"].as_str()),
         ("true", "1")
     );
-    // The same endpoints again, one that is not ready any more, another service's, and a bookmark are no change.
+    // None of these changes the candidates: identical endpoints, an endpoint that is no longer ready, another
+    // service's slice, and a bookmark.
     fake.put("endpointslices", slice("media-a", &["10.0.0.1"]));
     let mut unready = slice("media-a", &["10.0.0.1"]);
     unready["endpoints"][0]["conditions"] = json!({"ready": false, "serving": false, "terminating": false});
@@ -319,13 +320,20 @@ async fn a_watch_wakes_for_what_changes_the_candidates_and_for_nothing_else() {
     assert_eq!(sockets(&strategy.find(&context).await.unwrap()), ["10.0.0.2:7000", "10.0.0.1:7000"]);
     assert_eq!(fake.requests(Verb::Watch).len(), 1);
 
-    // What happens between a look-up and the next watch is not missed, nor between the first ones.
+    // A change between a lookup and the next watch, including the first watch, is not missed.
     let fresh = fake.reach(Kubernetes::service("media").unwrap());
     assert_eq!(fresh.find(&context).await.unwrap().len(), 2);
     fake.delete("endpointslices", "media-a");
-    timeout(Duration::from_secs(5), fresh.changed(&context)).await.expect("a slice was deleted before");
-    timeout(Duration::from_secs(5), strategy.changed(&context)).await.expect("a slice was deleted before");
-    assert!(timeout(Duration::from_millis(500), strategy.changed(&context)).await.is_err(), "told only once");
+    timeout(Duration::from_secs(5), fresh.changed(&context))
+        .await
+        .expect("a slice was deleted before the watch");
+    timeout(Duration::from_secs(5), strategy.changed(&context))
+        .await
+        .expect("a slice was deleted before the watch");
+    assert!(
+        timeout(Duration::from_millis(500), strategy.changed(&context)).await.is_err(),
+        "a change is reported only once"
+    );
     let mut changed = std::pin::pin!(strategy.changed(&context));
     assert!(timeout(Duration::from_millis(300), &mut changed).await.is_err());
     fake.delete("endpointslices", "media-b");
@@ -333,17 +341,19 @@ async fn a_watch_wakes_for_what_changes_the_candidates_and_for_nothing_else() {
     assert!(strategy.find(&context).await.unwrap().is_empty());
 }
 
-/// Waits until something is so.
+/// Polls until `condition` is true, and panics after 20 s.
 async fn until(what: &str, is_so: impl AsyncFn() -> bool) {
     let waiting = async {
         while !is_so().await {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    timeout(Duration::from_secs(20), waiting).await.unwrap_or_else(|_| panic!("not so: {what}"));
+    timeout(Duration::from_secs(20), waiting)
+        .await
+        .unwrap_or_else(|_| panic!("timed out waiting until {what}"));
 }
 
-/// As a node does for life: it looks, waits for a change for a while, and looks again.
+/// Follows a node's usual cycle: look up, wait a while for a change, and look up again.
 #[tokio::test]
 async fn one_list_and_one_watch_live_across_all_look_ups() {
     let (fake, strategy) = fake_with(&[("media-a", &["10.0.0.1"])]).await;
@@ -364,19 +374,20 @@ async fn one_list_and_one_watch_live_across_all_look_ups() {
     let last = journal.attempts().pop().unwrap();
     assert!(last.name.ends_with("media (watched)"), "{last:?}");
     assert_eq!(last.outcome.unwrap(), ["media-a 10.0.0.1:7000 ready"]);
-    // What comes while no caller waits is in the next look-up.
+    // A change that occurs while no caller is waiting appears in the next lookup.
     fake.put("endpointslices", slice("media-b", &["10.0.0.2"]));
-    until("the watch tells it", async || strategy.find(&context).await.unwrap().len() == 2).await;
+    until("the watch reports the new slice", async || strategy.find(&context).await.unwrap().len() == 2)
+        .await;
     assert_eq!(asked(), (1, 1, 2));
     fake.cut_watches();
     let is_asked = async || {
         strategy.find(&context).await.unwrap();
         fake.requests(Verb::List).len() == 2
     };
-    until("without a watch a look-up asks the server", is_asked).await;
+    until("a lookup without a watch queries the server", is_asked).await;
 }
 
-/// A watch that is under way, then `harm`, and the watch tells a change all the same.
+/// Starts a watch, applies `inject`, cuts the connection, and checks that a later change is still reported.
 async fn survives(what: &str, harm: impl Fn(&FakeKubernetes)) -> FakeKubernetes {
     let (fake, strategy) = fake_with(&[("media-a", &["10.0.0.1"])]).await;
     let context = context();
@@ -387,13 +398,13 @@ async fn survives(what: &str, harm: impl Fn(&FakeKubernetes)) -> FakeKubernetes 
             harm(&fake);
             fake.cut_watches();
             fake.wait_for(Verb::Watch, 2).await;
-            // The change may come while it does not watch.
+            // The change may occur while no watch is active.
             fake.put("endpointslices", slice("media-b", &["10.0.0.2"]));
             fake
         },
         async {
             let woken = timeout(Duration::from_secs(30), strategy.changed(&context)).await;
-            woken.unwrap_or_else(|_| panic!("{what} is not survived"));
+            woken.unwrap_or_else(|_| panic!("the watch did not survive {what}"));
         }
     );
     assert_eq!(strategy.find(&context).await.unwrap().len(), 2, "{what}");
@@ -402,8 +413,8 @@ async fn survives(what: &str, harm: impl Fn(&FakeKubernetes)) -> FakeKubernetes 
 
 #[tokio::test]
 async fn a_watch_that_is_cut_goes_on_where_it_was() {
-    let fake = survives("a cut", |fake| fake.bookmark()).await;
-    assert_eq!(fake.requests(Verb::List).len(), 1, "no list but that of the first look-up");
+    let fake = survives("a disconnect", |fake| fake.bookmark()).await;
+    assert_eq!(fake.requests(Verb::List).len(), 1, "only the first lookup lists");
     let versions: Vec<_> =
         fake.requests(Verb::Watch).iter().map(|watch| watch.query["resourceVersion"].clone()).collect();
     assert_eq!(versions[0], "1");
@@ -412,14 +423,14 @@ async fn a_watch_that_is_cut_goes_on_where_it_was() {
 #[tokio::test]
 async fn a_version_that_was_forgotten_is_listed_anew() {
     for as_event in [true, false] {
-        let fake = survives("a forgotten version", |fake| {
+        let fake = survives("an expired version", |fake| {
             let mut state = fake.state();
             state.gone_as_event = as_event;
             state.store.advance();
             state.store.compact();
         })
         .await;
-        assert!(fake.requests(Verb::List).len() >= 2, "listed anew");
+        assert!(fake.requests(Verb::List).len() >= 2, "the objects were listed again");
     }
 }
 
@@ -443,7 +454,7 @@ async fn whatever_a_server_does_a_watch_survives_it() {
     let each = faults.into_iter().map(|fault| async move {
         let what = format!("{fault:?}");
         let fake = survives(&what, |fake| fake.fail(Verb::Watch, fault.clone())).await;
-        // Bounded memory: sockets hold some, the client no more than a line.
+        // Memory is bounded: socket buffers hold some data, and the client at most one line.
         assert!(fake.endless_bytes() < 16 << 20, "{what}: {}", fake.endless_bytes());
         assert!(fake.requests(Verb::Watch).len() <= 6, "{what}: {}", fake.requests(Verb::Watch).len());
     });
@@ -467,11 +478,15 @@ async fn a_server_that_asks_for_time_gets_it() {
     let (fake, strategy) = fake_with(&[]).await;
     fake.fail(Verb::List, Fault::Status(429, Some(4)));
     let woken = timeout(Duration::from_secs(3), strategy.changed(&context())).await;
-    assert!(woken.is_err() && fake.requests(Verb::List).len() == 1, "four seconds are not over");
+    assert!(
+        woken.is_err() && fake.requests(Verb::List).len() == 1,
+        "the four-second Retry-After has not elapsed"
+    );
     assert!(fake.requests(Verb::Watch).is_empty());
 }
 
-/// Runs itself again, as environments belong to processes: in one of a Pod, and in one without a word of Kubernetes.
+/// Environment variables are per process, so this test runs itself as a child process: once with a Pod's
+/// environment, and once without any Kubernetes configuration.
 #[tokio::test]
 async fn the_environment_of_a_pod_names_the_server() {
     const FOLDER: &str = "PHALANX_TEST_FOLDER";
@@ -493,7 +508,7 @@ async fn the_environment_of_a_pod_names_the_server() {
         command.env_remove("KUBECONFIG").env("HOME", fake.ca_file().parent().unwrap());
         command.env_remove("KUBERNETES_SERVICE_HOST").env("KUBERNETES_SERVICE_PORT", fake.port.to_string());
         command.envs(host.map(|host| ("KUBERNETES_SERVICE_HOST", host)));
-        // The fake must go on serving meanwhile.
+        // The fake server must keep running while the child process runs.
         tokio::task::spawn_blocking(move || String::from_utf8(command.output().unwrap().stdout).unwrap())
     };
     let shown = run(Some("127.0.0.1")).await.unwrap();
@@ -502,7 +517,7 @@ async fn the_environment_of_a_pod_names_the_server() {
     assert!(shown.contains("KUBERNETES_SERVICE_HOST") && shown.contains("give api, ca-file"), "{shown}");
 }
 
-/// `kubectl` writes the files, and this test runs itself again with them.
+/// Writes a kubeconfig with `kubectl`, and runs this test as a child process that uses it.
 #[tokio::test]
 async fn kubectl_sets_up_how_a_cluster_is_reached() {
     const CHILD: &str = "PHALANX_TEST_KUBECONFIG";
@@ -522,7 +537,8 @@ async fn kubectl_sets_up_how_a_cluster_is_reached() {
         command.arg("config").args(arguments).env("KUBECONFIG", &ours).env("HOME", home.path());
         let done = command.output().unwrap_or_else(|error| {
             panic!(
-                "no kubectl ({error}): install Debian's package kubernetes-client, as `cargo xtask test` does"
+                "cannot run kubectl ({error}): install the Debian package kubernetes-client, as `cargo \
+                 xtask test` does"
             )
         });
         assert!(done.status.success(), "{done:?}");
@@ -532,7 +548,7 @@ async fn kubectl_sets_up_how_a_cluster_is_reached() {
         command.args(["--exact", "kubectl_sets_up_how_a_cluster_is_reached", "--nocapture"]);
         command.env(CHILD, "1").env("HOME", home.path()).env_remove("KUBERNETES_SERVICE_HOST");
         command.env_remove("KUBECONFIG").envs(kubeconfig.map(|paths| ("KUBECONFIG", paths)));
-        // The fake must go on serving meanwhile.
+        // The fake server must keep running while the child process runs.
         let ran = tokio::task::spawn_blocking(move || command.output().unwrap().stdout);
         async { String::from_utf8(ran.await.unwrap()).unwrap() }
     };
@@ -544,7 +560,7 @@ async fn kubectl_sets_up_how_a_cluster_is_reached() {
     kubectl(&["use-context", "prod"]);
     let shown = run(None).await;
     assert!(shown.contains("found [\"10.0.0.1:7000\"]"), "{shown}");
-    // Another context in a file of its own, which comes first; its user needs a plugin.
+    // A second file, listed first, selects another context whose user needs an exec plugin.
     let cloud = json!({
         "current-context": "cloud",
         "contexts": [{"name": "cloud", "context": {"cluster": "one", "user": "cloud", "namespace": "prod"}}],

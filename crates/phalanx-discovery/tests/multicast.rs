@@ -1,5 +1,5 @@
-//! Multicast over the loopback of this machine: real sockets, a group and port for each test. Over IPv6 Linux has no
-//! multicast there: see `multicast_netns`.
+//! Tests multicast over loopback with real sockets and a separate port for each test. Linux has no IPv6
+//! multicast on loopback; `multicast_netns` covers IPv6.
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 #[path = "beacons/mod.rs"]
@@ -16,10 +16,10 @@ use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
 
-/// How often to look whether what must come is there.
+/// The delay between polls for an expected result.
 const LOOK_PAUSE: Duration = Duration::from_millis(10);
 
-/// A group that no other test uses: the port was free a moment ago.
+/// Returns a strategy address that no other test uses, because its port was just free.
 fn group() -> String {
     format!("phalanx://239.255.7.7:{};discover=multicast;interface=lo", free_port())
 }
@@ -28,7 +28,7 @@ fn free_port() -> u16 {
     UdpSocket::bind("0.0.0.0:0").unwrap().local_addr().unwrap().port()
 }
 
-/// A node that announces itself until it is told otherwise.
+/// A node that announces itself until it is withdrawn.
 struct Node {
     strategy: DynDiscover,
     withdraw: Arc<Notify>,
@@ -57,7 +57,7 @@ impl Node {
     }
 }
 
-/// What a look-up finds, in order.
+/// Performs a lookup and returns the socket addresses, sorted.
 async fn sockets(strategy: &DynDiscover, context: &DiscoverContext) -> Vec<String> {
     let found = strategy.find(context).await.unwrap();
     let mut sockets: Vec<_> = found.iter().map(|candidate| candidate.socket.to_string()).collect();
@@ -65,7 +65,7 @@ async fn sockets(strategy: &DynDiscover, context: &DiscoverContext) -> Vec<Strin
     sockets
 }
 
-/// Looks until exactly these are found.
+/// Repeats the lookup until it returns exactly `expected`.
 async fn until(strategy: &DynDiscover, context: &DiscoverContext, expected: &[&str]) {
     let deadline = Instant::now() + PATIENCE;
     loop {
@@ -73,7 +73,7 @@ async fn until(strategy: &DynDiscover, context: &DiscoverContext, expected: &[&s
         if found == expected {
             return;
         }
-        assert!(Instant::now() < deadline, "found {found:?} and not {expected:?}");
+        assert!(Instant::now() < deadline, "found {found:?}, expected {expected:?}");
         tokio::time::sleep(LOOK_PAUSE).await;
     }
 }
@@ -84,7 +84,7 @@ async fn nodes_find_each_other() {
     let first = Node::new(&text, &context, "c1", "10.0.0.1:1,10.0.0.1:2");
     let second = Node::new(&text, &context, "c2", "10.0.0.2:1");
     let worker = strategy(&format!("{text};mode=listen"));
-    // Nobody finds himself.
+    // A node does not find itself.
     until(&first.strategy, &context, &["10.0.0.2:1"]).await;
     until(&second.strategy, &context, &["10.0.0.1:1", "10.0.0.1:2"]).await;
     let worker_context = OURS.context(true);
@@ -95,15 +95,16 @@ async fn nodes_find_each_other() {
 
 #[tokio::test]
 async fn the_first_look_up_asks_and_is_answered() {
-    // The second beacon comes after nine seconds at the earliest, so that only an answer can come in time.
+    // The second beacon comes after nine seconds at the earliest, so only a response to a query can arrive in
+    // time.
     let (text, context) = (format!("{};interval=60s", group()), OURS.context(false));
     let _node = Node::new(&text, &context, "c1", "10.0.0.1:1");
     until(&strategy(&text), &context, &["10.0.0.1:1"]).await;
-    // The answers to those questions are over.
+    // Let the responses to the earlier queries finish.
     tokio::time::sleep(Duration::from_millis(1_500)).await;
     let late = strategy(&text);
     timeout(Duration::from_secs(5), until(&late, &context, &["10.0.0.1:1"])).await.unwrap();
-    // What was heard is there at once, and not after the first wait of 400 ms.
+    // Known nodes are returned immediately, without the first 400 ms wait.
     let begin = Instant::now();
     assert_eq!(sockets(&late, &context).await, ["10.0.0.1:1"]);
     assert!(begin.elapsed() < Duration::from_millis(400), "{:?}", begin.elapsed());
@@ -118,7 +119,7 @@ async fn a_change_is_told_once() {
     let node = Node::new(&text, &context, "c1", "10.0.0.1:1");
     changed(PATIENCE).await.unwrap();
     assert_eq!(sockets(&listener, &context).await, ["10.0.0.1:1"]);
-    // Beacons go on and say nothing new.
+    // Repeated beacons are not a change.
     assert!(changed(Duration::from_secs(2)).await.is_err());
     let strategy = node.withdraw().await;
     let _node = Node::announce(strategy, &context, "c1", "10.0.0.1:2");
@@ -141,8 +142,8 @@ async fn strangers_and_forgers_are_counted_and_not_found() {
         let seen = format!("{:?}", journal.attempts());
         let parts = [
             "c1@1 at phalanx://10.0.0.1:1",
-            "of other clusters",
-            "with a wrong seal",
+            "from other clusters",
+            "with an invalid signature",
             "239.255.7.7",
             "on lo",
         ];
@@ -206,10 +207,10 @@ async fn errors_name_what_to_do() {
     let nowhere = strategy(&text.replace("=lo", "=nowhere0"));
     let error = nowhere.find(&OURS.context(false)).await.unwrap_err().to_string();
     assert!(
-        error.contains("\"nowhere0\"") && error.contains("there are: ") && error.contains("lo"),
+        error.contains("\"nowhere0\"") && error.contains("available: ") && error.contains("lo"),
         "{error}"
     );
-    // The kernel has no route for IPv6 multicast over the loopback. If somebody has made one, there is no error.
+    // By default the kernel has no IPv6 multicast route on loopback. If one was added, the lookup succeeds.
     let v6 = format!("phalanx://[ff12::7]:{};discover=multicast;interface=lo", free_port());
     match strategy(&v6).find(&OURS.context(false)).await {
         Ok(found) => assert!(found.is_empty()),

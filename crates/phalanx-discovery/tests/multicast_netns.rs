@@ -1,5 +1,5 @@
-//! Multicast between hosts: network namespaces, each with an interface on one bridge, and a process of this very binary in
-//! each that takes the part of a node. Needs the right to make namespaces.
+//! Tests multicast between hosts. Each host is a network namespace attached to one bridge, in which this test
+//! binary runs as a node. Needs permission to create network namespaces.
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 #[path = "beacons/mod.rs"]
@@ -16,29 +16,31 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-/// How many lines of a peer wait to be read.
+/// The capacity of the channel for a peer's output lines.
 const LINES_MAX: usize = 64;
 
-/// Tells a process of this binary to be a node: the strategy, the seed of the cluster's key, and `control` or `worker`.
+/// The environment variable that makes this binary run as a node. It holds the strategy address, the seed of
+/// the cluster's key, and `control` or `worker`.
 const PEER: &str = "PHALANX_TEST_PEER";
 
-/// How often a peer looks.
+/// How often a peer repeats its lookup.
 const LOOK_PAUSE: Duration = Duration::from_millis(200);
 
-/// Runs `ip`.
+/// Runs `ip` with these arguments, and panics if it fails.
 fn ip(arguments: &str) {
     let output = Command::new("ip").args(arguments.split(' ')).output();
     let output =
-        output.expect("`ip` cannot be run: install the Debian package iproute2, as `cargo xtask test` does");
+        output.expect("cannot run `ip`: install the Debian package iproute2, as `cargo xtask test` does");
     assert!(
         output.status.success(),
-        "`ip {arguments}` failed: {}; this test makes network namespaces and needs root: leave out the test binary \
-         multicast_netns where it cannot be had",
+        "`ip {arguments}` failed: {}; this test needs root to create network namespaces, so skip the \
+         test binary multicast_netns if root is unavailable",
         String::from_utf8_lossy(&output.stderr).trim()
     );
 }
 
-/// A switch and hosts at it, in namespaces of their own. Gone when dropped.
+/// A bridge and the hosts attached to it, each in its own network namespace. The namespaces are deleted on
+/// drop.
 struct Network {
     name: String,
     hosts: usize,
@@ -79,7 +81,7 @@ impl Drop for Network {
     }
 }
 
-/// A node in a process of its own, which says what it finds. Ends when dropped.
+/// A node in a child process, which prints what it finds. It is killed on drop.
 struct Peer {
     process: Child,
     orders: ChildStdin,
@@ -105,12 +107,13 @@ impl Peer {
         Self { process, orders, said }
     }
 
-    /// Announces a node there; an empty name ends the last announcement.
+    /// Makes the peer announce `node`, replacing its previous announcement. An empty name only withdraws the
+    /// previous one.
     fn announce(&mut self, node: &str, addresses: &str) {
         writeln!(self.orders, "{node} {addresses}").unwrap();
     }
 
-    /// Waits until it says something that fits.
+    /// Waits until the peer prints a line that satisfies `matches`.
     fn until(&self, what: &str, fits: impl Fn(&str) -> bool) {
         let deadline = Instant::now() + PATIENCE;
         let mut last = String::new();
@@ -119,7 +122,7 @@ impl Peer {
             last = match self.said.recv_timeout(left) {
                 Ok(line) if fits(&line) => return,
                 Ok(line) => line,
-                Err(error) => panic!("{error} while waiting for {what}; the last it said was {last:?}"),
+                Err(error) => panic!("{error} while waiting for {what}; the last line was {last:?}"),
             };
         }
     }
@@ -136,7 +139,7 @@ impl Drop for Peer {
     }
 }
 
-/// Announces until the sender is dropped.
+/// Spawns a task that announces a node until the returned sender is dropped.
 fn announce(
     strategy: &DynDiscover,
     context: &DiscoverContext,
@@ -145,7 +148,7 @@ fn announce(
     let (withdraw, mut withdrawn) = oneshot::channel::<()>();
     let (strategy, context) = (strategy.clone(), context.clone());
     let task = tokio::spawn(async move {
-        // Over IPv6 an interface cannot be used before it knows that its address is its own.
+        // Retry, because an IPv6 interface is unusable until duplicate address detection finishes.
         loop {
             let until_withdrawn = Box::pin(async { drop((&mut withdrawn).await) });
             if strategy.announce(&context, &who, until_withdrawn).await.is_ok() {
@@ -158,8 +161,8 @@ fn announce(
     (withdraw, task)
 }
 
-/// Not a test by itself: what a process of this binary does in a namespace. It announces as its standard input says, tells
-/// what it finds, and ends with its input.
+/// The entry point of a peer process in a namespace, not a test. It announces the nodes named on standard
+/// input, prints what it finds, and exits when its input ends.
 #[tokio::test]
 async fn be_a_peer() {
     let Ok(part) = std::env::var(PEER) else { return };
@@ -190,7 +193,7 @@ async fn be_a_peer() {
         }
         let order = tokio::select! {
             biased;
-            order = orders.recv() => order.expect("the process ends with its input"),
+            order = orders.recv() => order.expect("standard input is open (the peer exits when it closes)"),
             () = strategy.changed(&context) => continue,
             () = tokio::time::sleep(LOOK_PAUSE) => continue,
         };
@@ -209,7 +212,8 @@ const V4: &str = "phalanx://239.255.7.8:17000;discover=multicast";
 const V6: &str = "phalanx://[ff12::8]:17000;discover=multicast";
 const DEFAULT: &str = "phalanx://;discover=multicast";
 
-/// Two control nodes on two hosts, and a worker on a third, which finds both; all over one family of addresses.
+/// Checks that two control nodes on separate hosts find each other, and that a worker on a third host finds
+/// both.
 fn three_hosts_find_each_other(test: &str, text: &str, interface: &str) {
     let network = Network::new(test, 3);
     let text = format!("{text}{interface}");
@@ -221,11 +225,11 @@ fn three_hosts_find_each_other(test: &str, text: &str, interface: &str) {
     first.until_found("10.99.0.2:7000");
     second.until_found("10.99.0.1:7000");
     worker.until_found("10.99.0.1:7000 10.99.0.2:7000");
-    // A node of the name that is known at other addresses.
+    // A known node announces new addresses.
     second.announce("c2", "10.99.0.2:7001,10.99.0.2:7002");
     worker.until_found("10.99.0.1:7000 10.99.0.2:7001 10.99.0.2:7002");
     first.until_found("10.99.0.2:7001 10.99.0.2:7002");
-    // Withdrawn.
+    // The node withdraws its announcement.
     second.announce("", "");
     worker.until_found("10.99.0.1:7000");
 }
@@ -256,7 +260,7 @@ fn nodes_of_one_host_hear_each_other_and_other_hosts() {
     second.announce("c2", "10.99.0.1:7001");
     deaf.announce("c3", "10.99.0.1:7002");
     far.until_found("10.99.0.1:7000 10.99.0.1:7001 10.99.0.1:7002");
-    // What is not looped is heard elsewhere only.
+    // With `loop=off`, a node is found only from other hosts.
     first.until_found("10.99.0.1:7001");
     second.until_found("10.99.0.1:7000");
 }
@@ -267,14 +271,14 @@ fn only_who_has_the_secret_is_found() {
     let mut ours = Peer::start(&network.host(0), V4, OURS, "control");
     let mut forger = Peer::start(&network.host(1), V4, Cluster { seed: 9, ..OURS }, "control");
     let mut worker = Peer::start(&network.host(2), V4, OURS, "worker");
-    // It returns at once, though nobody withdraws it.
+    // A worker's `announce` returns immediately, without being withdrawn.
     worker.announce("w1", "10.99.0.3:7000");
     worker.until("the end of the announcement", |line| line == "announced w1");
     forger.announce("f1", "10.99.0.2:7000");
-    worker.until("the forger", |line| line.starts_with("seen") && line.contains("with a wrong seal"));
+    worker.until("the forger", |line| line.starts_with("seen") && line.contains("with an invalid signature"));
     ours.announce("c1", "10.99.0.1:7000");
     worker.until_found("10.99.0.1:7000");
-    ours.until("the forger", |line| line.starts_with("seen") && line.contains("with a wrong seal"));
+    ours.until("the forger", |line| line.starts_with("seen") && line.contains("with an invalid signature"));
 }
 
 #[test]

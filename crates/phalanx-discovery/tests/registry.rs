@@ -1,4 +1,5 @@
-//! The registry with real files, locks and processes: this very binary takes the part of the other nodes of the machine.
+//! Tests the registry with real files, locks and processes. This test binary also runs as the machine's other
+//! nodes.
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 #[path = "beacons/mod.rs"]
@@ -19,13 +20,14 @@ use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
 
-/// How often to look whether what must come is there.
+/// The delay between polls for an expected result.
 const LOOK_PAUSE: Duration = Duration::from_millis(10);
 
-/// Tells a process of this binary to be a node: the strategy, its name, its generation, its address.
+/// The environment variable that makes this binary run as a node. It holds the strategy address and the
+/// node's name, generation and address.
 const PEER: &str = "PHALANX_TEST_PEER";
 
-/// Not a test by itself: what a process of this binary does. It announces a node until it is killed.
+/// The entry point of a peer process, not a test. It announces a node until it is killed.
 #[tokio::test]
 async fn be_a_peer() {
     let Ok(part) = std::env::var(PEER) else { return };
@@ -35,7 +37,7 @@ async fn be_a_peer() {
     strategy(text).announce(&OURS.context(false), &who, Box::pin(std::future::pending())).await.unwrap();
 }
 
-/// A node in a process of its own, killed when dropped.
+/// A node in a child process, which is killed on drop.
 struct Peer(Child);
 
 impl Peer {
@@ -52,7 +54,7 @@ impl Peer {
         command
     }
 
-    /// Kills it in a way that it cannot notice (SIGKILL).
+    /// Kills the process with SIGKILL, so that it cannot clean up.
     fn kill(mut self) {
         self.0.kill().unwrap();
         self.0.wait().unwrap();
@@ -79,7 +81,7 @@ async fn sockets(strategy: &impl Discover, context: &DiscoverContext) -> Vec<Str
     found.iter().map(|candidate| candidate.socket.to_string()).collect()
 }
 
-/// Looks until exactly these are found.
+/// Repeats the lookup until it returns exactly `expected`.
 async fn until(strategy: &impl Discover, expected: &[&str]) {
     let (deadline, context) = (Instant::now() + PATIENCE, OURS.context(true));
     loop {
@@ -87,7 +89,7 @@ async fn until(strategy: &impl Discover, expected: &[&str]) {
         if found == expected {
             return;
         }
-        assert!(Instant::now() < deadline, "found {found:?} and not {expected:?}");
+        assert!(Instant::now() < deadline, "found {found:?}, expected {expected:?}");
         tokio::time::sleep(LOOK_PAUSE).await;
     }
 }
@@ -96,7 +98,7 @@ fn names(folder: &Path) -> Vec<String> {
     fs::read_dir(folder).unwrap().map(|file| file.unwrap().file_name().into_string().unwrap()).collect()
 }
 
-/// Announces a node in this process until it is told otherwise.
+/// Announces a node from this process until the returned `Notify` is signaled.
 fn announce(strategy: &DynDiscover, node: &str, address: &str) -> (Arc<Notify>, JoinHandle<()>) {
     let withdraw = Arc::new(Notify::new());
     let (strategy, withdrawn, who) = (strategy.clone(), withdraw.clone(), announcement(node, address));
@@ -115,7 +117,7 @@ async fn a_node_is_found_until_its_process_is_killed() {
     let _second = Peer::start(&text, "c2", 1, "10.0.0.2:1");
     until(&registry, &["10.0.0.1:1", "10.0.0.2:1"]).await;
     first.kill();
-    // At once, and not only in the end.
+    // The killed node is gone at the very next lookup.
     assert_eq!(sockets(&registry, &OURS.context(true)).await, ["10.0.0.2:1"]);
     assert_eq!(names(folder.path()).len(), 1);
 }
@@ -128,7 +130,7 @@ async fn two_who_look_do_not_take_each_other_for_the_node() {
     until(&registry, &["10.0.0.1:1"]).await;
     let entry = folder.path().join(&names(folder.path())[0]);
     node.kill();
-    // As another one does that looks at the same time.
+    // Hold a shared lock, as a concurrent reader would.
     let looking = fs::File::open(entry).unwrap();
     looking.lock_shared().unwrap();
     assert_eq!(sockets(&registry, &OURS.context(true)).await, [""; 0]);
@@ -143,7 +145,7 @@ async fn a_withdrawn_node_leaves_nothing() {
     withdraw.notify_one();
     task.await.unwrap();
     assert_eq!(names(folder.path()), [""; 0]);
-    // A task that is stopped cannot take anything back, but what it leaves is dead.
+    // An aborted task cannot remove its file, but the entry is unlocked and therefore stale.
     let (_, task) = announce(&registry, "c1", "10.0.0.1:2");
     until(&registry, &["10.0.0.1:2"]).await;
     task.abort();
@@ -172,13 +174,13 @@ async fn a_node_that_is_killed_and_started_again_is_found_while_others_clean_up(
     for generation in 1..=12 {
         let address = format!("10.0.0.1:{generation}");
         let next = Peer::start(&text, "c1", generation, &address);
-        // The later boot is the node, also while the earlier one still runs.
+        // The later boot wins, even while the earlier one is still running.
         until(&registry, &[&address]).await;
         if let Some(former) = former.replace(next) {
             Peer::kill(former);
         }
         if generation % 2 == 0 {
-            former.take().expect("it was just started").kill();
+            former.take().expect("the peer was just started").kill();
             until(&registry, &[]).await;
         }
     }
@@ -204,7 +206,8 @@ async fn many_come_and_go_at_once() {
         .map(|node| {
             let registry = registry.clone();
             tokio::spawn(async move {
-                // Each comes several times; a third leaves in good order, a third is dropped, a third stays.
+                // Each node announces itself several times. A third withdraw gracefully, a third are aborted,
+                // and a third stay.
                 for round in 1..=8 {
                     let address = format!("10.0.0.{node}:{round}");
                     let (withdraw, task) = announce(&registry, &format!("c{node:02}"), &address);
@@ -261,12 +264,12 @@ async fn what_is_no_entry_is_passed_over_and_left_alone() {
     fs::write(folder.path().join("notes.txt"), "mine").unwrap();
     fs::create_dir(entry("folder")).unwrap();
     symlink("/etc/passwd", entry("link")).unwrap();
-    // Whoever opened it to read would wait for a writer.
+    // A blocking open of this FIFO would wait for a writer.
     assert!(Command::new("mkfifo").arg(entry("pipe")).status().unwrap().success());
     let before = names(folder.path()).len();
     timeout(PATIENCE, until(&registry, &["10.0.0.1:1"])).await.unwrap();
     assert_eq!(names(folder.path()).len(), before);
-    // But what a process left that was killed while it wrote is removed.
+    // An unfinished entry of a killed process is removed, however.
     fs::write(folder.path().join(format!(".x@{:016x}.{:016x}.phalanx.new", 1, 2)), "").unwrap();
     until(&registry, &["10.0.0.1:1"]).await;
     assert_eq!(names(folder.path()).len(), before);
@@ -283,7 +286,7 @@ async fn a_hundred_thousand_files_hide_nobody() {
     until(&registry, &["10.0.0.1:1"]).await;
     let begin = Instant::now();
     assert_eq!(sockets(&registry, &OURS.context(true)).await, ["10.0.0.1:1"]);
-    println!("looked through 100,000 files in {:?}", begin.elapsed());
+    println!("scanned 100,000 files in {:?}", begin.elapsed());
 }
 
 #[tokio::test]
@@ -331,9 +334,12 @@ async fn an_unsafe_folder_is_refused() {
     symlink(inner("real"), inner("link")).unwrap();
     fs::write(inner("file"), "").unwrap();
     let context = OURS.context(false);
-    for (name, part) in
-        [("open", "chmod"), ("link", "not a folder"), ("file", "not a folder"), ("file/x", "cannot use")]
-    {
+    for (name, part) in [
+        ("open", "chmod"),
+        ("link", "not a directory"),
+        ("file", "not a directory"),
+        ("file/x", "cannot use"),
+    ] {
         let registry = Registry::at(inner(name));
         let error = registry.find(&context).await.unwrap_err().to_string();
         assert!(error.contains(part), "{name}: {error}");
@@ -341,10 +347,10 @@ async fn an_unsafe_folder_is_refused() {
         let announced = registry.announce(&context, &who, Box::pin(std::future::pending())).await;
         assert!(announced.unwrap_err().to_string().contains(part));
     }
-    // One that all may write is fine where each removes only what is his.
+    // A world-writable directory is accepted if it has the sticky bit.
     fs::set_permissions(inner("open"), fs::Permissions::from_mode(0o1777)).unwrap();
     assert_eq!(sockets(&Registry::at(inner("open")), &context).await, [""; 0]);
-    // None at all is nobody, and is not made by looking.
+    // A missing directory has no nodes, and a lookup does not create it.
     assert_eq!(sockets(&Registry::at(inner("missing")), &context).await, [""; 0]);
     assert!(!inner("missing").exists());
 }

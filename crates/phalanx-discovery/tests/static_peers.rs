@@ -1,4 +1,5 @@
-//! Static peers against a resolver that is a table: what is found, in which order, and what a failure hides.
+//! Tests static peers against a table-based resolver: the candidates, their order, and the effect of
+//! failures.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -11,7 +12,7 @@ use phalanx_discovery::{
     ResolveError, Resolver, StaticPeers,
 };
 
-/// Resolves from a table; yields to the other look-ups first, so that they overlap.
+/// A resolver backed by a table. It yields before answering, so that lookups overlap.
 #[derive(Default)]
 struct Table {
     names: Mutex<BTreeMap<String, Vec<IpAddr>>>,
@@ -28,10 +29,10 @@ impl Table {
         table
     }
 
-    /// Makes a name stand for addresses 10.0.0.x.
+    /// Makes `name` resolve to 10.0.0.x for each x in `ips`.
     fn set(&self, name: &str, ips: &[u8]) {
         let ips = ips.iter().map(|last| Ipv4Addr::new(10, 0, 0, *last).into()).collect();
-        self.names.lock().expect("no test panics with the lock").insert(name.to_owned(), ips);
+        self.names.lock().expect("the lock is not poisoned").insert(name.to_owned(), ips);
     }
 }
 
@@ -40,19 +41,20 @@ impl Resolver for Table {
         Box::pin(async move {
             let running = self.running.fetch_add(1, Ordering::Relaxed) + 1;
             self.running_max.fetch_max(running, Ordering::Relaxed);
-            // Names that end in a low digit answer last, so that order cannot be a matter of luck.
+            // Names that end in a low digit resolve last, so that the result order cannot be correct by
+            // chance.
             let turns = name.as_str().bytes().last().map_or(0, |last| u8::MAX - last);
             for _ in 0..turns {
                 tokio::task::yield_now().await;
             }
             self.running.fetch_sub(1, Ordering::Relaxed);
-            let names = self.names.lock().expect("no test panics with the lock");
+            let names = self.names.lock().expect("the lock is not poisoned");
             names.get(name.as_str()).cloned().ok_or_else(|| ResolveError::NotFound { name: name.clone() })
         })
     }
 }
 
-/// No strategy here draws anything.
+/// A random source of zeros, because the strategies in these tests use no randomness.
 struct NoEntropy;
 
 impl Entropy for NoEntropy {

@@ -1,4 +1,4 @@
-//! Log lines about what fails in part: one when it begins, one when it ends.
+//! Logs partial DNS failures, once when they start and once when they end.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -6,18 +6,18 @@ use tracing::{debug, info, warn};
 
 use crate::ResolveError;
 
-/// Whether the last search failed in part.
+/// Tracks whether some queries of the last DNS search failed.
 #[derive(Debug, Default)]
 pub(super) struct Failing(AtomicBool);
 
 impl Failing {
-    /// Takes what failed of a search that found something.
+    /// Logs the first failure of a search that found candidates, or the recovery if `failed` is `None`.
     pub(super) fn log(&self, failed: Option<&ResolveError>) {
         let before = self.0.swap(failed.is_some(), Ordering::Relaxed);
         match failed {
-            Some(error) if before => debug!(%error, "DNS still answers in part only"),
-            Some(error) => warn!(%error, "DNS answers in part only; the rest is asked for again"),
-            None if before => info!("DNS answers all questions again"),
+            Some(error) if before => debug!(%error, "some DNS queries are still failing"),
+            Some(error) => warn!(%error, "some DNS queries failed; retrying them at the next lookup"),
+            None if before => info!("all DNS queries succeed again"),
             None => {}
         }
     }

@@ -1,7 +1,7 @@
-//! Control nodes behind a headless service of Kubernetes, by the cluster's own DNS.
+//! Discovers control nodes behind a Kubernetes headless service through the cluster's DNS.
 //!
-//! A headless service has an A or AAAA record for each pod that is ready, and an SRV record for each of them and each port that
-//! has a name. This needs no permission, unlike the API.
+//! A headless service has an A or AAAA record for each ready pod, and an SRV record for each such pod and
+//! named port. Unlike the Kubernetes API, DNS needs no permissions.
 
 use std::fs::File;
 use std::io::Read;
@@ -14,25 +14,27 @@ use super::place::{Place, Route};
 use super::search::search;
 use crate::{Candidates, Discover, DiscoverContext, DiscoverError, Refresh, StrategyAddress, StrategyError};
 
-/// Where Kubernetes tells a pod its namespace.
+/// The file in which Kubernetes stores a pod's namespace.
 const NAMESPACE_FILE: &str = "/var/run/secrets/kubernetes.io/serviceaccount/namespace";
 
-/// What a cluster is called unless its operator wants else.
+/// The default DNS domain of a Kubernetes cluster.
 const DOMAIN: &str = "cluster.local";
 
-/// The name of the port, in the service's own list of ports.
+/// The default port name to look for in the service's list of ports.
 const PORT_NAME: &str = "phalanx";
 
-/// Control nodes behind a headless service of Kubernetes.
+/// A strategy that finds control nodes behind a Kubernetes headless service through DNS.
 ///
-/// SRV at `_phalanx._udp.SERVICE.NAMESPACE.svc.cluster.local` (QUIC), where the service has a UDP port with that name; where
-/// that finds no node, A and AAAA of the service, at the given port. Nodes that are not ready are found only where the service
-/// has `publishNotReadyAddresses: true`, which a cluster that starts needs. Looks every 5 s unless it is told else.
+/// First queries the SRV records of `_phalanx._udp.SERVICE.NAMESPACE.svc.cluster.local` (QUIC), which exist
+/// if the service has a UDP port named `phalanx`. If that finds no node, uses the service's A and AAAA
+/// records with the configured port. Pods that are not ready are found only if the service sets
+/// `publishNotReadyAddresses: true`, which a cluster needs in order to start. The default refresh interval is
+/// 5 s.
 ///
-/// As text: `phalanx://SERVICE[.NAMESPACE[.svc.cluster.local]][:PORT];discover=kubernetes-dns[;namespace=NAMESPACE]`
-/// `[;domain=cluster.local][;port-name=phalanx][;refresh=5s]`, such as `phalanx://control.media;discover=kubernetes-dns`. A name
-/// of three parts or more is taken as it is. Without a namespace it is this pod's own, read at each look from
-/// `/var/run/secrets/kubernetes.io/serviceaccount/namespace`.
+/// Address syntax:
+/// `phalanx://SERVICE[.NAMESPACE[.svc.cluster.local]][:PORT];discover=kubernetes-dns[;namespace=NAMESPACE]` `[;domain=cluster.local][;port-name=phalanx][;refresh=5s]`, for example `phalanx://control.media;discover=kubernetes-dns`.
+/// A name with three or more labels is used unchanged. The namespace defaults to this pod's, which is read
+/// from `/var/run/secrets/kubernetes.io/serviceaccount/namespace` at each lookup.
 ///
 /// ```
 /// use phalanx_discovery::KubernetesDnsPeers;
@@ -53,7 +55,8 @@ pub struct KubernetesDnsPeers {
 }
 
 impl KubernetesDnsPeers {
-    /// The pods behind this service: its name, `SERVICE.NAMESPACE`, or all of its name in DNS.
+    /// Creates a strategy for the pods behind `service`, given as `SERVICE`, `SERVICE.NAMESPACE` or a fully
+    /// qualified DNS name.
     #[must_use]
     pub fn new(service: DnsName) -> Self {
         Self {
@@ -61,44 +64,44 @@ impl KubernetesDnsPeers {
             port: None,
             namespace: None,
             namespace_file: NAMESPACE_FILE.into(),
-            domain: DOMAIN.parse().expect("it is a name"),
+            domain: DOMAIN.parse().expect("the default domain is a valid DNS name"),
             port_name: PORT_NAME.to_owned(),
             refresh: Refresh::default(),
             failing: Failing::default(),
         }
     }
 
-    /// The namespace of a service that is given without one; this pod's own unless it is told.
+    /// Sets the namespace to use if the service name has none. Defaults to this pod's namespace.
     #[must_use]
     pub fn namespaced(self, namespace: DnsName) -> Self {
         Self { namespace: Some(namespace), ..self }
     }
 
-    /// The domain of the cluster; `cluster.local` unless it is told.
+    /// Sets the Kubernetes cluster's DNS domain. Defaults to `cluster.local`.
     #[must_use]
     pub fn with_domain(self, domain: DnsName) -> Self {
         Self { domain, ..self }
     }
 
-    /// The name of the service's UDP port for QUIC; `phalanx` unless it is told.
+    /// Sets the name of the service's UDP port for QUIC. Defaults to `phalanx`.
     #[must_use]
     pub fn with_port_name(self, name: &DnsName) -> Self {
         Self { port_name: name.to_string(), ..self }
     }
 
-    /// The port of addresses where no SRV record names one; 7000 unless it is told.
+    /// Sets the port to use if no SRV record provides one. Defaults to 7000.
     #[must_use]
     pub fn with_port(self, port: u16) -> Self {
         Self { port: Some(port), ..self }
     }
 
-    /// The same, looking this often.
+    /// Sets how often the DNS lookup is repeated.
     #[must_use]
     pub fn refresh(self, refresh: Refresh) -> Self {
         Self { refresh, ..self }
     }
 
-    /// The service's whole name, with the dot at its end that keeps a pod's long search list out.
+    /// Returns the service's fully qualified name. The trailing dot bypasses the pod's long DNS search list.
     fn name(&self) -> Result<DnsName, DiscoverError> {
         let service = self.service.as_str().trim_end_matches('.');
         let domain = self.domain.as_str().trim_end_matches('.');
@@ -115,16 +118,21 @@ impl KubernetesDnsPeers {
             return Ok(namespace.clone());
         }
         let mut text = String::new();
-        let limit = u64::try_from(DnsName::LABEL_LENGTH_MAX + 2).expect("it is small");
-        // It is a file in memory, which Kubernetes puts there.
+        let limit =
+            u64::try_from(DnsName::LABEL_LENGTH_MAX + 2).expect("the maximum label length fits in a u64");
+        // Kubernetes mounts this file from memory, so a blocking read is fine.
         let read =
             File::open(&self.namespace_file).and_then(|file| file.take(limit).read_to_string(&mut text));
         let path = self.namespace_file.display();
-        let hint =
-            format!("give the service as SERVICE.NAMESPACE, since {path} does not tell this pod's namespace");
+        let hint = format!(
+            "cannot read this pod's namespace from {path} (give the service as SERVICE.NAMESPACE \
+             instead)"
+        );
         read.map_err(|error| DiscoverError::other(format!("{hint}: {error}")))?;
         let namespace = DnsName::new(text.trim()).ok().filter(|name| !name.as_str().contains(['.', '_']));
-        namespace.ok_or_else(|| DiscoverError::other(format!("{hint}: it holds no name")))
+        namespace.ok_or_else(|| {
+            DiscoverError::other(format!("{hint}: the file does not contain a valid namespace"))
+        })
     }
 }
 
@@ -140,14 +148,14 @@ impl Discover for KubernetesDnsPeers {
     }
 }
 
-/// The strategy of an address.
+/// Builds a Kubernetes DNS strategy from a strategy address.
 pub(super) fn from_address(address: &mut StrategyAddress) -> Result<KubernetesDnsPeers, StrategyError> {
     let [(host, port)] = address.hosts() else {
-        return Err(address.wrong("name one service: phalanx://SERVICE"));
+        return Err(address.wrong("expected exactly one service: phalanx://SERVICE"));
     };
     let (host, port) = (host.clone(), *port);
     let Host::Name(service) = host else {
-        return Err(address.wrong("an IP address is no service: write SERVICE or SERVICE.NAMESPACE"));
+        return Err(address.wrong("an IP address is not a service name: use SERVICE or SERVICE.NAMESPACE"));
     };
     let has_namespace = service.as_str().trim_end_matches('.').contains('.');
     let mut peers = KubernetesDnsPeers::new(service);
@@ -161,17 +169,17 @@ pub(super) fn from_address(address: &mut StrategyAddress) -> Result<KubernetesDn
     }
     peers.namespace = take_label(address, "namespace")?;
     if has_namespace && peers.namespace.is_some() {
-        return Err(address.wrong("the service's name has a namespace already: leave out namespace="));
+        return Err(address.wrong("the service name already includes a namespace: remove namespace="));
     }
     Ok(peers)
 }
 
-/// Takes out a parameter that is one part of a name.
+/// Removes the parameter `name` from the address and parses it as a single DNS label.
 fn take_label(address: &mut StrategyAddress, name: &str) -> Result<Option<DnsName>, StrategyError> {
     let label: Option<DnsName> = address.take_parsed(name)?;
     match &label {
         Some(label) if label.as_str().contains(['.', '_']) => {
-            Err(address.wrong(format!("{name}={label}: leave out the dots and underscores")))
+            Err(address.wrong(format!("{name}={label}: the value must not contain dots or underscores")))
         }
         _ => Ok(label),
     }

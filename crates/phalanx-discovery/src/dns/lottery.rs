@@ -1,17 +1,17 @@
-//! Draws from the environment's entropy, for orders that spread the load.
+//! Random numbers and shuffles that spread load across addresses.
 
 use phalanx_base::Entropy;
 
-/// A number below `bound`, which is not 0. Its bias is below bound / 2^64.
+/// Returns a random number below `bound`, which must not be 0. The bias is less than bound / 2^64.
 pub(super) fn below(entropy: &dyn Entropy, bound: u64) -> u64 {
     let scaled = u128::from(entropy.bits64()) * u128::from(bound);
-    u64::try_from(scaled >> 64).expect("a 64-bit number times a bound has its upper half below the bound")
+    u64::try_from(scaled >> 64).expect("the upper 64 bits of a u128 fit in a u64")
 }
 
-/// Puts the items into an order that is as likely as any other (Fisher and Yates).
+/// Shuffles `items` uniformly with the Fisher-Yates algorithm.
 pub(super) fn shuffle<T>(entropy: &dyn Entropy, items: &mut [T]) {
     for (count, last) in (2_u64..).zip(1..items.len()) {
-        let other = usize::try_from(below(entropy, count)).expect("it is at most the index `last`");
+        let other = usize::try_from(below(entropy, count)).expect("the random index is at most `last`");
         items.swap(last, other);
     }
 }
@@ -23,7 +23,7 @@ pub(super) mod tests {
 
     use super::*;
 
-    /// SplitMix64 (Steele, Lea and Flood, 2014): numbers that look random, the same from one seed.
+    /// A deterministic pseudorandom generator: SplitMix64 (Steele, Lea and Flood, 2014).
     pub(crate) struct Seeded(pub(crate) AtomicU64);
 
     impl Entropy for Seeded {

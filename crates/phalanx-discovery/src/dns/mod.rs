@@ -1,8 +1,8 @@
-//! Strategies of DNS: addresses (A, AAAA), services (SRV), and the chain that leads to services (NAPTR), as SIP finds its
-//! servers (RFC 3263); and the headless services of Kubernetes.
+//! DNS discovery: address records (A, AAAA), service records (SRV), NAPTR chains that lead to service records
+//! as in SIP (RFC 3263), and Kubernetes headless services.
 //!
-//! A question that failed is not one whose answer is *no*, but both lead to the next one; only where nothing at all is found it
-//! matters what failed.
+//! A failed query is different from a negative answer, but the search continues with the next query after
+//! either. Failures are returned only if no candidate is found.
 
 mod failing;
 mod kubernetes;
@@ -22,13 +22,13 @@ pub use kubernetes::KubernetesDnsPeers;
 pub use peers::DnsPeers;
 use place::{Place, Route};
 
-/// The strategy of an address.
+/// Builds a DNS strategy from a strategy address.
 pub(crate) fn from_address(address: &mut StrategyAddress) -> Result<DynDiscover, StrategyError> {
     if address.hosts().is_empty() {
-        return Err(address.wrong("missing name: write phalanx://control.example.org"));
+        return Err(address.wrong("missing name: use an address such as phalanx://control.example.org"));
     }
     if address.path().is_some_and(|path| path != "/") {
-        return Err(address.wrong("a name in DNS has no path: leave it out"));
+        return Err(address.wrong("DNS discovery takes no path: remove it"));
     }
     if address.kind() == StrategyKind::KubernetesDns {
         return kubernetes::from_address(address).map(DynDiscover::new);
@@ -46,10 +46,12 @@ fn take_transport(address: &mut StrategyAddress) -> Result<Option<TransportKind>
     let Some(word) = address.take("transport") else { return Ok(None) };
     let known = TransportKind::ALL.into_iter().find(|kind| kind.as_str() == word);
     let words = TransportKind::ALL.map(TransportKind::as_str).join(", ");
-    known.map(Some).ok_or_else(|| address.wrong(format!("unknown transport {word:?}; there are {words}")))
+    known
+        .map(Some)
+        .ok_or_else(|| address.wrong(format!("unknown transport {word:?}; expected one of {words}")))
 }
 
-/// What one host of an address stands for.
+/// Decides how to look up one host of a strategy address.
 fn place(
     address: &StrategyAddress,
     host: &Host,
@@ -64,10 +66,12 @@ fn place(
     };
     if matches!(route, Route::Services | Route::Chain) {
         if port.is_some() {
-            return Err(address.wrong("the records name the ports: leave the port out"));
+            return Err(
+                address.wrong("SRV and NAPTR discovery take the port from DNS records: leave the port out")
+            );
         }
         if host.ip().is_some() {
-            return Err(address.wrong("an IP address has no such records: write a name"));
+            return Err(address.wrong("an IP address has no SRV or NAPTR records: use a DNS name"));
         }
     }
     Ok(Place { host: host.clone(), port, transport, route })
@@ -96,12 +100,12 @@ mod tests {
             ("phalanx://;discover=dns", "missing name"),
             ("phalanx://a/b", "no path"),
             ("phalanx://a;transport=udp", "quic, tls, wss"),
-            ("phalanx://a;discover=srv;transport=tls", "knows no parameter"),
+            ("phalanx://a;discover=srv;transport=tls", "unknown parameter"),
             ("phalanx://a:7000;discover=srv", "leave the port out"),
-            ("phalanx://10.0.0.1;discover=naptr", "write a name"),
+            ("phalanx://10.0.0.1;discover=naptr", "use a DNS name"),
             ("phalanx://a;refresh=now", "refresh"),
             ("phalanx://a,b;discover=kubernetes-dns", "one service"),
-            ("phalanx://10.0.0.1;discover=kubernetes-dns", "write SERVICE"),
+            ("phalanx://10.0.0.1;discover=kubernetes-dns", "use SERVICE"),
             ("phalanx://a;discover=kubernetes-dns;port-name=a*b", "port-name"),
             ("phalanx://a;discover=kubernetes-dns;domain=a*b", "domain"),
             ("phalanx://a;discover=kubernetes-dns;namespace=a.b", "namespace"),

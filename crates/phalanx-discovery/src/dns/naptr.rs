@@ -1,26 +1,27 @@
-//! Which NAPTR records are for us, and what each tells to ask next.
+//! Selects the NAPTR records for Phalanx and derives the next query from each.
 
 use phalanx_base::{DnsName, TransportKind};
 
 use crate::{NaptrRecord, RecordName};
 
-/// How many records of one name are followed: several for each transport. Each costs a question.
+/// The maximum number of NAPTR records to follow per name. This allows several per transport; each costs a
+/// query.
 const RULES_MAX: usize = 16;
 
-/// What to ask next.
+/// The follow-up query that a NAPTR record calls for.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Rule {
-    /// The SRV records of this name (flag `s`).
+    /// Query the SRV records of this name (flag `s`).
     Srv(TransportKind, RecordName),
-    /// The addresses of this name (flag `a`).
+    /// Query the A and AAAA records of this name (flag `a`).
     Addresses(TransportKind, DnsName),
 }
 
-/// What the records tell to ask, by order, then preference, then transport. Those of other services, of other flags, and with a
-/// rewriting rule are left out (RFC 3403; RFC 3263 does the same for SIP).
+/// Returns the follow-up queries for `records`, sorted by order, preference and transport. Skips records for
+/// other services, with other flags, or with a rewrite rule (RFC 3403; RFC 3263 does the same for SIP).
 ///
-/// A caller of one server would stop at the lowest order that it knows. Here the others follow: they are dialled only when
-/// no node answers at those before them.
+/// A client that needs one server would stop at the lowest order that it supports. Here the higher orders are
+/// kept as fallbacks, which are dialed only if no earlier node responds.
 pub(super) fn rules(records: &[NaptrRecord]) -> Vec<Rule> {
     let ranked = |record: &NaptrRecord| {
         let transport = transport(&record.services)?;

@@ -1,4 +1,4 @@
-//! Control nodes that DNS knows.
+//! The strategy that finds control nodes in DNS.
 
 use phalanx_base::{Address, DnsName};
 use tracing::warn;
@@ -8,19 +8,20 @@ use super::place::{Place, Route};
 use super::search::search;
 use crate::{Candidates, Discover, DiscoverContext, DiscoverError, Refresh};
 
-/// Control nodes that DNS knows, by one of four ways: [`addresses`](Self::addresses), [`services`](Self::services),
-/// [`chain`](Self::chain), or what fits each address: [`auto`](Self::auto).
+/// A strategy that finds control nodes in DNS. It uses [`addresses`](Self::addresses) (A and AAAA),
+/// [`services`](Self::services) (SRV) or a [`chain`](Self::chain) (NAPTR), or chooses per address with
+/// [`auto`](Self::auto).
 ///
-/// Names are asked for at each look, within 12 s in all; how long an answer is remembered, its records say. Both families are
-/// asked for at the same time; the addresses of a name are shuffled within their family, IPv4 first, so that the load spreads.
-/// Looks every 5 s while the cluster is not formed, unless [`refresh`](Self::refresh) says else.
+/// Every lookup resolves the names again and takes at most 12 s. Answers are cached for the TTL of their
+/// records. A and AAAA are queried concurrently. IPv4 addresses come first, and each family is shuffled to
+/// spread the load. Until the cluster has formed, the lookup is repeated every 5 s, or as set with
+/// [`refresh`](Self::refresh).
 ///
-/// A name without any record is an error, as where the question failed, since it may be misspelt. The answer that a service is
-/// decidedly not there (an SRV record with the target `.`) is no error but no candidates.
+/// A name without any records is an error, like a failed query, because the name may be misspelled. An SRV
+/// record with the target `.` declares that the service is unavailable; it yields no candidates and no error.
 ///
-/// As text: `phalanx://HOST[:PORT][,HOST[:PORT]…][;discover=auto|dns|srv|naptr][;transport=quic|tls|wss][;refresh=5s]`, such as
-/// `phalanx://control.example.org;discover=srv`. No port for `srv` and `naptr`, whose records name it; `transport` for `auto` and
-/// `dns`.
+/// Address syntax:
+/// `phalanx://HOST[:PORT][,HOST[:PORT]…][;discover=auto|dns|srv|naptr][;transport=quic|tls|wss][;refresh=5s]`, for example `phalanx://control.example.org;discover=srv`. `srv` and `naptr` take no port, because the records provide it. `transport` applies only to `auto` and `dns`.
 ///
 /// ```
 /// use phalanx_discovery::{DnsPeers, Refresh};
@@ -36,35 +37,40 @@ pub struct DnsPeers {
 }
 
 impl DnsPeers {
-    /// The greatest number of names: as many as control nodes of the largest cluster. Those after them are left out, with a
-    /// warning in the log.
+    /// The maximum number of DNS names, equal to the number of control nodes in the largest cluster. Further
+    /// names are ignored with a warning.
     pub const NAMES_MAX: usize = 128;
 
-    /// A and AAAA of the names, at the port of each address (7000 where it has none) and over its transport. IP addresses are
-    /// taken as they are.
+    /// Creates a strategy that queries the A and AAAA records of each name. Candidates keep the port (7000 by
+    /// default) and transport of their address. IP addresses are used unchanged.
     #[must_use]
     pub fn addresses(addresses: impl IntoIterator<Item = Address>) -> Self {
         Self::at(addresses.into_iter().map(|address| Place::new(&address, Route::Addresses)))
     }
 
-    /// SRV at `_phx._udp.NAME` (QUIC) and `_phx._tcp.NAME` (TLS over TCP), then A and AAAA of their targets. QUIC comes first;
-    /// of each, targets come by priority, and drawn by weight within one (RFC 2782).
+    /// Creates a strategy that queries the SRV records of `_phx._udp.NAME` (QUIC) and `_phx._tcp.NAME` (TLS
+    /// over TCP), and then the A and AAAA records of their targets. QUIC comes first. For each transport,
+    /// targets are sorted by priority, and by weighted random selection within a priority (RFC 2782).
     #[must_use]
     pub fn services(names: impl IntoIterator<Item = DnsName>) -> Self {
         Self::at(names.into_iter().map(|name| named(name, Route::Services)))
     }
 
-    /// NAPTR of the names (RFC 3403, used as in RFC 3263): the services `phx+d2q` (QUIC), `phx+d2t` (TLS over TCP) and `phx+d2w`
-    /// (WebSocket over TLS), by order, then preference. With the flag `s` the replacement has SRV records, whatever it is called,
-    /// with the flag `a` addresses, at port 7000. Where this finds no node: as [`services`](Self::services); where that finds
-    /// none: A and AAAA at port 7000, over any transport.
+    /// Creates a strategy that queries the NAPTR records of each name (RFC 3403, used as in RFC 3263). It
+    /// follows the services `phx+d2q` (QUIC), `phx+d2t` (TLS over TCP) and `phx+d2w` (WebSocket over TLS),
+    /// sorted by order and then preference. With the flag `s`, the replacement is any name that has SRV
+    /// records. With the flag `a`, it is a host name, and the port is 7000.
+    ///
+    /// If this finds no node, the strategy falls back to [`services`](Self::services), and then to the name's
+    /// A and AAAA records with port 7000 and any transport.
     #[must_use]
     pub fn chain(names: impl IntoIterator<Item = DnsName>) -> Self {
         Self::at(names.into_iter().map(|name| named(name, Route::Chain)))
     }
 
-    /// What fits: an IP address is taken as it is; of a name with a port or a transport A and AAAA are asked for, of any other
-    /// name the [`chain`](Self::chain). A name that this machine knows by itself (by its hosts file) has no chain.
+    /// Creates a strategy that chooses the lookup for each address. An IP address is used unchanged. A name
+    /// that has a port or transport, or that is in this machine's hosts file, is resolved with A and AAAA.
+    /// Any other name is looked up as by [`chain`](Self::chain).
     #[must_use]
     pub fn auto(addresses: impl IntoIterator<Item = Address>) -> Self {
         Self::at(addresses.into_iter().map(|address| {
@@ -73,7 +79,7 @@ impl DnsPeers {
         }))
     }
 
-    /// The same, looking this often.
+    /// Sets how often the DNS lookup is repeated.
     #[must_use]
     pub fn refresh(self, refresh: Refresh) -> Self {
         Self { refresh, ..self }
@@ -83,7 +89,7 @@ impl DnsPeers {
         let mut places = places.into_iter();
         let taken = places.by_ref().take(Self::NAMES_MAX).collect();
         if places.next().is_some() {
-            warn!(names_max = Self::NAMES_MAX, "too many names for DNS: the last ones are left out");
+            warn!(names_max = Self::NAMES_MAX, "too many DNS names; ignoring those beyond the limit");
         }
         Self { places: taken, refresh: Refresh::default(), failing: Failing::default() }
     }

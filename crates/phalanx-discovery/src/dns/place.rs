@@ -1,41 +1,41 @@
-//! One host that the user named, and how its nodes are to be found.
+//! A configured host, and the DNS records through which its nodes are found.
 
 use phalanx_base::{Address, Host, TransportKind};
 
-/// One host that the user named.
+/// One host of a DNS strategy, with its port, transport and lookup mode.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Place {
     pub(super) host: Host,
-    /// The port for addresses; services name their own.
+    /// The port to use with A and AAAA records. SRV records provide their own.
     pub(super) port: Option<u16>,
-    /// The transport for addresses; services name their own.
+    /// The transport to use with A and AAAA records. SRV records imply their own.
     pub(super) transport: Option<TransportKind>,
     pub(super) route: Route,
 }
 
-/// Which records lead to the nodes of a name.
+/// The DNS records to query in order to find a host's nodes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Route {
-    /// Addresses only.
+    /// A and AAAA records only.
     Addresses,
-    /// `_phx._udp` and `_phx._tcp` only.
+    /// The SRV records of `_phx._udp` and `_phx._tcp` only.
     Services,
-    /// NAPTR, else services, else addresses.
+    /// NAPTR records, falling back to SRV and then to A and AAAA.
     Chain,
-    /// Addresses of a name that this machine knows by itself, the chain of another one.
+    /// `Addresses` for a name that is known locally (in the hosts file), and `Chain` for any other.
     Guess,
-    /// The service of a port of a Kubernetes service, else addresses.
+    /// The SRV records of a Kubernetes service's named port, falling back to A and AAAA.
     NamedPort(String),
 }
 
 impl Place {
-    /// The place of an address.
+    /// Creates a spec from the host, port and transport of `address`.
     pub(super) fn new(address: &Address, route: Route) -> Self {
         let (port, transport) = (address.explicit_port(), address.transport());
         Self { host: address.host().clone(), port, transport, route }
     }
 
-    /// The address of this place itself.
+    /// Returns the host's own address, with the default port if none was configured.
     pub(super) fn address(&self) -> Address {
         let address = Address::new(self.host.clone(), self.port.unwrap_or(Address::DEFAULT_PORT));
         match self.transport {

@@ -1,4 +1,4 @@
-//! Questions to the resolver: within their time, written down, and their failures kept.
+//! Runs DNS queries under a deadline, and records their results and failures.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -14,14 +14,15 @@ use crate::{
     Attempt, DiscoverContext, IpAnswers, NaptrRecord, RecordName, ResolveError, Resolver, SrvRecord,
 };
 
-/// How long to wait for NAPTR and for SRV records. Some name servers drop questions of kinds that they do not know; then the
-/// next question must still have its time.
+/// The timeout for NAPTR and SRV queries. Some name servers drop queries of unknown types, and the next query
+/// must still have time.
 const RECORDS_TIME_MAX: Duration = Duration::from_secs(3);
 
-/// How many names of one place are resolved at the same time: enough that a dead one holds up few others, and no flood for a name server.
+/// The maximum number of concurrent name resolutions per host: enough that one dead name delays few others,
+/// but not enough to flood a name server.
 const NAMES_AT_ONCE: usize = 8;
 
-/// The questions about one place, one after the other.
+/// The sequence of DNS queries for one configured host.
 pub(super) struct Questions<'a> {
     context: &'a DiscoverContext,
     deadline: Instant,
@@ -29,12 +30,13 @@ pub(super) struct Questions<'a> {
     failures: Failures,
 }
 
-/// What had no answer, and what had none but *no*.
+/// The failed queries and negative answers of a DNS search.
 #[derive(Debug, Default)]
 pub(super) struct Failures {
-    /// The first question without an answer.
+    /// The error of the first query that got no answer.
     failed: Option<ResolveError>,
-    /// The last question whose answer was *no*: of a chain, the one nearest to what the user named.
+    /// The last negative answer. In a NAPTR chain, this is the one closest to the name that the user
+    /// configured.
     no: Option<ResolveError>,
     count: usize,
 }
@@ -49,19 +51,20 @@ impl Failures {
         }
     }
 
-    /// Adds those of the next place.
+    /// Adds the failures of the next host.
     pub(super) fn merge(&mut self, other: Self) {
         self.count += other.count;
         self.failed = self.failed.take().or(other.failed);
         self.no = self.no.take().or(other.no);
     }
 
-    /// The first question that had no answer.
+    /// Returns the error of the first query that got no answer.
     pub(super) fn failed(&self) -> Option<&ResolveError> {
         self.failed.as_ref()
     }
 
-    /// The failure that says most, and how many there are.
+    /// Returns the most informative error, preferring a failure to a negative answer, and the total number of
+    /// errors.
     pub(super) fn most(self) -> Option<(ResolveError, usize)> {
         self.failed.or(self.no).map(|error| (error, self.count))
     }
@@ -80,24 +83,24 @@ impl<'a> Questions<'a> {
         self.context
     }
 
-    /// What was asked, in its order, and what failed of it.
+    /// Returns the queries that were made, in order, and their failures.
     pub(super) fn end(self) -> (Vec<Attempt>, Failures) {
         (self.attempts, self.failures)
     }
 
-    /// Takes a note of what failed before there was anything to ask.
+    /// Records an error that occurred before a query could be sent.
     pub(super) fn fail(&mut self, error: ResolveError) {
         self.failures.add(error);
     }
 
-    /// The NAPTR records of a name.
+    /// Queries the NAPTR records of `owner`. Records a failure and returns an empty list if there are none.
     pub(super) async fn naptr(&mut self, owner: &RecordName) -> Vec<NaptrRecord> {
         let answer = timeout_at(self.records_end(), self.resolver().naptr(owner)).await;
         let late = |_| Err(late("NAPTR", owner));
         self.note_records("NAPTR", owner, answer.unwrap_or_else(late))
     }
 
-    /// The SRV records of each name, all asked at the same time.
+    /// Queries the SRV records of all `owners` concurrently.
     pub(super) async fn srv(&mut self, owners: &[RecordName]) -> Vec<Vec<SrvRecord>> {
         let end = self.records_end();
         let answers = join_all(owners.iter().map(|owner| timeout_at(end, self.resolver().srv(owner)))).await;
@@ -108,15 +111,15 @@ impl<'a> Questions<'a> {
         noted.collect()
     }
 
-    /// The addresses of each name, several asked at the same time. Each family is shuffled, so that not all nodes dial the same address
-    /// first; IPv4 comes first, so that a network without a way for IPv6 costs nothing.
+    /// Resolves `names`, several at a time. Each address family is shuffled so that nodes do not all dial the
+    /// same address first. IPv4 comes first, so a network without IPv6 routing causes no delay.
     pub(super) async fn addresses(&mut self, names: &[DnsName]) -> Vec<Vec<IpAddr>> {
         let (resolver, deadline) = (self.context.resolver.as_ref(), self.deadline);
         let lookups = names.iter().map(|name| async move {
             let late = |_| IpAnswers::split(Err(late_name(name)));
             timeout_at(deadline, resolver.addresses(name)).await.unwrap_or_else(late)
         });
-        // A list, since a stream that borrows a closure is not `Send` for every lifetime.
+        // Collected first, because a stream that borrows a closure is not `Send` for every lifetime.
         let lookups: Vec<_> = lookups.collect();
         let answers: Vec<IpAnswers> = iter(lookups).buffered(NAMES_AT_ONCE).collect().await;
         answers.into_iter().zip(names).map(|(answer, name)| self.note_addresses(name, answer)).collect()
@@ -160,9 +163,9 @@ impl<'a> Questions<'a> {
 }
 
 fn late(kind: &'static str, owner: &RecordName) -> ResolveError {
-    ResolveError::NoAnswer { kind, owner: owner.clone(), reason: "no answer in time".to_owned() }
+    ResolveError::NoAnswer { kind, owner: owner.clone(), reason: "query timed out".to_owned() }
 }
 
 fn late_name(name: &DnsName) -> ResolveError {
-    ResolveError::Failed { name: name.clone(), reason: "no answer in time".to_owned() }
+    ResolveError::Failed { name: name.clone(), reason: "query timed out".to_owned() }
 }

@@ -1,4 +1,4 @@
-//! The way from a place to its candidates.
+//! Resolves the configured hosts of a DNS strategy into candidates.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -16,37 +16,38 @@ use super::questions::{Failures, Questions};
 use super::srv::{ordered, target};
 use crate::{Attempt, Candidate, Candidates, DiscoverContext, DiscoverError, RecordName, ResolveError};
 
-/// The longest that one look takes: three seconds for NAPTR, three for SRV, five for addresses, and one to spare.
+/// The time limit for one DNS lookup: 3 s for NAPTR, 3 s for SRV, 5 s for addresses, and 1 s to spare.
 const SEARCH_TIME_MAX: Duration = Duration::from_secs(12);
 
-/// How many places are searched at the same time, so that a dead one leaves the others their time; each asks for several
-/// names at once.
+/// The maximum number of hosts to search concurrently, so that a dead one does not use up the others' time.
+/// Each search resolves several names at once.
 const PLACES_AT_ONCE: usize = 8;
 
-/// How many machines of one place's services are looked up: all control nodes of the largest cluster.
+/// The maximum number of SRV and NAPTR targets to resolve per host, equal to the number of control nodes in
+/// the largest cluster.
 const TARGETS_MAX: usize = 128;
 
-/// The names of our services, the preferred one first.
+/// The SRV name prefix of each transport, in order of preference.
 const SERVICES: [(TransportKind, &str); 2] =
     [(TransportKind::Quic, "_phx._udp"), (TransportKind::Tls, "_phx._tcp")];
 
-/// What one place gave.
+/// The result of the DNS search for one configured host.
 struct Answer {
     candidates: Vec<Candidate>,
-    /// Whether its records say that there is no node.
+    /// Whether the host's records declare that the service is unavailable (SRV target `.`).
     denied: bool,
     attempts: Vec<Attempt>,
     failures: Failures,
 }
 
-/// A machine that serves.
+/// A server that an SRV or NAPTR record points to.
 struct Target {
     transport: TransportKind,
     name: DnsName,
     port: u16,
 }
 
-/// Searches all places. What is written down comes in their order.
+/// Searches DNS for all hosts. Candidates and journal entries follow the order of the hosts.
 pub(super) async fn search(
     places: &[Place],
     failing: &Failing,
@@ -85,10 +86,10 @@ async fn search_place(place: &Place, context: &DiscoverContext, deadline: Instan
     Answer { candidates, denied, attempts, failures }
 }
 
-/// The search of one place.
+/// The state of the DNS search for one configured host.
 struct Search<'a> {
     questions: Questions<'a>,
-    /// Whether a record said that a service is decidedly not there.
+    /// Whether an SRV record declared that the service is unavailable (target `.`).
     denied: bool,
 }
 
@@ -116,13 +117,13 @@ impl Search<'_> {
         if found.is_empty() && !self.denied { self.addresses(place, name).await } else { found }
     }
 
-    /// A and AAAA of the name itself.
+    /// Returns candidates for the A and AAAA records of `name` itself.
     async fn addresses(&mut self, place: &Place, name: &DnsName) -> Vec<Candidate> {
         let ips = self.questions.addresses(std::slice::from_ref(name)).await;
         ips.into_iter().flatten().map(|ip| candidate(place.address(), ip)).collect()
     }
 
-    /// SRV below the name, and the addresses of what is there.
+    /// Queries the SRV records of `services` under `name`, and resolves their targets.
     async fn services(&mut self, name: &DnsName, services: &[(TransportKind, &str)]) -> Vec<Candidate> {
         let mut rules = Vec::new();
         for (transport, prefix) in services {
@@ -137,7 +138,7 @@ impl Search<'_> {
         self.follow(rules).await
     }
 
-    /// NAPTR of the name, and what these lead to.
+    /// Queries the NAPTR records of `name`, and follows them to candidates.
     async fn chain(&mut self, name: &DnsName) -> Vec<Candidate> {
         let records = self.questions.naptr(&name.clone().into()).await;
         self.follow(rules(&records)).await
@@ -169,7 +170,7 @@ impl Search<'_> {
         self.resolve(targets).await
     }
 
-    /// The addresses of the targets, in their order. Each name is asked for once.
+    /// Resolves `targets` into candidates, keeping their order. Each name is queried once.
     async fn resolve(&mut self, targets: Vec<Target>) -> Vec<Candidate> {
         let mut names: Vec<DnsName> = Vec::new();
         for target in &targets {

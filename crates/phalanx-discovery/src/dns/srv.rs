@@ -1,15 +1,16 @@
-//! The order in which to use SRV records.
+//! Orders SRV records for dialing.
 
 use phalanx_base::{DnsName, Entropy};
 
 use super::lottery::{below, shuffle};
 use crate::SrvRecord;
 
-/// The records in the order in which to dial them (RFC 2782): the lowest priority first, and within one priority each place
-/// drawn by weight among the records that are left. A record of weight 0 comes first in the running sums, so that beside others
-/// it is drawn only where the number drawn is 0.
+/// Sorts SRV records into dialing order (RFC 2782): lowest priority first, and by weighted random selection
+/// within a priority. Records of weight 0 come first in the running sum, so they are picked ahead of others
+/// only if the random number is 0.
 pub(super) fn ordered(mut records: Vec<SrvRecord>, entropy: &dyn Entropy) -> Vec<SrvRecord> {
-    // Records of equal rank, as several of weight 0, come in any order; the name server's would load the same ones always.
+    // Shuffle records of equal rank, such as several of weight 0. The name server's order would always put
+    // the load on the same ones.
     shuffle(entropy, &mut records);
     records.sort_by_key(|record| (record.priority, record.weight != 0));
     let mut found = Vec::with_capacity(records.len());
@@ -30,7 +31,7 @@ pub(super) fn ordered(mut records: Vec<SrvRecord>, entropy: &dyn Entropy) -> Vec
     found
 }
 
-/// The machine of a record, where one can be dialled there.
+/// Returns the target of an SRV record, unless it is not a valid host name or the port is 0.
 pub(super) fn target(record: &SrvRecord) -> Option<DnsName> {
     let name = DnsName::new(&record.target).ok();
     name.filter(|_| record.port != 0)
@@ -50,7 +51,7 @@ mod tests {
         SrvRecord { priority, weight, port, target: "a.".to_owned() }
     }
 
-    /// How often each of these weights, of one priority, comes first.
+    /// Counts how often each record is ordered first, for records of equal priority with these weights.
     fn firsts(weights: &[u16], runs: usize) -> BTreeMap<u16, usize> {
         let entropy = Seeded(AtomicU64::new(1));
         let mut counts = BTreeMap::new();
@@ -71,7 +72,7 @@ mod tests {
     #[test]
     fn weight_0_has_a_small_chance_beside_others_and_an_equal_one_among_its_like() {
         let counts = firsts(&[0, 9, 0], 10_000);
-        // Only the number 0 of 0 to 9 draws one of them.
+        // Of the random numbers 0 to 9, only 0 picks a record of weight 0.
         assert!((8_700..9_300).contains(&counts[&2]), "{counts:?}");
         let counts = firsts(&[0, 0, 0, 0], 10_000);
         assert!(
@@ -108,7 +109,7 @@ mod tests {
 
         #[test]
         fn where_0_is_never_drawn_weight_0_comes_last(weights in proptest::collection::vec(0_u16..5, 1..20)) {
-            /// Draws the greatest number that there is.
+            /// A random source that always returns the maximum value.
             struct Greatest;
             impl Entropy for Greatest {
                 fn fill(&self, bytes: &mut [u8]) {

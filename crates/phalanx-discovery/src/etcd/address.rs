@@ -1,11 +1,11 @@
-//! The strategy from its text.
+//! Builds the etcd strategy from a strategy address.
 
 use std::time::Duration;
 
 use super::{Etcd, PORT};
 use crate::{DynDiscover, StrategyAddress, StrategyError};
 
-/// The strategy of an address.
+/// Builds an etcd strategy from a strategy address.
 pub(crate) fn from_address(address: &mut StrategyAddress) -> Result<DynDiscover, StrategyError> {
     strategy(address).map(DynDiscover::new)
 }
@@ -19,7 +19,7 @@ fn strategy(address: &mut StrategyAddress) -> Result<Etcd, StrategyError> {
     match (address.take("user"), address.take("password-file")) {
         (None, None) => {}
         (Some(user), Some(file)) if !user.is_empty() && !file.is_empty() => made = made.user(user, file),
-        _ => return Err(address.wrong("user and password-file belong together: write both")),
+        _ => return Err(address.wrong("user and password-file must be given together and must not be empty")),
     }
     let ca_file = address.take("ca-file");
     let has_ca = ca_file.is_some();
@@ -29,12 +29,12 @@ fn strategy(address: &mut StrategyAddress) -> Result<Etcd, StrategyError> {
     match (address.take("cert-file"), address.take("key-file")) {
         (None, None) => {}
         (Some(certificate), Some(key)) if has_ca => made = made.identity(certificate, key),
-        _ => return Err(address.wrong("cert-file, key-file and ca-file belong together: write all three")),
+        _ => return Err(address.wrong("a client certificate needs all of cert-file, key-file and ca-file")),
     }
     if let Some(text) = address.take("ttl") {
         let seconds = text.strip_suffix('s').and_then(|number| number.parse().ok()).map(Duration::from_secs);
         let ttl = seconds.filter(|ttl| (Etcd::TTL_MIN..=Etcd::TTL_MAX).contains(ttl));
-        made = made.ttl(ttl.ok_or_else(|| address.wrong(format!("ttl={text}: write 2s to 3600s")))?);
+        made = made.ttl(ttl.ok_or_else(|| address.wrong(format!("ttl={text}: expected 2s to 3600s")))?);
     }
     Ok(made.refresh(address.take_refresh()?))
 }
@@ -86,7 +86,7 @@ mod tests {
             assert!(error.contains(part), "{text}: {error}");
         }
         let address: StrategyAddress = "phalanx://a;discover=etcd;password=x".parse().unwrap();
-        assert!(address.strategy().unwrap_err().to_string().contains("no parameter"));
+        assert!(address.strategy().unwrap_err().to_string().contains("unknown parameter"));
     }
 
     #[test]

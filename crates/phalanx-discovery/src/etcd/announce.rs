@@ -1,4 +1,4 @@
-//! Announcing: a key under a lease, renewed for as long as the node is there.
+//! Publishes a node's record in etcd under a lease, and renews the lease while the node runs.
 
 use std::time::Duration;
 
@@ -12,10 +12,10 @@ use super::record::Record;
 use crate::http::Backoff;
 use crate::{Announcement, Attempt, BoxFuture, DiscoverContext};
 
-/// How many renewals fit into the time to live: two may fail.
+/// The number of lease renewals per TTL, so that two may fail before the lease expires.
 const RENEWALS: u32 = 3;
 
-/// Publishes a node until `withdrawn` ends.
+/// Publishes a node's record in etcd until `withdrawn` completes.
 pub(super) async fn announce(
     etcd: &Etcd,
     context: &DiscoverContext,
@@ -45,29 +45,29 @@ struct Publication<'a> {
 }
 
 impl Publication<'_> {
-    /// Keeps the record there until that fails. `lease` is the present one.
+    /// Keeps the record published, and returns only on failure. `lease` is kept set to the current lease ID.
     async fn keep(&self, lease: &mut Option<i64>) -> AskError {
         loop {
             let ttl = match self.publish(lease).await {
                 Ok(ttl) => ttl,
                 Err(error) => return error,
             };
-            let Some(id) = *lease else { return AskError::LeaseLost("there is none".to_owned()) };
+            let Some(id) = *lease else { return AskError::LeaseLost("no lease was granted".to_owned()) };
             if let Err(error) = self.renew_until_lost(id, ttl).await {
                 return error;
             }
-            warn!(key = %self.key, "etcd has lost the lease of this node: it is published anew");
+            warn!(key = %self.key, "this node's etcd lease was lost; publishing its record again");
         }
     }
 
-    /// Writes the record under a new lease, and gives its time to live.
+    /// Writes the record under a new lease and returns the lease's TTL.
     async fn publish(&self, lease: &mut Option<i64>) -> Result<Duration, AskError> {
         let gateway = Gateway::open(self.etcd, self.context)?;
         let granted = gateway.grant().await?;
         *lease = Some(granted.id);
         self.put(&gateway, granted.id).await?;
-        info!(key = %self.key, "published in etcd");
-        // A small etcd may grant more than was asked for; never wait longer than was meant.
+        info!(key = %self.key, "published this node's record in etcd");
+        // etcd may grant a longer TTL than requested. Never wait longer than the configured TTL.
         Ok(Duration::from_secs(granted.ttl_s).clamp(Etcd::TTL_MIN, self.etcd.ttl))
     }
 
@@ -81,7 +81,7 @@ impl Publication<'_> {
         Ok(())
     }
 
-    /// Renews the lease; returns when etcd says that it is lost.
+    /// Renews the lease periodically, and returns `Ok` when etcd reports that it no longer exists.
     async fn renew_until_lost(&self, lease: i64, ttl: Duration) -> Result<(), AskError> {
         let pause = ttl / RENEWALS;
         let mut gateway = None;
@@ -92,15 +92,16 @@ impl Publication<'_> {
                 Ok(true) => {}
                 Ok(false) => return Ok(()),
                 Err(_) => {
-                    let reason = last.map_or_else(|| "no answer".to_owned(), |error| error.to_string());
+                    let reason = last.map_or_else(|| "no response".to_owned(), |error| error.to_string());
                     return Err(AskError::LeaseLost(reason));
                 }
             }
         }
     }
 
-    /// Renews the lease once, trying until that succeeds; says whether it still is there. `gateway` is the one that did it
-    /// before, with its connection; `last` is the last failure.
+    /// Renews the lease, retrying until etcd responds, and returns whether the lease still exists. `gateway`
+    /// carries the connection over from the previous renewal, and `last_error` receives the most recent
+    /// failure.
     async fn renew<'a>(
         &'a self,
         lease: i64,
@@ -114,7 +115,7 @@ impl Publication<'_> {
                 Ok(is_there) => return is_there,
                 Err(error) => {
                     *gateway = None;
-                    debug!(key = %self.key, %error, "a lease of etcd is not renewed; it is tried again");
+                    debug!(key = %self.key, %error, "cannot renew the etcd lease; retrying");
                     *last = Some(error);
                 }
             }
@@ -134,26 +135,27 @@ impl Publication<'_> {
         if gateway.renew(lease).await?.ttl_s == 0 {
             return Ok(false);
         }
-        // An operator may have deleted the key, or restored etcd from an old copy: the lease alone says nothing of that.
+        // A live lease does not prove that the key exists: an operator may have deleted it or restored etcd
+        // from a backup.
         if !gateway.exists(&self.key).await? {
             self.put(gateway, lease).await?;
         }
         Ok(true)
     }
 
-    /// Takes the record back; if that fails it runs out by itself.
+    /// Removes the record by revoking its lease. If that fails, the lease expires by itself.
     async fn withdraw(&self, lease: i64) {
         let revoked = match Gateway::open(self.etcd, self.context) {
             Ok(gateway) => gateway.revoke(lease).await,
             Err(error) => Err(error),
         };
         match revoked {
-            // etcd no longer knows of it.
+            // A 404 means that the lease is already gone.
             Ok(()) | Err(AskError::Refused { status: 404, .. }) => {
-                info!(key = %self.key, "taken back from etcd")
+                info!(key = %self.key, "removed this node's record from etcd")
             }
             Err(error) => {
-                warn!(key = %self.key, %error, ttl_s = self.etcd.ttl.as_secs(), "not taken back from etcd: it runs out by itself");
+                warn!(key = %self.key, %error, ttl_s = self.etcd.ttl.as_secs(), "cannot remove this node's record from etcd; it will expire after its TTL");
             }
         }
     }

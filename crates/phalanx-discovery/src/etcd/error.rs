@@ -1,46 +1,48 @@
-//! Why etcd gave no answer, and what to do about it.
+//! Errors of the etcd strategy.
 
 use crate::http::HttpError;
 
-/// Why an option of [`Etcd`](crate::Etcd) is refused.
+/// An invalid option for [`Etcd`](crate::Etcd).
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum EtcdError {
-    /// There must be a member to ask, and not a whole data centre.
-    #[error("give 1 to {} members of etcd, as host:port", super::ENDPOINTS_MAX)]
+    /// No etcd endpoints were given, or more than 16.
+    #[error("expected 1 to {} etcd members, each as host:port", super::ENDPOINTS_MAX)]
     Endpoints,
-    /// A prefix that is no path.
-    #[error("{text:?} is no prefix: write /phalanx or /a/b, of a-z A-Z 0-9 . _ - up to {max} bytes", max = super::key::PREFIX_BYTES_MAX)]
+    /// The key prefix is not a valid path.
+    #[error("invalid etcd prefix {text:?}: expected a path such as /phalanx or /a/b, with up to {max} bytes \
+         of a-z A-Z 0-9 . _ -", max = super::key::PREFIX_BYTES_MAX)]
     Prefix {
-        /// What was given.
+        /// The first 80 characters of the invalid prefix.
         text: String,
     },
 }
 
-/// Why a request had no answer.
+/// An error from a request to etcd.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(super) enum AskError {
     #[error("{0}")]
     SetUp(String),
-    #[error("no member of etcd answers: {0}")]
+    #[error("no etcd member responded: {0}")]
     Unreachable(String),
-    #[error("etcd wants a user: give user and password-file")]
+    #[error("etcd requires authentication: give user and password-file")]
     NoUser,
     #[error(
-        "etcd has users, and its HTTP gateway refuses a client certificate with a CommonName: make one without it, and give \
-         user and password-file"
+        "with authentication enabled, etcd's HTTP gateway rejects a client certificate with a \
+         CommonName: issue one without it, and give user and password-file"
     )]
     CommonName,
-    #[error("etcd refuses the user: {0}; check user and the content of password-file")]
+    #[error("etcd rejected the user: {0}; check user and the contents of password-file")]
     Unauthorized(String),
     #[error(
-        "the user of etcd may not {verb} {key}: `etcdctl role grant-permission ROLE --prefix=true readwrite {key}`"
+        "the etcd user is not permitted to {verb} {key}: run `etcdctl role grant-permission ROLE \
+         --prefix=true readwrite {key}`"
     )]
     Forbidden { verb: &'static str, key: String },
-    #[error("etcd answers {status}: {message}")]
+    #[error("etcd responded with status {status}: {message}")]
     Refused { status: u16, message: String },
-    #[error("the lease could not be renewed before it ran out: {0}")]
+    #[error("the etcd lease could not be renewed before it expired: {0}")]
     LeaseLost(String),
-    #[error("only a node of a cluster can be announced: the context names none")]
+    #[error("cannot announce the node in etcd: the discovery context has no cluster")]
     NoCluster,
 }
 

@@ -1,4 +1,5 @@
-//! Requests to the gateway of etcd: one member after the other until one answers, as a user where there is one.
+//! Sends requests to etcd's HTTP gateway. Tries each member in turn until one responds, and authenticates if
+//! a user is configured.
 
 use std::sync::PoisonError;
 use std::sync::atomic::Ordering;
@@ -17,27 +18,28 @@ use super::messages::{self, Entries, Lease, encode};
 use crate::http::{self, HttpError, Lines, quoted, read_secret, transfer, whole_body};
 use crate::{Attempt, DiscoverContext};
 
-/// The most keys of a range: far more than there are control nodes, so that some strangers hide none.
+/// The maximum number of keys to read from a range. It far exceeds the number of control nodes, so that a few
+/// unrelated keys hide none of them.
 const ENTRIES_MAX: u64 = 1_024;
 
-/// The most bytes of an answer: that many records of the usual length ten times over, or a few values of the greatest
-/// length that etcd allows.
+/// The maximum size of a response: ten times `ENTRIES_MAX` typical records, or a few values of etcd's maximum
+/// size.
 const ANSWER_BYTES_MAX: usize = 8 << 20;
 
-/// The most bytes of an answer that says what failed.
+/// The maximum size of an error response.
 const REFUSAL_BYTES_MAX: usize = 64 << 10;
 
-/// The most bytes of a line of a watch; what is longer ends the watch, and a range says what is true.
+/// The maximum length of a line in a watch stream. A longer line ends the watch, and the range is read again.
 const LINE_BYTES_MAX: usize = 4 << 20;
 
-/// The way to etcd for one look-up, one watch or one renewal.
+/// An etcd client that lives for one lookup, one watch, or a series of lease renewals.
 pub(super) struct Gateway<'a> {
     etcd: &'a Etcd,
     context: &'a DiscoverContext,
     client: Client,
 }
 
-/// A request: where to, what, and for people to read.
+/// A request to etcd's gateway. `verb` and `key` describe it in error messages.
 struct Question<'a> {
     path: &'static str,
     body: &'a Value,
@@ -45,15 +47,15 @@ struct Question<'a> {
     key: &'a str,
 }
 
-/// Why one member gave no answer.
+/// The failure of a request to one etcd member.
 enum Failure {
-    /// Another one may.
+    /// A failure of this member only, so another member may succeed.
     Member(String),
-    /// Any other would say the same.
+    /// An error that every member would return.
     All(AskError),
 }
 
-/// What is wanted of an answer: all of it, or its lines.
+/// A way to consume a response body: all at once or line by line.
 trait Shape: Sized {
     fn of(response: Response) -> impl Future<Output = Result<Self, HttpError>> + Send;
 }
@@ -71,12 +73,12 @@ impl Shape for Lines {
 }
 
 impl<'a> Gateway<'a> {
-    /// Reads the files; asks no server.
+    /// Creates a client by reading the TLS files. Does not contact a server.
     pub(super) fn open(etcd: &'a Etcd, context: &'a DiscoverContext) -> Result<Self, AskError> {
         Ok(Self { etcd, context, client: http::client(context, &etcd.tls)? })
     }
 
-    /// All keys of a range, and the member that said so.
+    /// Reads all keys in `range`, and returns them with the URL of the member that responded.
     pub(super) async fn range(&self, range: &Range) -> Result<(String, Entries), AskError> {
         let key = &range.key;
         let body = json!({
@@ -88,48 +90,48 @@ impl<'a> Gateway<'a> {
         let (member, answer) = self.ask(&question, messages::entries).await?;
         if answer.more {
             self.etcd.too_many.call_once(|| {
-                warn!(%key, "there are more keys than control nodes can be: choose another prefix");
+                warn!(%key, "the etcd prefix has too many keys, so some nodes may not be found; use another prefix");
             });
         }
         Ok((member, answer))
     }
 
-    /// Whether a key is there.
+    /// Returns whether `key` exists in etcd.
     pub(super) async fn exists(&self, key: &str) -> Result<bool, AskError> {
         let body = json!({"key": encode(key.as_bytes()), "keys_only": true});
         let question = Question { path: "/v3/kv/range", body: &body, verb: "read", key };
         Ok(!self.ask(&question, messages::entries).await?.1.pairs.is_empty())
     }
 
-    /// Sets a key under a lease.
+    /// Writes `key` and attaches it to `lease`.
     pub(super) async fn put(&self, key: &str, value: &[u8], lease: i64) -> Result<(), AskError> {
         let body = json!({"key": encode(key.as_bytes()), "value": encode(value), "lease": lease.to_string()});
         let question = Question { path: "/v3/kv/put", body: &body, verb: "write", key };
         self.ask(&question, |_| Ok(())).await.map(|_| ())
     }
 
-    /// A new lease.
+    /// Requests a new lease with the configured TTL.
     pub(super) async fn grant(&self) -> Result<Lease, AskError> {
         let body = json!({"TTL": self.etcd.ttl.as_secs().to_string()});
         let question = Question { path: "/v3/lease/grant", body: &body, verb: "grant", key: "a lease" };
         Ok(self.ask(&question, messages::granted).await?.1)
     }
 
-    /// Renews a lease; its time to live is zero where there is none.
+    /// Renews a lease. The returned TTL is zero if the lease does not exist.
     pub(super) async fn renew(&self, lease: i64) -> Result<Lease, AskError> {
         let body = json!({"ID": lease.to_string()});
         let question = Question { path: "/v3/lease/keepalive", body: &body, verb: "renew", key: "a lease" };
         Ok(self.ask(&question, messages::renewed).await?.1)
     }
 
-    /// Takes a lease back, and its keys with it.
+    /// Revokes a lease, which deletes its keys.
     pub(super) async fn revoke(&self, lease: i64) -> Result<(), AskError> {
         let body = json!({"ID": lease.to_string()});
         let question = Question { path: "/v3/lease/revoke", body: &body, verb: "revoke", key: "a lease" };
         self.ask(&question, |_| Ok(())).await.map(|_| ())
     }
 
-    /// Begins to watch a range after a revision.
+    /// Starts watching `range` for changes after `revision`.
     pub(super) async fn watch(&self, range: &Range, revision: i64) -> Result<Lines, AskError> {
         let create = json!({
             "key": encode(range.key.as_bytes()),
@@ -141,7 +143,7 @@ impl<'a> Gateway<'a> {
         Ok(self.ask_each(&question, |lines: Lines| Ok(lines)).await?.1)
     }
 
-    /// Asks for an answer that is read as a whole.
+    /// Sends a request, and parses the complete response body with `read`.
     async fn ask<T>(
         &self,
         question: &Question<'_>,
@@ -150,7 +152,7 @@ impl<'a> Gateway<'a> {
         self.ask_each(question, |body: Vec<u8>| read(&body)).await
     }
 
-    /// Asks one member after the other until one answers what can be read.
+    /// Sends a request to each member in turn until one returns a response that `read` accepts.
     async fn ask_each<S: Shape, T>(
         &self,
         question: &Question<'_>,
@@ -161,7 +163,7 @@ impl<'a> Gateway<'a> {
             let member = format!("{}://{host}:{port}", self.etcd.scheme());
             let answer =
                 timeout(self.etcd.request_time_max, self.ask_one::<S>(&member, host, question)).await;
-            let late = || Failure::Member(format!("nothing within {:?}", self.etcd.request_time_max));
+            let late = || Failure::Member(format!("no response within {:?}", self.etcd.request_time_max));
             let answer = answer.unwrap_or_else(|_| Err(late()));
             let answer = answer.and_then(|answer| read(answer).map_err(Failure::Member));
             let failure = match answer {
@@ -178,7 +180,8 @@ impl<'a> Gateway<'a> {
             });
             match failure {
                 Failure::Member(reason) => {
-                    // The next request begins with who answers now, also where this one is given up before.
+                    // Update the preference now, so that the next request skips this member even if this
+                    // request is canceled.
                     self.etcd.preferred.store(number + 1, Ordering::Relaxed);
                     failures.push(format!("{member}: {reason}"));
                 }
@@ -188,7 +191,8 @@ impl<'a> Gateway<'a> {
         Err(AskError::Unreachable(failures.join("; ")))
     }
 
-    /// Asks one member; with a new token if it refuses the one there is.
+    /// Sends a request to one member. If the member rejects the auth token, authenticates again and retries
+    /// once.
     async fn ask_one<S: Shape>(
         &self,
         member: &str,
@@ -226,26 +230,30 @@ impl<'a> Gateway<'a> {
         request = request.header(CONTENT_TYPE, "application/json").body(body.to_string());
         if let Some(token) = token {
             let mut value = HeaderValue::from_str(token)
-                .map_err(|_| Failure::Member("it gave a token that is none".to_owned()))?;
+                .map_err(|_| Failure::Member("the auth token is not a valid HTTP header value".to_owned()))?;
             value.set_sensitive(true);
             request = request.header(AUTHORIZATION, value);
         }
         Ok(request.send().await.map_err(|error| unanswered(transfer(error)))?)
     }
 
-    /// A new token of the user, which is kept; none where etcd asks for no user.
+    /// Authenticates, and caches and returns the new token. Returns `None` if no user is configured or etcd
+    /// has authentication disabled.
     async fn authenticate(&self, member: &str, host: &Host) -> Result<Option<String>, Failure> {
         let Some((name, password_file)) = &self.etcd.user else { return Ok(None) };
         let password = read_secret(password_file).map_err(|error| Failure::All(error.into()))?;
         if self.etcd.scheme() == "http" && !host.ip().is_some_and(|ip| ip.is_loopback()) {
-            warn!(%member, "a password goes to etcd over plain HTTP, for others to read: give ca-file");
+            warn!(%member, "sending the etcd password unencrypted over HTTP; set ca-file to use HTTPS");
         }
         let body = json!({"name": name, "password": password});
         let question = Question { path: "/v3/auth/authenticate", body: &body, verb: "log in as", key: name };
         let mut response = self.post(member, question.path, question.body, None).await?;
         let token = if response.status().is_success() {
             let body = whole_body(&mut response, REFUSAL_BYTES_MAX).await?;
-            Some(messages::token(&body).map_err(|_| Failure::Member("it gave no token".to_owned()))?)
+            Some(
+                messages::token(&body)
+                    .map_err(|_| Failure::Member("the authentication response has no token".to_owned()))?,
+            )
         } else {
             let refusal = Refusal::of(response).await;
             if !refusal.is_of_etcd || refusal.status >= 500 {
@@ -254,7 +262,7 @@ impl<'a> Gateway<'a> {
             if !refusal.message.contains("authentication is not enabled") {
                 return Err(Failure::All(AskError::Unauthorized(refusal.message)));
             }
-            debug!(%member, "etcd asks for no user");
+            debug!(%member, "etcd has authentication disabled");
             None
         };
         self.etcd.token.lock().unwrap_or_else(PoisonError::into_inner).clone_from(&token);
@@ -272,38 +280,42 @@ impl From<HttpError> for Failure {
     }
 }
 
-/// What to do about a refusal that only tells of the way.
+/// Returns a hint to append to an error that points to a misconfigured gateway, or an empty string.
 fn advice(status: u16, message: &str, is_of_etcd: bool) -> &'static str {
     match (status, message) {
         (404, "404 page not found") => {
-            "; its HTTP gateway is off: set enable-grpc-gateway, which is false in a configuration file unless it says true"
+            "; etcd's HTTP gateway is disabled: set enable-grpc-gateway, which defaults to false when \
+             etcd uses a configuration file"
         }
-        // What etcd itself says begins so; the gateway has the words of whatever broke.
+        // Errors from etcd itself have this prefix. The gateway passes on the text of the underlying failure.
         (503, message) if is_of_etcd && !message.starts_with("etcdserver: ") => {
-            "; over HTTPS its gateway calls the member with the member's own certificate, which must be good for clients too"
+            "; over HTTPS, etcd's gateway connects to the member with the member's own certificate, \
+             which must also be valid for client authentication"
         }
         _ => "",
     }
 }
 
-/// A connection that ends with something else than HTTP, or with nothing: so does one for gRPC only.
+/// Adds a hint to an error that is typical of a gRPC-only port: a response that is not HTTP/1, or a
+/// connection closed without one.
 fn unanswered(error: HttpError) -> HttpError {
     let signs = ["received unexpected message", "invalid HTTP", "closed before message completed"];
     match error {
         HttpError::Transfer(reason) if signs.iter().any(|sign| reason.contains(sign)) => {
             HttpError::Transfer(format!(
-                "{reason}; if etcd has listen-client-http-urls, give that address: the other one has no HTTP gateway"
+                "{reason}; if etcd sets listen-client-http-urls, use that address, because the other \
+                 client address has no HTTP gateway"
             ))
         }
         error => error,
     }
 }
 
-/// What a member says instead of an answer.
+/// An error response from an etcd member.
 struct Refusal {
     status: u16,
     message: String,
-    /// Whether etcd itself says so, and not some other server in its place.
+    /// Whether the response came from etcd, rather than from another server such as a proxy.
     is_of_etcd: bool,
 }
 
@@ -319,7 +331,8 @@ impl Refusal {
         Self { status: status.as_u16(), message, is_of_etcd }
     }
 
-    /// Whether a new token may help: this one has run out, or was lost with a restart, or users have changed.
+    /// Returns whether a new auth token may help, because the current one expired, was lost in a restart, or
+    /// predates a change of users.
     fn is_for_token(&self) -> bool {
         let texts = ["invalid auth token", "auth store is old", "user name is empty"];
         self.status == 401 || texts.iter().any(|text| self.message.contains(text))

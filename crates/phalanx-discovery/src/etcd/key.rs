@@ -1,13 +1,13 @@
-//! Keys: which one is a node's, and which range holds those of a cluster and nothing else.
+//! The layout of node records in etcd's key space.
 
 use phalanx_base::NodeId;
 
 use super::error::EtcdError;
 
-/// The longest prefix: that of the text of a strategy leaves less.
+/// The maximum length of the key prefix, in bytes.
 pub(super) const PREFIX_BYTES_MAX: usize = 256;
 
-/// A range of keys: from `key`, which is its own prefix, up to `end`, which is not in it.
+/// The range of etcd keys that start with `key`. `end` is the exclusive upper bound.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Range {
     pub(super) key: String,
@@ -15,7 +15,8 @@ pub(super) struct Range {
 }
 
 impl Range {
-    /// The keys of a cluster, or of all of them. The slash at its end keeps `/phalanx2` out of `/phalanx`.
+    /// Returns the key range of one cluster, or of all clusters. The trailing slash keeps `/phalanx2` out of
+    /// `/phalanx`.
     pub(super) fn of(prefix: &str, cluster: Option<&str>) -> Self {
         let key = match cluster {
             Some(cluster) => format!("{prefix}/{cluster}/"),
@@ -26,13 +27,13 @@ impl Range {
     }
 }
 
-/// The key of a node.
+/// Returns the etcd key of a node's record.
 pub(super) fn of_node(prefix: &str, cluster: &str, node: &NodeId) -> String {
     format!("{prefix}/{cluster}/{node}")
 }
 
-/// The first key that is greater than every key with this prefix. Where there is none, for the prefix is empty or of 0xff
-/// only, one zero byte: to etcd that is the end of all keys.
+/// Returns the smallest key that is greater than every key with this prefix. If there is none, because the
+/// prefix is empty or all 0xff, returns a single zero byte, which etcd treats as the end of the key space.
 pub(super) fn prefix_end(prefix: &[u8]) -> Vec<u8> {
     let kept = prefix.iter().rposition(|byte| *byte < u8::MAX);
     let Some(last) = kept else { return vec![0] };
@@ -41,7 +42,8 @@ pub(super) fn prefix_end(prefix: &[u8]) -> Vec<u8> {
     end
 }
 
-/// Checks a prefix: it becomes part of what is shown to people, and two texts must not be one place.
+/// Validates a key prefix. The rules are strict because the prefix appears in messages, and two spellings
+/// must not refer to the same keys.
 pub(super) fn check_prefix(prefix: &str) -> Result<(), EtcdError> {
     let allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'_' | b'-');
     let is_name = |name: &str| !name.is_empty() && name.bytes().all(allowed);
@@ -78,7 +80,7 @@ mod tests {
         assert!(check_prefix(&format!("/{}", "a".repeat(PREFIX_BYTES_MAX))).is_err());
     }
 
-    /// Bytes with many 0xff among them.
+    /// Generates short byte strings that often contain 0xff.
     fn bytes() -> impl Strategy<Value = Vec<u8>> {
         proptest::collection::vec(prop_oneof![Just(0xff), Just(0xfe), Just(0), any::<u8>()], 0..6)
     }

@@ -1,4 +1,5 @@
-//! Answers of the gateway: numbers of 64 bits come as texts, bytes in base64, and what is empty or zero not at all.
+//! Parses the JSON responses of etcd's gateway, which encodes 64-bit numbers as strings and bytes as base64,
+//! and omits empty and zero fields.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -6,33 +7,33 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-/// All that a range holds.
+/// The result of an etcd range request.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Entries {
-    /// The revision of etcd as of which it is so.
+    /// The etcd revision at which the range was read.
     pub(super) revision: i64,
-    /// Keys and values.
+    /// The keys in the range, each with its value.
     pub(super) pairs: Vec<(Vec<u8>, Vec<u8>)>,
-    /// Whether there are more than were asked for.
+    /// Whether the range has more keys than the request's limit.
     pub(super) more: bool,
 }
 
-/// A lease as it was granted or renewed.
+/// An etcd lease, as returned by a grant or a renewal.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Lease {
     pub(super) id: i64,
-    /// Zero where there is no such lease.
+    /// The lease's TTL in seconds, or zero if the lease does not exist.
     pub(super) ttl_s: u64,
 }
 
-/// What a line of a watch says.
+/// One message in an etcd watch stream.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum WatchLine {
-    /// Something in the range has changed; the revision of that.
+    /// A key in the range changed at this revision.
     Changed(i64),
-    /// It lives.
+    /// The watch is alive but has no change to report.
     Quiet,
-    /// It has ended, for this reason.
+    /// The watch ended for the given reason.
     Ended(String),
 }
 
@@ -89,12 +90,12 @@ struct TokenAnswer {
     token: String,
 }
 
-/// Bytes, as the gateway takes them.
+/// Encodes bytes as base64, which etcd's gateway expects.
 pub(super) fn encode(bytes: &[u8]) -> String {
     STANDARD.encode(bytes)
 }
 
-/// Reads the answer to a range.
+/// Parses the response to a range request.
 pub(super) fn entries(json: &[u8]) -> Result<Entries, String> {
     let answer: RangeAnswer = parse(json)?;
     let revision = number(&answer.header.revision)?;
@@ -103,12 +104,12 @@ pub(super) fn entries(json: &[u8]) -> Result<Entries, String> {
     Ok(Entries { revision, pairs: pairs.collect::<Result<_, String>>()?, more: answer.more })
 }
 
-/// Reads the answer to a grant.
+/// Parses the response to a lease grant.
 pub(super) fn granted(json: &[u8]) -> Result<Lease, String> {
     lease(&parse(json)?)
 }
 
-/// Reads the answer to a renewal, which is one line of a stream.
+/// Parses the response to a lease renewal, which is one message of a stream.
 pub(super) fn renewed(json: &[u8]) -> Result<Lease, String> {
     match parse::<Streamed<LeaseAnswer>>(json)? {
         Streamed { result: Some(answer), .. } => lease(&answer),
@@ -116,7 +117,7 @@ pub(super) fn renewed(json: &[u8]) -> Result<Lease, String> {
     }
 }
 
-/// Reads a line of a watch.
+/// Parses one line of a watch stream.
 pub(super) fn watch_line(json: &[u8]) -> Result<WatchLine, String> {
     Ok(match parse::<Streamed<WatchAnswer>>(json)? {
         Streamed { result: Some(answer), .. } if answer.canceled => {
@@ -124,20 +125,21 @@ pub(super) fn watch_line(json: &[u8]) -> Result<WatchLine, String> {
         }
         Streamed { result: Some(answer), .. } if answer.events.is_empty() => WatchLine::Quiet,
         Streamed { result: Some(WatchAnswer { header, .. }), .. } => {
-            // Without a revision it is later than all that is known.
+            // Treat a change without a revision as newer than anything known.
             WatchLine::Changed(header.map_or(Ok(i64::MAX), |header| number(&header.revision))?)
         }
         Streamed { error, .. } => WatchLine::Ended(words(&error)),
     })
 }
 
-/// Reads the answer to a user's name and password.
+/// Extracts the auth token from an authentication response.
 pub(super) fn token(json: &[u8]) -> Result<String, String> {
     parse(json).map(|TokenAnswer { token }| token)
 }
 
-/// Why etcd refuses, in whatever form it says so; empty where it does not say, or where the answer is a page of some other
-/// server's. The second value is whether the gateway says it, which answers in JSON.
+/// Extracts the message from an error response in any of etcd's formats. The message is empty if there is
+/// none or the body is another server's HTML page. The flag is `true` if the message came from etcd's
+/// gateway, which responds in JSON.
 pub(super) fn refusal(body: &[u8]) -> (String, bool) {
     if let Ok(json) = parse::<Value>(body) {
         let said = words(&json);
@@ -148,7 +150,8 @@ pub(super) fn refusal(body: &[u8]) -> (String, bool) {
     (if text.starts_with('<') { String::new() } else { text.to_owned() }, false)
 }
 
-/// The words of a refusal: a text, or an object that has one. Versions differ in what they call it, and how deep it is.
+/// Returns the message of a JSON error, which is a string or an object that contains one. The field's name
+/// and depth vary between etcd versions.
 fn words(json: &Value) -> String {
     match json {
         Value::String(text) => without_code(text).to_owned(),
@@ -162,7 +165,7 @@ fn words(json: &Value) -> String {
     }
 }
 
-/// What gRPC puts before its words says nothing to people.
+/// Strips gRPC's `rpc error: code = … desc = ` prefix, which does not help the user.
 fn without_code(text: &str) -> &str {
     let rest = text.strip_prefix("rpc error: code = ").and_then(|rest| rest.split_once(" desc = "));
     rest.map_or(text, |(_, said)| said)
@@ -172,9 +175,9 @@ fn lease(answer: &LeaseAnswer) -> Result<Lease, String> {
     Ok(Lease { id: number(&answer.id)?, ttl_s: u64::try_from(number(&answer.ttl)?).unwrap_or(0) })
 }
 
-/// A number; none is zero.
+/// Parses a 64-bit number that is encoded as a string. An empty string is zero.
 fn number(text: &str) -> Result<i64, String> {
-    if text.is_empty() { Ok(0) } else { text.parse().map_err(|_| format!("{text:?} is no number")) }
+    if text.is_empty() { Ok(0) } else { text.parse().map_err(|_| format!("{text:?} is not a number")) }
 }
 
 fn parse<T: DeserializeOwned>(json: &[u8]) -> Result<T, String> {

@@ -1,8 +1,8 @@
-//! etcd, version 3: control nodes that publish themselves under a lease.
+//! Discovery through etcd v3, in which control nodes publish themselves under a lease.
 //!
-//! It speaks the HTTP gateway that every etcd has on its client port, since a client of its gRPC needs a compiler of
-//! protocol buffers where it is built. A record is kept by its lease alone: who dies is gone after the time to live, and who
-//! is merely slow comes back by itself.
+//! This uses the HTTP gateway on etcd's client port, because a gRPC client would need a protobuf compiler at
+//! build time. Only the lease keeps a record alive: a dead node disappears after the TTL, and a node that was
+//! merely slow publishes itself again.
 
 mod address;
 mod announce;
@@ -36,34 +36,36 @@ use record::Record;
 pub(crate) use address::from_address;
 pub use error::EtcdError;
 
-/// Where records are, unless the user says otherwise.
+/// The default key prefix for node records.
 const PREFIX: &str = "/phalanx";
 
-/// The port of etcd for clients.
+/// The default etcd client port.
 const PORT: u16 = 2379;
 
-/// How long a record outlives its node, unless the user says otherwise.
+/// The default lease TTL, which is how long a record outlives its node.
 const TTL: Duration = Duration::from_secs(15);
 
-/// The most endpoints: etcd advises against more than seven members.
+/// The maximum number of etcd endpoints. etcd advises against more than seven members.
 const ENDPOINTS_MAX: usize = 16;
 
-/// How long one endpoint may take until its answer is there: longer than an election of etcd's.
+/// The default timeout for a request to one endpoint. It is longer than an etcd leader election.
 const REQUEST_TIME_MAX: Duration = Duration::from_secs(3);
 
-/// Control nodes by etcd, version 3 (3.4 and later): each control node publishes itself, and all of them find each other.
+/// A strategy in which control nodes publish themselves in etcd v3 (3.4 or later) and find each other there.
 ///
-/// As text: `phalanx://HOST:PORT,HOST:PORT/PREFIX;discover=etcd`; the port is 2379 and the prefix `/phalanx` where they are
-/// left out. Further parameters: `user` and `password-file` together, `ca-file` (which makes it HTTPS), `cert-file` and
-/// `key-file` together, `ttl=15s` (2 s to an hour), `refresh`.
+/// Address syntax: `phalanx://HOST:PORT,HOST:PORT/PREFIX;discover=etcd`. The port defaults to 2379 and the
+/// prefix to `/phalanx`. Other parameters: `user` with `password-file`, `ca-file` (enables HTTPS),
+/// `cert-file` with `key-file`, `ttl=15s` (2 s to 1 h), and `refresh`.
 ///
-/// A control node is the key `PREFIX/CLUSTER/NODE` with a value of JSON (`cluster`, `node`, `generation`, `addresses`), under
-/// a lease that its node renews each third of the time to live and takes back when it leaves. Without a cluster in the
-/// context the nodes of all clusters below the prefix are found. What is no such record is left out.
+/// Each control node writes the key `PREFIX/CLUSTER/NODE` with a JSON value (`cluster`, `node`, `generation`,
+/// `addresses`). The key has a lease, which the node renews every third of the TTL and revokes when it
+/// leaves. If the context has no cluster, lookups return the nodes of all clusters under the prefix. Keys
+/// that do not hold a valid record are ignored.
 ///
-/// While [`changed`](Discover::changed) is waited for again and again, one watch tells what changes, and look-ups ask etcd only
-/// after a change. Endpoints are asked in turn, beginning with the one that answered last. The password is read from its file, never from
-/// the address, and sent where there is no token or the token is refused; over plain HTTP others can read both.
+/// As long as the caller keeps calling [`changed`](Discover::changed), a single watch reports changes, and
+/// lookups query etcd only after a change. Endpoints are tried in turn, starting with the one that responded
+/// last. The password is read from its file, never from the address. It is sent when there is no auth token
+/// or etcd rejects the token. Over plain HTTP, others can read both the password and the token.
 ///
 /// ```
 /// use phalanx_discovery::{Etcd, StrategyAddress};
@@ -79,53 +81,55 @@ pub struct Etcd {
     endpoints: Vec<(Host, u16)>,
     prefix: String,
     tls: TlsFiles,
-    /// The user, and the file of the password.
+    /// The etcd user name and the path of its password file.
     user: Option<(String, PathBuf)>,
     ttl: Duration,
     request_time_max: Duration,
     refresh: Refresh,
-    /// The endpoint to ask first: the one after the last that gave no answer.
+    /// The index of the endpoint to try first: the one after the last endpoint that failed.
     preferred: AtomicUsize,
-    /// The token of the user: good until it is refused.
+    /// The user's auth token, which is reused until etcd rejects it.
     token: Mutex<Option<String>>,
-    /// What was found last and of which cluster, so that no change is missed between a look-up and the next watch.
+    /// The last lookup result and its cluster, kept so that no change is missed between a lookup and the next
+    /// watch.
     known: Mutex<Option<Known>>,
     live: Live<Listed>,
     outage: Outage,
-    /// The warning that there is more than is taken.
+    /// Ensures that the warning about too many keys is logged only once.
     too_many: Once,
 }
 
-/// The addresses of a cluster, or of all.
+/// The node addresses last seen for one cluster, or for all clusters if `cluster` is `None`.
 #[derive(PartialEq, Eq)]
 struct Known {
     cluster: Option<String>,
     addresses: BTreeSet<Address>,
 }
 
-/// What a range has said, and for whom.
+/// The cached result of an etcd range request, and the cluster it was made for.
 struct Listed {
     cluster: Option<String>,
     addresses: Vec<Address>,
-    /// As of which revision of etcd it is so.
+    /// The etcd revision at which the range was read.
     revision: i64,
-    /// Whether the watch tells of no later one.
+    /// Whether the listing is up to date, meaning that the watch has reported no later revision.
     is_current: bool,
-    /// The same for people to read.
+    /// The endpoint and key range, as shown in the journal with `lines`.
     name: String,
     lines: Vec<String>,
 }
 
 impl Etcd {
-    /// The shortest time to live: less than an election takes, and every election would drop all nodes.
+    /// The minimum lease TTL. With a TTL shorter than an etcd leader election, every election would drop all
+    /// nodes.
     pub const TTL_MIN: Duration = Duration::from_secs(2);
-    /// The longest time to live: who is dead for longer is no candidate.
+    /// The maximum lease TTL. A node that has been dead for longer is not a useful candidate.
     pub const TTL_MAX: Duration = Duration::from_secs(3_600);
 
-    /// An etcd with these members, of which any will do. Names are looked up at each request.
+    /// Creates a strategy for the etcd cluster with these members, any of which may be used. Host names are
+    /// resolved at each request.
     ///
-    /// # Errors
-    /// [`EtcdError::Endpoints`] where there is none, or more than sixteen.
+    /// # Errors Returns [`EtcdError::Endpoints`] if there are no endpoints or more than 16.
     pub fn new(endpoints: impl IntoIterator<Item = (Host, u16)>) -> Result<Self, EtcdError> {
         let endpoints: Vec<_> = endpoints.into_iter().take(ENDPOINTS_MAX + 1).collect();
         if !(1..=ENDPOINTS_MAX).contains(&endpoints.len()) {
@@ -148,58 +152,59 @@ impl Etcd {
         })
     }
 
-    /// Below this prefix; else below `/phalanx`. Nodes must agree on it.
+    /// Sets the key prefix, which must be the same on all nodes. Defaults to `/phalanx`.
     ///
-    /// # Errors
-    /// [`EtcdError::Prefix`] unless it begins with a slash, and has names between its slashes.
+    /// # Errors Returns [`EtcdError::Prefix`] unless the prefix starts with a slash and every segment is a
+    /// valid, non-empty name.
     pub fn prefix(self, prefix: &str) -> Result<Self, EtcdError> {
         key::check_prefix(prefix)?;
         Ok(Self { prefix: prefix.to_owned(), ..self })
     }
 
-    /// Over HTTPS, with members that the certificates of this PEM file vouch for. The file is read at each look-up.
+    /// Enables HTTPS, and verifies etcd's members against the CA certificates in this PEM file. The file is
+    /// read at each lookup.
     #[must_use]
     pub fn ca_file(mut self, path: impl Into<PathBuf>) -> Self {
         self.tls.ca = Some(path.into().into());
         self
     }
 
-    /// Shows this certificate to the members, with this key; both are PEM files that are read at each look-up. Of use over
-    /// HTTPS only.
+    /// Sets the client certificate and private key to present to etcd. Both are PEM files that are read at
+    /// each lookup. Has no effect without HTTPS.
     #[must_use]
     pub fn identity(mut self, certificate: impl Into<PathBuf>, key: impl Into<PathBuf>) -> Self {
         self.tls.identity = Some((certificate.into().into(), key.into().into()));
         self
     }
 
-    /// As this user, with the password that this file holds. The user needs the permission to read the range of the prefix,
-    /// and a control node to write there too.
+    /// Authenticates to etcd as this user, with the password in `password_file`. The user needs read
+    /// permission on the prefix; a control node also needs write permission.
     #[must_use]
     pub fn user(self, name: impl Into<String>, password_file: impl Into<PathBuf>) -> Self {
         Self { user: Some((name.into(), password_file.into())), ..self }
     }
 
-    /// How long the record of a node that has died stays; 15 s unless this says otherwise. Rounded up to seconds, and
-    /// kept between [`Etcd::TTL_MIN`] and [`Etcd::TTL_MAX`].
+    /// Sets the lease TTL, which is how long a dead node's record remains. Defaults to 15 s. The value is
+    /// rounded up to whole seconds and clamped between [`Etcd::TTL_MIN`] and [`Etcd::TTL_MAX`].
     #[must_use]
     pub fn ttl(self, ttl: Duration) -> Self {
         let seconds = ttl.as_secs() + u64::from(ttl.subsec_nanos() > 0);
         Self { ttl: Duration::from_secs(seconds).clamp(Self::TTL_MIN, Self::TTL_MAX), ..self }
     }
 
-    /// How long one member may take until its answer is there; 3 s unless this says otherwise.
+    /// Sets the timeout for a request to one etcd member. Defaults to 3 s.
     #[must_use]
     pub fn request_time_max(self, request_time_max: Duration) -> Self {
         Self { request_time_max, ..self }
     }
 
-    /// How often to look.
+    /// Sets how often the etcd lookup is repeated.
     #[must_use]
     pub fn refresh(self, refresh: Refresh) -> Self {
         Self { refresh, ..self }
     }
 
-    /// Asks for all records, and gives their addresses.
+    /// Reads all node records from etcd and returns their addresses.
     async fn addresses(&self, context: &DiscoverContext) -> Result<Vec<Address>, AskError> {
         self.live.list(self.list(context), |listed| listed.addresses.clone()).await
     }
@@ -217,8 +222,8 @@ impl Etcd {
         Ok(Listed { cluster, addresses, revision: entries.revision, is_current: true, name, lines })
     }
 
-    /// Remembers what is there now, and says whether it is something else than before. What is seen first is no change, nor
-    /// is another order.
+    /// Stores `addresses` and returns whether they differ from the previous set. The first result and a
+    /// different order do not count as changes.
     fn is_new(&self, context: &DiscoverContext, addresses: &[Address]) -> bool {
         let cluster = context.cluster.as_ref().map(|cluster| cluster.id.clone());
         let now = Known { cluster, addresses: addresses.iter().cloned().collect() };
@@ -232,7 +237,7 @@ impl Etcd {
         if self.tls.ca.is_some() { "https" } else { "http" }
     }
 
-    /// The endpoints with their numbers, the one that answered last first.
+    /// Iterates over the endpoints and their indexes, starting with the one that responded last.
     fn endpoints(&self) -> impl Iterator<Item = (usize, &(Host, u16))> {
         let first = self.preferred.load(Ordering::Relaxed) % self.endpoints.len();
         let (before, after) = self.endpoints.split_at(first);
@@ -240,7 +245,7 @@ impl Etcd {
     }
 }
 
-/// Each key with what it says, or why that is no record.
+/// Parses each etcd entry into its key and either a node record or the reason why it is invalid.
 fn read(
     prefix: &str,
     cluster: Option<&str>,
@@ -258,7 +263,7 @@ fn line(key: &str, record: &Result<Record, &'static str>) -> String {
             let addresses: Vec<String> = record.addresses.iter().map(ToString::to_string).collect();
             format!("{key} {}", addresses.join(","))
         }
-        Err(reason) => format!("{} left out: {reason}", crate::http::quoted(key)),
+        Err(reason) => format!("{} ignored: {reason}", crate::http::quoted(key)),
     }
 }
 
@@ -291,7 +296,7 @@ impl Discover for Etcd {
 }
 
 impl fmt::Debug for Etcd {
-    /// Without the token, which is a secret.
+    /// Omits the auth token, which is a secret.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Etcd")
             .field("endpoints", &self.endpoints)

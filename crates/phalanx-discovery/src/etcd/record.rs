@@ -1,4 +1,4 @@
-//! What a node says of itself: the value of its key.
+//! The record that a control node stores under its etcd key.
 
 use phalanx_base::{Address, AddressList, Generation, NodeId};
 use serde::{Deserialize, Serialize};
@@ -6,10 +6,11 @@ use serde::{Deserialize, Serialize};
 use super::key;
 use crate::Announcement;
 
-/// The longest value that is read: sixteen addresses of the greatest length, and room for what later versions add.
+/// The maximum size of a record: 16 addresses of maximum length, plus space for fields that later versions
+/// add.
 const VALUE_BYTES_MAX: usize = 8 << 10;
 
-/// A node, as JSON. What this version does not know is ignored.
+/// A node's announcement as stored in etcd, in JSON. Unknown fields are ignored.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Record {
     pub(super) cluster: String,
@@ -33,10 +34,10 @@ impl Record {
     }
 
     pub(super) fn json(&self) -> Vec<u8> {
-        serde_json::to_vec(self).expect("texts and numbers are always JSON")
+        serde_json::to_vec(self).expect("strings and numbers always serialize to JSON")
     }
 
-    /// Reads a value, or says why it is a stranger's.
+    /// Parses and validates the value of an etcd key, or returns the reason to ignore it.
     pub(super) fn read(
         prefix: &str,
         cluster: Option<&str>,
@@ -46,22 +47,22 @@ impl Record {
         if value.len() > VALUE_BYTES_MAX {
             return Err("the value is too long");
         }
-        let record: Self = serde_json::from_slice(value).map_err(|_| "the value is no record of a node")?;
+        let record: Self = serde_json::from_slice(value).map_err(|_| "the value is not a node record")?;
         if cluster.is_some_and(|cluster| cluster != record.cluster) {
-            return Err("it is of another cluster");
+            return Err("the record belongs to another cluster");
         }
         if record.key(prefix).as_bytes() != key {
-            return Err("the key is another one than the value says");
+            return Err("the key does not match the record's cluster and node");
         }
         if record.addresses.len() > AddressList::LENGTH_MAX {
-            return Err("there are too many addresses");
+            return Err("the record has too many addresses");
         }
         Ok(record)
     }
 }
 
-/// The addresses of all: first the best of each node, then the next best, so that who has many hides no other. Port 0 cannot
-/// be dialled, and is left out.
+/// Interleaves the addresses of all records: each node's first address, then each node's second, and so on,
+/// so that a node with many addresses does not crowd out others. Skips port 0, which cannot be dialed.
 pub(super) fn addresses(records: &[Record]) -> Vec<Address> {
     let best = |at: usize| records.iter().filter_map(move |record| record.addresses.get(at));
     let all = (0..AddressList::LENGTH_MAX).flat_map(best);
@@ -101,8 +102,8 @@ mod tests {
             (Some("abd"), "/p/abc/media-1", json.clone(), "another cluster"),
             (None, "/p/abc/media-2", json.clone(), "key"),
             (None, "/p/abc/media-1/more", json.clone(), "key"),
-            (None, "/p/abc/media-1", "{}".to_owned(), "no record"),
-            (None, "/p/abc/media-1", json.replace("10.0.0.1", "10.0.0.1.2"), "no record"),
+            (None, "/p/abc/media-1", "{}".to_owned(), "not a node record"),
+            (None, "/p/abc/media-1", json.replace("10.0.0.1", "10.0.0.1.2"), "not a node record"),
             (None, "/p/abc/media-1", format!("{json}{}", " ".repeat(VALUE_BYTES_MAX)), "too long"),
         ] {
             let error = read(cluster, key, &value).unwrap_err();

@@ -1,4 +1,4 @@
-//! Watches: waiting until the records are others than before.
+//! Watches etcd for changes to the node records.
 
 use std::time::Duration;
 
@@ -14,13 +14,14 @@ use super::messages::{WatchLine, watch_line};
 use crate::http::{Backoff, Said, Watch};
 use crate::{Attempt, DiscoverContext};
 
-/// What a line of the log says.
+/// The server's name in log messages.
 const SERVER: &str = "etcd";
 
-/// How long to wait after a change: others mostly follow, and a client that writes all the time costs no more than this.
+/// The delay before reading the range after a change. Changes tend to come in bursts, and this also limits
+/// the cost of a client that writes constantly.
 const CHANGE_PAUSE: Duration = Duration::from_millis(250);
 
-/// Returns when the records are others than those that were last seen.
+/// Waits until the node addresses in etcd differ from those last seen.
 pub(super) async fn changed(etcd: &Etcd, context: &DiscoverContext) {
     let mut place = etcd.live.watch.lock().await;
     let mut backoff = Backoff::default();
@@ -30,17 +31,19 @@ pub(super) async fn changed(etcd: &Etcd, context: &DiscoverContext) {
                 etcd.outage.is_over(SERVER);
                 return;
             }
-            Ok(false) => debug!("a watch of etcd begins anew"),
+            Ok(false) => debug!("restarting the etcd watch"),
             Err(error) => etcd.outage.failed(SERVER, &error),
         }
-        // A list says what is true, whatever has happened meanwhile: etcd may have been restored from an old copy.
+        // Read the range again instead of resuming, because etcd may have been restored from a backup in the
+        // meantime.
         etcd.live.set_watch(&mut place, None);
         etcd.live.forget();
         sleep(backoff.pause(context.entropy.as_ref(), None)).await;
     }
 }
 
-/// Begins the watch if there is none, and reads what it says until the records have changed or it ends.
+/// Starts a watch if there is none and processes its events. Returns `true` when the addresses have changed,
+/// and `false` when the watch ends.
 async fn follow(
     etcd: &Etcd,
     context: &DiscoverContext,
@@ -54,7 +57,7 @@ async fn follow(
             is_known.then(|| (listed.addresses.clone(), listed.revision))
         });
         let Some((addresses, revision)) = known.flatten() else {
-            // Others mostly follow.
+            // More changes are likely to follow.
             if place.is_some() {
                 sleep(CHANGE_PAUSE).await;
             }
@@ -81,7 +84,7 @@ async fn follow(
     }
 }
 
-/// The addresses by a watch that lives and tells of no change, noted as an attempt.
+/// Returns the cached addresses if an active watch has reported no change, and records this in the journal.
 pub(super) fn watched(etcd: &Etcd, context: &DiscoverContext) -> Option<Vec<Address>> {
     if !etcd.live.is_watched(|line| take_in(etcd, line).is_ok()) {
         return None;
@@ -98,7 +101,7 @@ pub(super) fn watched(etcd: &Etcd, context: &DiscoverContext) -> Option<Vec<Addr
     known.flatten()
 }
 
-/// Takes in a line of the watch.
+/// Handles one line of the watch stream, marking the cached listing as stale if it reports a later change.
 fn take_in(etcd: &Etcd, line: &[u8]) -> Result<(), AskError> {
     match watch_line(line).map_err(AskError::Unreachable)? {
         WatchLine::Quiet => {}

@@ -1,30 +1,30 @@
-//! How long to wait after a failure.
+//! Exponential backoff between retries of a failed request.
 
 use std::time::Duration;
 
 use phalanx_base::Entropy;
 
-/// The pause after the first failure.
+/// The backoff after the first failure.
 const PAUSE_FIRST: Duration = Duration::from_millis(500);
 
-/// The longest pause: as often as a formed cluster looks.
+/// The maximum backoff, equal to the lookup interval of a cluster that has formed.
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 
-/// The longest pause that a server may ask for. Who says *an hour* is not obeyed: nodes that cannot find each other matter
-/// more.
+/// The longest `Retry-After` that is honored. Letting nodes find each other matters more than a server's
+/// request to wait for an hour.
 const ASKED_MAX: Duration = Duration::from_secs(60);
 
-/// Pauses that double, from half a second to half a minute. Of each the upper half is random, so that many nodes do not come
-/// back together, and the lower is not, so that none comes back at once.
+/// Exponential backoff from 0.5 s to 30 s. The upper half of each delay is random, so that nodes do not retry
+/// together. The lower half is fixed, so that no node retries immediately.
 #[derive(Debug, Default)]
 pub(crate) struct Backoff {
     failures: u32,
 }
 
 impl Backoff {
-    /// The next pause; not shorter than the server asked for.
+    /// Returns the next delay, plus the server's `retry_after` (up to `RETRY_AFTER_MAX`).
     pub(crate) fn pause(&mut self, entropy: &dyn Entropy, asked: Option<Duration>) -> Duration {
-        // Beyond sixteen doublings every pause is the longest one.
+        // After 16 doublings the delay is always at its maximum.
         let whole = PAUSE_FIRST.saturating_mul(1 << self.failures.min(16)).min(PAUSE_MAX);
         self.failures = self.failures.saturating_add(1);
         let share = (entropy.bits64() >> 11) as f64 / (1_u64 << 53) as f64;
@@ -32,7 +32,7 @@ impl Backoff {
         pause + asked.unwrap_or_default().min(ASKED_MAX)
     }
 
-    /// Begins anew: it works again.
+    /// Resets the backoff to its initial delay after a success.
     pub(crate) fn reset(&mut self) {
         self.failures = 0;
     }

@@ -1,10 +1,10 @@
-//! Bodies of answers: whole up to a cap, or line by line for as long as a watch lives.
+//! Reads HTTP response bodies, either completely up to a size limit or line by line for a watch.
 
 use reqwest::Response;
 
 use super::{HttpError, transfer};
 
-/// The whole body, unless it is longer than `bytes_max`: then nothing of it, and no more of it is read.
+/// Reads a complete response body. Fails and stops reading as soon as the body exceeds `bytes_max`.
 pub(crate) async fn whole_body(response: &mut Response, bytes_max: usize) -> Result<Vec<u8>, HttpError> {
     let mut body = Vec::new();
     while let Some(chunk) = response.chunk().await.map_err(transfer)? {
@@ -16,11 +16,12 @@ pub(crate) async fn whole_body(response: &mut Response, bytes_max: usize) -> Res
     Ok(body)
 }
 
-/// The lines of a body that goes on and on.
+/// A line reader for a streaming HTTP response body.
 pub(crate) struct Lines {
     response: Response,
     buffer: Vec<u8>,
-    /// Up to where in the buffer there is no end of a line: a long line that comes in small pieces is searched once.
+    /// The length of the buffer prefix that is known to contain no newline, so that a long line that arrives
+    /// in small chunks is scanned only once.
     searched: usize,
     line_bytes_max: usize,
 }
@@ -30,8 +31,8 @@ impl Lines {
         Self { response, buffer: Vec::new(), searched: 0, line_bytes_max }
     }
 
-    /// The next line that is not empty, without its end; `None` where the body ends. What stands after the last end of
-    /// a line was cut off, and is dropped. Cancellation safe: what has come is kept.
+    /// Returns the next non-empty line without its line ending, or `None` at the end of the body. An
+    /// unterminated last line was truncated and is dropped. Cancellation safe: received data stays buffered.
     pub(crate) async fn next(&mut self) -> Result<Option<Vec<u8>>, HttpError> {
         loop {
             if let Some(line) = self.take() {

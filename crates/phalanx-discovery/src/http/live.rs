@@ -1,5 +1,6 @@
-//! What a server lists, and the watch that keeps it true. Both outlive the look-ups: a node looks each half minute for as long
-//! as it lives, and a list and a new session of TLS each time is what a server with many nodes feels.
+//! A cached listing from a server, and the watch that keeps it up to date. Both outlive individual lookups: a
+//! node repeats its lookup every 30 s for as long as it runs, and a new listing and TLS session each time
+//! would burden a server that has many nodes.
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,20 +13,21 @@ use tokio::time::{Instant, sleep_until};
 
 use super::{HttpError, Lines};
 
-/// After how long a watch is begun anew, in case that the server behind it has gone without a word.
+/// The maximum lifetime of a watch. It is then restarted, in case the server has disappeared without closing
+/// the connection.
 const WATCH_TIME_MAX: Duration = Duration::from_secs(300);
 
-/// A watch that has lived for so long was no failure, however it ends.
+/// How long a watch must last to count as successful, however it ends.
 const WATCH_HEALTHY: Duration = Duration::from_secs(10);
 
-/// Everything that is there, as far as it is known.
+/// The last listing from a server, together with the watch that keeps it up to date.
 pub(crate) struct Live<T> {
     seen: Mutex<Seen<T>>,
-    /// Held by the caller that lists.
+    /// The lock that a caller holds while it fetches a listing.
     turn: AsyncMutex<()>,
-    /// Held by the caller that waits for changes.
+    /// The current watch, locked by the caller that waits for changes.
     pub(crate) watch: AsyncMutex<Option<Watch>>,
-    /// Whether a watch is there, for callers that find it held.
+    /// Whether a watch is active, for callers that find `watch` locked.
     is_watched: AtomicBool,
 }
 
@@ -51,7 +53,8 @@ impl<T> Live<T> {
         self.seen.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Lists, and reads the answer. Where another caller has listed while this one waited for its turn, that is read.
+    /// Fetches and caches a listing with `list`, and applies `read` to it. If another caller fetched one
+    /// while this one waited for the lock, reuses that listing instead.
     pub(crate) async fn list<R, E>(
         &self,
         list: impl Future<Output = Result<T, E>>,
@@ -72,24 +75,25 @@ impl<T> Live<T> {
         Ok(answer)
     }
 
-    /// Reads or changes what was listed last, where that still counts.
+    /// Applies `f` to the cached listing. Returns `None` if there is no valid listing.
     pub(crate) fn with<R>(&self, use_it: impl FnOnce(&mut T) -> R) -> Option<R> {
         self.seen().all.as_mut().map(use_it)
     }
 
-    /// Only a list says what is true now.
+    /// Discards the cached listing, so that the next caller must fetch a new one.
     pub(crate) fn forget(&self) {
         self.seen().all = None;
     }
 
-    /// The place of the watch has another one, or none.
+    /// Replaces the watch in `slot`, which is the locked `watch` field, and updates `is_watched`.
     pub(crate) fn set_watch(&self, place: &mut Option<Watch>, watch: Option<Watch>) {
         self.is_watched.store(watch.is_some(), Ordering::Relaxed);
         *place = watch;
     }
 
-    /// Whether a watch keeps true what is known. What has come of it is given to `take_in` first, which says whether it can
-    /// be read; where a caller waits for changes, that one does so.
+    /// Returns whether an active watch keeps the cached listing up to date. First passes any pending lines to
+    /// `handle_line`, which returns `false` to end the watch. If another caller is waiting for changes, that
+    /// caller handles the lines instead.
     pub(crate) fn is_watched(&self, mut take_in: impl FnMut(&[u8]) -> bool) -> bool {
         let Ok(mut place) = self.watch.try_lock() else { return self.is_watched.load(Ordering::Relaxed) };
         let Some(watch) = place.as_mut() else { return false };
@@ -108,25 +112,25 @@ impl<T> Live<T> {
 
 impl<T> fmt::Debug for Live<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Live").field("is_watched", &self.is_watched).finish_non_exhaustive()
+        f.debug_struct("WatchCache").field("is_watched", &self.is_watched).finish_non_exhaustive()
     }
 }
 
-/// An answer that goes on and on, a line for each change.
+/// A streaming HTTP response that delivers one line per change.
 pub(crate) struct Watch {
     lines: Lines,
     ends_at: Instant,
-    /// `None` once it has lived for so long.
+    /// The time at which the watch counts as healthy, or `None` once that has been reported.
     healthy_at: Option<Instant>,
 }
 
-/// What a watch says next.
+/// The next event from a [`Watch`].
 pub(crate) enum Said {
-    /// A change.
+    /// The server sent a line, which usually describes a change.
     Line(Vec<u8>),
-    /// It has lived for long enough to be no failure.
+    /// The watch has lasted long enough to count as successful.
     Healthy,
-    /// It is over.
+    /// The server closed the watch, or it reached its maximum lifetime.
     Ended,
 }
 
@@ -136,7 +140,7 @@ impl Watch {
         Self { lines, ends_at: now + WATCH_TIME_MAX, healthy_at: Some(now + WATCH_HEALTHY) }
     }
 
-    /// Cancellation safe.
+    /// Waits for the next event of the watch. Cancellation safe.
     pub(crate) async fn next(&mut self) -> Result<Said, HttpError> {
         let wakes_at = self.healthy_at.unwrap_or(self.ends_at);
         tokio::select! {

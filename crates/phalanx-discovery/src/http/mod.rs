@@ -1,8 +1,9 @@
-//! HTTP, as the strategies that ask a server need it: Kubernetes and etcd.
+//! The HTTP client that the Kubernetes and etcd strategies share.
 //!
-//! A client lives for one look-up or one watch, or for renewals until one fails. So nothing grows stale in it: files of
-//! certificates are read anew, names go through the context's resolver, and no connection is kept that an idle firewall has
-//! forgotten. It speaks HTTP/1.1 only, where a connection carries one answer and a slow one holds up no other.
+//! A client lives for one lookup, one watch, or a series of renewals until one fails. Nothing in it can go
+//! stale: certificate files are read again, names go through the context's resolver, and no idle connection
+//! outlives a firewall's state. It uses HTTP/1.1 only, where a connection carries one response at a time and
+//! a slow response delays no other.
 
 mod backoff;
 mod body;
@@ -28,29 +29,30 @@ pub(crate) use live::{Live, Said, Watch};
 pub(crate) use outage::Outage;
 pub(crate) use tls::{Pem, TlsFiles};
 
-/// How long to wait until a server takes the connection: it is near, and another one may be next.
+/// The connection timeout. It is short because the server is nearby and there may be another to try.
 const CONNECT_TIME_MAX: Duration = Duration::from_secs(2);
 
-/// After how long without a packet the kernel asks whether a watch's server is still there.
+/// The idle time after which TCP keepalive checks that the server of a watch is still reachable.
 const KEEPALIVE_PAUSE: Duration = Duration::from_secs(20);
 
-/// The longest text of an error that is quoted.
+/// The maximum number of characters to quote from an error message.
 const QUOTED_CHARS_MAX: usize = 300;
 
-/// Why there is no answer, or none that can be read.
+/// An error from setting up an HTTP client, sending a request or reading a response.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum HttpError {
-    #[error("could not read {path}: {reason}")]
+    #[error("cannot read {path}: {reason}")]
     File { path: String, reason: String },
-    #[error("no HTTP client: {0}")]
+    #[error("cannot create the HTTP client: {0}")]
     Client(String),
     #[error("{0}")]
     Transfer(String),
-    #[error("the answer is longer than {bytes_max} bytes")]
+    #[error("the response is longer than {bytes_max} bytes")]
     TooLong { bytes_max: usize },
 }
 
-/// A client that trusts these files, and sends its secrets to no other server: it follows no redirect and uses no proxy.
+/// Creates an HTTP client with these TLS files. It follows no redirects and uses no proxy, so its secrets
+/// never reach another server.
 pub(crate) fn client(context: &DiscoverContext, files: &TlsFiles) -> Result<reqwest::Client, HttpError> {
     reqwest::Client::builder()
         .use_preconfigured_tls(files.configuration()?)
@@ -65,7 +67,7 @@ pub(crate) fn client(context: &DiscoverContext, files: &TlsFiles) -> Result<reqw
         .map_err(|error| HttpError::Client(chain(&error)))
 }
 
-/// The context's resolver, as the client wants it.
+/// An adapter from the context's resolver to reqwest's resolver trait.
 struct Names(Arc<dyn Resolver>);
 
 impl Resolve for Names {
@@ -74,20 +76,20 @@ impl Resolve for Names {
         Box::pin(async move {
             let name = DnsName::new(name.as_str())?;
             let ips = resolver.resolve(&name).await?;
-            // Port 0 stands for the port of the URL.
+            // The client replaces port 0 with the URL's port.
             let sockets: Addrs = Box::new(ips.into_iter().map(|ip| (ip, 0).into()));
             Ok(sockets)
         })
     }
 }
 
-/// An error with its causes, in a line.
+/// Formats an error and its sources on one line.
 pub(crate) fn chain(error: &dyn Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();
     while let Some(error) = cause {
         let part = error.to_string();
-        // Some errors repeat their cause.
+        // Some errors already include their source in their message.
         if !text.contains(&part) {
             text = format!("{text}: {part}");
         }
@@ -96,16 +98,16 @@ pub(crate) fn chain(error: &dyn Error) -> String {
     quoted(&text)
 }
 
-/// The failure of a transfer. The URL is left out: who reports it knows which server it was.
+/// Converts a reqwest error. The URL is omitted, because the caller reports which server it contacted.
 pub(crate) fn transfer(error: reqwest::Error) -> HttpError {
     let mut reason = chain(&error.without_url());
     if reason.contains("not valid for any names") {
-        reason += "; a CommonName does not count: make the server a certificate with a subjectAltName";
+        reason += "; a CommonName is not enough: issue the server a certificate with a subjectAltName";
     }
     HttpError::Transfer(reason)
 }
 
-/// What a server said, fit for a line: short and without control characters.
+/// Prepares a server's message for a one-line error by truncating it and replacing control characters.
 pub(crate) fn quoted(text: &str) -> String {
     let line = |c: char| if c.is_control() { ' ' } else { c };
     text.trim().chars().map(line).take(QUOTED_CHARS_MAX).collect()

@@ -1,4 +1,4 @@
-//! Whom a client trusts, from files. There is no way to trust everybody.
+//! Builds a client's TLS configuration from PEM files. Certificate verification cannot be disabled.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -13,22 +13,23 @@ use super::files::read_file;
 use super::{HttpError, chain};
 use crate::odd_lines::{OddLine, OddLines};
 
-/// What a certificate begins with in PEM.
+/// The prefix of the first line of a PEM section.
 const BEGIN: &[u8] = b"-----BEGIN ";
 
-/// The files of a client's TLS, in PEM.
+/// The PEM files that configure a TLS client.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct TlsFiles {
-    /// The certificates of those who may vouch for the server. Without it no server is trusted, so that only plain HTTP
+    /// The CA certificates for verifying the server. Without them no server is trusted, so only plain HTTP
     /// works.
     pub(crate) ca: Option<Pem>,
-    /// The client's own certificates and key, where the server asks for them.
+    /// The client's certificate chain and private key, for servers that require them.
     pub(crate) identity: Option<(Pem, Pem)>,
-    /// What was told of certificates that cannot be read.
+    /// The invalid CA certificates that have already been logged.
     pub(crate) odd: Arc<OddLines>,
 }
 
-/// A file in PEM that is read at each use, or what another file holds of that kind.
+/// A source of PEM data: a file that is read at each use, or data embedded in another file such as a
+/// kubeconfig.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) enum Pem {
     File(PathBuf),
@@ -61,14 +62,14 @@ impl<T: Into<PathBuf>> From<T> for Pem {
 }
 
 impl fmt::Debug for Pem {
-    /// It may be a key.
+    /// Prints only the path, because the data may be a private key.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.path().fmt(f)
     }
 }
 
 impl TlsFiles {
-    /// Reads the files.
+    /// Reads the PEM files and builds the rustls client configuration.
     pub(super) fn configuration(&self) -> Result<ClientConfig, HttpError> {
         let roots = match &self.ca {
             None => RootCertStore::empty(),
@@ -84,7 +85,7 @@ impl TlsFiles {
             Some((certificates, key)) => {
                 let own = own_certificates(certificates)?;
                 let der = PrivateKeyDer::from_pem_slice(&key.read()?)
-                    .map_err(|_| key.wrong("there is no private key in PEM".to_owned()))?;
+                    .map_err(|_| key.wrong("no PEM private key found".to_owned()))?;
                 builder.with_client_auth_cert(own, der).map_err(|error| key.wrong(chain(&error)))?
             }
         };
@@ -92,16 +93,16 @@ impl TlsFiles {
         Ok(configuration)
     }
 
-    /// The certificates that can be read. Each of the others costs itself and no other one, and is told once.
+    /// Loads the valid CA certificates. An invalid one is skipped and logged once.
     fn authorities(&self, ca: &Pem) -> Result<RootCertStore, HttpError> {
         let (mut roots, mut odd) = (RootCertStore::empty(), Vec::new());
         for (number, section) in sections(&ca.read()?) {
             let added = match CertificateDer::from_pem_slice(section) {
                 Ok(certificate) => roots.add(certificate).map_err(|error| chain(&error)),
-                // A key or a list of what is revoked, which are no harm.
+                // Other PEM sections, such as a key or a revocation list, are harmless.
                 Err(PemError::NoItemsFound) if !section.starts_with(b"-----BEGIN CERTIFICATE") => Ok(()),
                 Err(PemError::MissingSectionEnd { .. } | PemError::NoItemsFound) => {
-                    Err("it has no end".to_owned())
+                    Err("the END line is missing".to_owned())
                 }
                 Err(error) => Err(chain(&error)),
             };
@@ -110,16 +111,16 @@ impl TlsFiles {
             }
         }
         if roots.is_empty() {
-            let why = odd.first().map_or_else(String::new, |odd| format!(" that can be read: {odd}"));
-            return Err(ca.wrong(format!("there is no certificate in PEM{why}")));
+            let why = odd.first().map_or_else(String::new, |odd| format!(": {odd}"));
+            return Err(ca.wrong(format!("no valid PEM certificate found{why}")));
         }
         self.odd.tell(ca.path(), odd);
         Ok(roots)
     }
 }
 
-/// The parts of a text that begin as PEM does, with the numbers of their first lines. Each is read alone: one that is cut off
-/// would take the next one with it.
+/// Splits `pem` at each `BEGIN` line, and returns the sections with their line numbers. Sections are parsed
+/// separately, because a truncated one would otherwise swallow the next.
 fn sections(pem: &[u8]) -> Vec<(usize, &[u8])> {
     let (mut sections, mut begun, mut at) = (Vec::new(), None, 0);
     for (number, line) in (1..).zip(pem.split_inclusive(|byte| *byte == b'\n')) {
@@ -134,14 +135,15 @@ fn sections(pem: &[u8]) -> Vec<(usize, &[u8])> {
     sections
 }
 
-/// The client's own certificates: of these one that is missing breaks the chain.
+/// Loads the client's certificate chain. Any invalid certificate is an error, because skipping it would break
+/// the chain.
 fn own_certificates(certificates: &Pem) -> Result<Vec<CertificateDer<'static>>, HttpError> {
     let pem = certificates.read()?;
     let found: Vec<_> = CertificateDer::pem_slice_iter(&pem)
         .collect::<Result<_, _>>()
         .map_err(|error| certificates.wrong(chain(&error)))?;
     if found.is_empty() {
-        return Err(certificates.wrong("there is no certificate in PEM".to_owned()));
+        return Err(certificates.wrong("no PEM certificate found".to_owned()));
     }
     Ok(found)
 }
@@ -165,9 +167,9 @@ mod tests {
         assert_eq!(files.authorities(&within(&text)).unwrap().len(), 3);
         for none in ["", &other, &[damaged, cut, &garbled].concat()] {
             let error = files.authorities(&within(none)).unwrap_err().to_string();
-            assert!(error.contains("ca.pem: there is no certificate in PEM"), "{error}");
+            assert!(error.contains("ca.pem: no valid PEM certificate found"), "{error}");
         }
         let error = files.authorities(&within(&format!("\n{cut}"))).unwrap_err().to_string();
-        assert!(error.ends_with("line 2, \"a certificate\": it has no end"), "{error}");
+        assert!(error.ends_with("line 2, \"a certificate\": the END line is missing"), "{error}");
     }
 }

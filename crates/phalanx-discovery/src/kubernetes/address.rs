@@ -1,23 +1,23 @@
-//! The strategy from its text.
+//! Builds the Kubernetes strategy from a strategy address.
 
 use phalanx_base::Host;
 
 use super::{Kubernetes, KubernetesError};
 use crate::{DynDiscover, StrategyAddress, StrategyError};
 
-/// The strategy of an address.
+/// Builds a Kubernetes strategy from a strategy address.
 pub(crate) fn from_address(address: &mut StrategyAddress) -> Result<DynDiscover, StrategyError> {
     strategy(address).map(DynDiscover::new)
 }
 
 fn strategy(address: &mut StrategyAddress) -> Result<Kubernetes, StrategyError> {
     if address.path().is_some() {
-        return Err(address.wrong("a path means nothing here: write SERVICE.NAMESPACE and parameters"));
+        return Err(address.wrong("Kubernetes discovery takes no path: use SERVICE.NAMESPACE and parameters"));
     }
     let (service, mut namespace, host_port) = host(address)?;
     let given = address.take("namespace");
     if given.is_some() && namespace.is_some() {
-        return Err(address.wrong("the namespace is given twice: behind the service, and as namespace"));
+        return Err(address.wrong("the namespace is given twice: after the service name and in namespace="));
     }
     namespace = namespace.or(given);
     let selector = address.take("selector");
@@ -25,7 +25,9 @@ fn strategy(address: &mut StrategyAddress) -> Result<Kubernetes, StrategyError> 
         (Some(service), None) => Kubernetes::service(&service),
         (None, Some(selector)) => Kubernetes::pods(&selector),
         _ => {
-            return Err(address.wrong("write either a service, SERVICE.NAMESPACE, or selector=LABEL=VALUE"));
+            return Err(
+                address.wrong("expected either a service (SERVICE.NAMESPACE) or selector=LABEL=VALUE")
+            );
         }
     };
     let refused = |address: &StrategyAddress, error: KubernetesError| address.wrong(error.to_string());
@@ -48,19 +50,23 @@ fn strategy(address: &mut StrategyAddress) -> Result<Kubernetes, StrategyError> 
     Ok(made.refresh(address.take_refresh()?))
 }
 
-/// Service, namespace and port of the host, where there is one.
+/// The service, namespace and port in the host part of an address. Each is optional.
 type Place = (Option<String>, Option<String>, Option<u16>);
 
 fn host(address: &StrategyAddress) -> Result<Place, StrategyError> {
     let (name, port) = match address.hosts() {
         [] => return Ok((None, None, None)),
         [(Host::Name(name), port)] => (name.as_str(), *port),
-        _ => return Err(address.wrong("write one service, SERVICE.NAMESPACE, and no IP address")),
+        _ => {
+            return Err(
+                address.wrong("expected one service (SERVICE.NAMESPACE), not several hosts or an IP address")
+            );
+        }
     };
     let mut labels = name.split('.').map(str::to_owned);
     let (service, namespace) = (labels.next(), labels.next());
     if labels.next().is_some() {
-        let hint = "write SERVICE.NAMESPACE; a whole DNS name is for discover=kubernetes-dns";
+        let hint = "expected SERVICE.NAMESPACE; for a fully qualified DNS name, use discover=kubernetes-dns";
         return Err(address.wrong(hint));
     }
     Ok((service, namespace, port))
@@ -76,7 +82,10 @@ fn port(
         (None, None, None) => Ok(made),
         (Some(port), None, None) | (None, Some(port), None) => Ok(made.port(port)),
         (None, None, Some(name)) if !name.is_empty() => Ok(made.port_name(name)),
-        _ => Err(address.wrong("the port is given twice, or is empty: write one of port and port-name")),
+        _ => {
+            Err(address
+                .wrong("the port is given twice or is empty: give only one of :PORT, port and port-name"))
+        }
     }
 }
 
@@ -122,7 +131,7 @@ mod tests {
             ("phalanx://a;discover=kubernetes;selector=b=c", "either"),
             ("phalanx://;discover=kubernetes;selector=", "selector"),
             ("phalanx://a,b;discover=kubernetes", "one service"),
-            ("phalanx://10.0.0.1;discover=kubernetes", "no IP address"),
+            ("phalanx://10.0.0.1;discover=kubernetes", "an IP address"),
             ("phalanx://a.b.svc;discover=kubernetes", "kubernetes-dns"),
             ("phalanx://a/b;discover=kubernetes", "path"),
             ("phalanx://a.b;discover=kubernetes;namespace=c", "twice"),

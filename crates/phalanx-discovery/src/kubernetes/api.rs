@@ -1,4 +1,4 @@
-//! Requests to the API server.
+//! Sends requests to the Kubernetes API server.
 
 use std::time::Duration;
 
@@ -13,10 +13,10 @@ use super::{Kubernetes, check_label, setup};
 use crate::DiscoverContext;
 use crate::http::{self, HttpError, quoted, transfer, whole_body};
 
-/// The most bytes of an answer that says what failed.
+/// The maximum size of an error response from the API server.
 const STATUS_BYTES_MAX: usize = 64 << 10;
 
-/// The way to the API server for one look-up or one watch.
+/// A Kubernetes API client that lives for one lookup or one watch.
 pub(super) struct Api<'a> {
     pub(super) strategy: &'a Kubernetes,
     client: Client,
@@ -50,7 +50,7 @@ impl Resource {
 }
 
 impl<'a> Api<'a> {
-    /// Reads the files and the environment; asks no server.
+    /// Creates a client from the configuration files and environment variables. Does not contact the server.
     pub(super) fn open(strategy: &'a Kubernetes, context: &DiscoverContext) -> Result<Self, ApiError> {
         let set_up = |error: HttpError| ApiError::SetUp(error.to_string());
         let Access { server, namespace, token, tls } = setup::access(strategy)?;
@@ -67,13 +67,13 @@ impl<'a> Api<'a> {
         Ok(Self { strategy, client, server, token, namespace, collection })
     }
 
-    /// What is asked for, for people to read.
+    /// Returns the URL and label selector of the request, for the journal and logs.
     pub(super) fn name(&self) -> String {
         format!("{}?labelSelector={}", self.collection, self.strategy.selector)
     }
 
-    /// Asks, and gives the answer's head where it is a good one. With a token that is refused it reads the file once more:
-    /// it may have just been rotated.
+    /// Sends a GET request, and returns the response if its status is 200. After a 401, retries once and
+    /// reads the token file again, because the token may have just been rotated.
     pub(super) async fn get(&self, verb: &'static str, query: &[(&str, &str)]) -> Result<Response, ApiError> {
         let mut response = self.get_once(query).await?;
         if response.status() == StatusCode::UNAUTHORIZED {
@@ -101,7 +101,7 @@ impl<'a> Api<'a> {
         answer.map_err(|error| ApiError::transfer(&self.server, transfer(error)))
     }
 
-    /// The whole body of an answer.
+    /// Reads a complete response body, within the request timeout.
     pub(super) async fn body(&self, mut response: Response, bytes_max: usize) -> Result<Vec<u8>, ApiError> {
         let body = timeout(self.strategy.request_time_max, whole_body(&mut response, bytes_max)).await;
         body.map_err(|_| self.late())?.map_err(|error| ApiError::transfer(&self.server, error))
@@ -109,17 +109,17 @@ impl<'a> Api<'a> {
 
     fn late(&self) -> ApiError {
         let seconds = self.strategy.request_time_max.as_secs_f32();
-        ApiError::Unreachable { server: self.server.clone(), reason: format!("nothing within {seconds} s") }
+        ApiError::Unreachable { server: self.server.clone(), reason: format!("timed out after {seconds} s") }
     }
 
-    /// Why the server has refused.
+    /// Converts an error response from the API server into an `ApiError`.
     async fn refusal(&self, verb: &'static str, response: Response) -> ApiError {
         let status = response.status();
         let asked = response.headers().get(RETRY_AFTER);
         let asked =
             asked.and_then(|seconds| seconds.to_str().ok()?.trim().parse().ok()).map(Duration::from_secs);
         let body = self.body(response, STATUS_BYTES_MAX).await.unwrap_or_default();
-        // Proxies in between answer with pages of their own: those are not worth quoting.
+        // Proxies respond with their own error pages, which are not worth quoting.
         let message =
             serde_json::from_slice::<Status>(&body).map(|status| status.message).unwrap_or_default();
         let message = match quoted(&message) {

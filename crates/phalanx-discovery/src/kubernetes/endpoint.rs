@@ -1,4 +1,4 @@
-//! Sockets with how good they are, and the choices of the user among them.
+//! Pod endpoints, their readiness, and the options that filter them.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -7,26 +7,26 @@ use std::str::FromStr;
 use super::error::KubernetesError;
 use crate::Candidate;
 
-/// The port's name that is looked for where the user names neither a port nor a name.
+/// The port name to look for if the user gives neither a port number nor a name.
 const PORT_NAME: &str = "phalanx";
 
-/// Which Pods are candidates beside the ready ones.
+/// Whether Pods that are not ready are discovery candidates.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum NotReady {
-    /// All of them: first those that are ready, then those that are not, last those that terminate.
+    /// Include all Pods: ready ones first, then those that are not ready, then terminating ones.
     ///
-    /// The default, for control nodes that form a cluster are often not ready before they have found each other; who
-    /// waits for the others to become ready waits for ever.
+    /// This is the default because control nodes are often not ready until they have found each other. If
+    /// each waited for the others to become ready, the cluster would never form.
     #[default]
     Include,
-    /// Only those that are ready and do not terminate.
+    /// Include only Pods that are ready and not terminating.
     Exclude,
 }
 
-/// Which IP addresses are candidates.
+/// The IP address families that Kubernetes discovery uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum IpFamily {
-    /// All.
+    /// Both IPv4 and IPv6.
     #[default]
     Any,
     /// IPv4 only.
@@ -35,19 +35,19 @@ pub enum IpFamily {
     Ipv6,
 }
 
-/// How the port is chosen.
+/// How to select the port to dial on a Pod.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) enum PortChoice {
-    /// The port named `phalanx`, else the only one, else the default of every address.
+    /// The port named `phalanx`, or else the only declared port, or else the default port.
     #[default]
     Usual,
-    /// The port of this name; what has none is left out.
+    /// The port with this name. Pods that have none are excluded.
     Name(String),
-    /// This one.
+    /// This port number, whichever ports the Pod declares.
     Number(u16),
 }
 
-/// What the user wants of all that there is.
+/// The user's options for selecting Pod endpoints.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) struct Choice {
     pub(super) port: PortChoice,
@@ -55,16 +55,16 @@ pub(super) struct Choice {
     pub(super) not_ready: NotReady,
 }
 
-/// How likely there is a control node that answers; the best first.
+/// A Pod's readiness, ordered from most to least likely to have a responsive control node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Rank {
     Ready,
     NotReady,
-    /// It is on its way out. It still knows the others.
+    /// The Pod is shutting down, but its node still knows the other nodes.
     Terminating,
 }
 
-/// A socket of a Pod.
+/// A Pod's socket address and readiness.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Endpoint {
     pub(super) rank: Rank,
@@ -97,7 +97,7 @@ impl FromStr for IpFamily {
 }
 
 impl PortChoice {
-    /// The port among those that a slice or a Pod declares, each with its name, where there is one.
+    /// Selects a port, given the names and numbers that an EndpointSlice or Pod declares.
     pub(super) fn of(&self, declared: &[(String, u16)]) -> Option<u16> {
         let named = |name: &str| declared.iter().find(|(known, _)| known == name).map(|(_, port)| *port);
         match self {
@@ -105,7 +105,7 @@ impl PortChoice {
             Self::Name(name) => named(name),
             Self::Usual => Some(named(PORT_NAME).unwrap_or_else(|| {
                 let first = declared.first().map(|(_, port)| *port);
-                // The same number over TCP and UDP is one port.
+                // The same number for TCP and UDP counts as one port.
                 let only = first.filter(|first| declared.iter().all(|(_, port)| port == first));
                 only.unwrap_or(phalanx_base::Address::DEFAULT_PORT)
             })),
@@ -114,7 +114,7 @@ impl PortChoice {
 }
 
 impl Choice {
-    /// The endpoint, if it is wanted.
+    /// Returns an endpoint for this address, unless the filter excludes it or it cannot be dialed.
     pub(super) fn endpoint(&self, ip: IpAddr, port: u16, rank: Rank) -> Option<Endpoint> {
         let family = match self.family {
             IpFamily::Any => true,

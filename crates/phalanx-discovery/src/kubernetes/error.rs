@@ -1,54 +1,62 @@
-//! Why the Kubernetes API gave no answer, and what to do about it.
+//! Errors of the Kubernetes strategy.
 
 use std::time::Duration;
 
 use crate::http::HttpError;
 
-/// Why an option of [`Kubernetes`](crate::Kubernetes) is refused.
+/// An invalid option for [`Kubernetes`](crate::Kubernetes).
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum KubernetesError {
-    /// A name that Kubernetes itself would refuse.
-    #[error("{text:?} is no name of a {what}: 1 to 63 of a-z, 0-9 and '-', not at an end")]
+    /// A Service or namespace name is not valid in Kubernetes.
+    #[error("invalid {what} name {text:?}: expected 1 to 63 of a-z, 0-9 and '-', with no '-' at either end")]
     Name {
-        /// What it should name.
+        /// The kind of name: `Service` or `namespace`.
         what: &'static str,
-        /// What was given.
+        /// The first 80 characters of the invalid name.
         text: String,
     },
-    /// An empty selector would find every Pod of the namespace; a long one is none.
-    #[error("a label selector has 1 to 1,024 bytes, such as app=phalanx; this one has {bytes}")]
+    /// The label selector is too long, or is empty and would match every Pod in the namespace.
+    #[error("invalid label selector: expected 1 to 1,024 bytes, such as app=phalanx, but got {bytes}")]
     Selector {
-        /// How long it is.
+        /// The selector's length in bytes.
         bytes: usize,
     },
-    /// A word that is none of the choices.
-    #[error("write {expected}")]
+    /// An option's value is not one of the allowed keywords.
+    #[error("expected {expected}")]
     Word {
-        /// The words that there are.
+        /// The allowed keywords.
         expected: &'static str,
     },
-    /// The API server is not reached by HTTPS, or the text is no URL.
-    #[error("{text:?} is no API server: write https://host:port; the token is sent over TLS only")]
+    /// The API server's address is not a valid `https` URL.
+    #[error(
+        "invalid API server URL {text:?}: expected https://host:port, because the token is only sent \
+         over TLS"
+    )]
     Server {
-        /// What was given.
+        /// The first 200 characters of the invalid URL.
         text: String,
     },
 }
 
-/// Why a request had no answer.
+/// An error from a request to the Kubernetes API.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(super) enum ApiError {
-    #[error("{0}; outside of a cluster have a kubeconfig, or give api, ca-file, token-file and namespace")]
+    #[error(
+        "{0}; outside a Kubernetes cluster, provide a kubeconfig, or give api, ca-file, token-file and \
+         namespace"
+    )]
     SetUp(String),
-    #[error("no answer from the Kubernetes API at {server}: {reason}")]
+    #[error("no response from the Kubernetes API at {server}: {reason}")]
     Unreachable { server: String, reason: String },
     #[error(
-        "the Kubernetes API refused the token (401): check token-file, and that the service account still exists"
+        "the Kubernetes API rejected the token (401): check token-file, and that the service account \
+         still exists"
     )]
     Unauthorized,
     #[error(
-        "the service account may not {verb} {resource} in namespace {namespace}: bind it to a Role with apiGroups: \
-         [{group:?}], resources: [{resource:?}], verbs: [\"list\", \"watch\"] (the server says: {message})"
+        "the service account is not permitted to {verb} {resource} in namespace {namespace}: bind it to \
+         a Role with apiGroups: [{group:?}], resources: [{resource:?}], verbs: [\"list\", \"watch\"] \
+         (server message: {message})"
     )]
     Forbidden {
         verb: &'static str,
@@ -57,19 +65,21 @@ pub(super) enum ApiError {
         namespace: String,
         message: String,
     },
-    /// A resource version or a page that the server has forgotten.
-    #[error("the Kubernetes API has forgotten this version (410): list anew")]
+    /// A resource version or continue token has expired on the server.
+    #[error(
+        "the resource version has expired in the Kubernetes API (410), so the list must be fetched again"
+    )]
     Gone,
     #[error("the Kubernetes API is busy ({status}): {message}")]
     Busy { status: u16, asked: Option<Duration>, message: String },
-    #[error("the Kubernetes API answers {status}: {message}")]
+    #[error("the Kubernetes API responded with status {status}: {message}")]
     Status { status: u16, message: String },
-    #[error("the answer of the Kubernetes API at {server} cannot be read: {reason}; check the address")]
+    #[error("invalid response from the Kubernetes API at {server}: {reason}; check the address")]
     Garbled { server: String, reason: String },
 }
 
 impl ApiError {
-    /// How long the server asks to wait.
+    /// Returns the delay that the server requested with `Retry-After`, if any.
     pub(super) fn asked(&self) -> Option<Duration> {
         match self {
             Self::Busy { asked, .. } => *asked,
@@ -77,15 +87,16 @@ impl ApiError {
         }
     }
 
-    /// The failure of a transfer from this server.
+    /// Converts an HTTP error from `server` into an `ApiError`.
     pub(super) fn transfer(server: &str, error: HttpError) -> Self {
         let server = server.to_owned();
         match error {
             HttpError::TooLong { .. } => Self::Garbled { server, reason: error.to_string() },
             HttpError::File { .. } | HttpError::Client(_) => Self::SetUp(error.to_string()),
-            HttpError::Transfer(reason) if reason.contains("peer certificate") => {
-                Self::Unreachable { server, reason: format!("{reason}; ca-file does not vouch for it") }
-            }
+            HttpError::Transfer(reason) if reason.contains("peer certificate") => Self::Unreachable {
+                server,
+                reason: format!("{reason}; the server's certificate cannot be verified with ca-file"),
+            },
             HttpError::Transfer(reason) => Self::Unreachable { server, reason },
         }
     }

@@ -1,4 +1,4 @@
-//! The files by which `kubectl` reaches a cluster, for nodes outside of one. No I/O.
+//! Parses kubeconfig files, for nodes that run outside a Kubernetes cluster. Does no I/O.
 
 use std::path::{Path, PathBuf};
 
@@ -10,7 +10,7 @@ use serde::de::IgnoredAny;
 use super::setup::{Access, Token, server};
 use crate::http::{Pem, TlsFiles};
 
-/// One file. What is not known here is ignored.
+/// One kubeconfig file. Unknown fields are ignored.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "kebab-case")]
 struct Configuration {
@@ -62,28 +62,30 @@ struct User {
 }
 
 impl std::fmt::Debug for User {
-    /// Nearly all of it is secret.
+    /// Omits all fields, because nearly all of them are secret.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("User").finish_non_exhaustive()
     }
 }
 
-/// The way to the cluster of the current context. Of several files the first that has something counts, as for `kubectl`.
+/// Returns the connection settings of the current context. As in `kubectl`, the first file that defines a
+/// value wins.
 pub(super) fn access(files: &[(PathBuf, Vec<u8>)]) -> Result<Access, String> {
     let mut read = Vec::new();
     for (path, text) in files {
-        // The words of the parser may quote a secret.
+        // Report only the line number, because the parser's message may quote a secret.
         let wrong = |error: serde_yaml_ng::Error| {
             let place =
                 error.location().map(|place| format!(" at line {}", place.line())).unwrap_or_default();
-            format!("{} is no kubeconfig{place}", path.display())
+            format!("{} is not a valid kubeconfig{place}", path.display())
         };
         let configuration: Option<Configuration> = serde_yaml_ng::from_slice(text).map_err(wrong)?;
         read.push((path.as_path(), configuration.unwrap_or_default()));
     }
     let current =
         read.iter().find_map(|(_, read)| read.current_context.as_ref().filter(|name| !name.is_empty()));
-    let current = current.ok_or("the kubeconfig has no current-context: kubectl config use-context NAME")?;
+    let current =
+        current.ok_or("the kubeconfig has no current-context: run `kubectl config use-context NAME`")?;
     let (_, context) = find(&read, "context", current, |read| read.contexts.as_ref())?;
     let (cluster_file, cluster) = find(&read, "cluster", &context.cluster, |read| read.clusters.as_ref())?;
     let (user_file, user) = find(&read, "user", &context.user, |read| read.users.as_ref())?;
@@ -103,18 +105,22 @@ fn find<'a, T>(
     let mut all =
         read.iter().flat_map(|(path, read)| of(read).into_iter().flatten().map(move |one| (*path, one)));
     let found = all.find_map(|(path, one)| Some((path, one.value.as_ref().filter(|_| one.name == name)?)));
-    found.ok_or_else(|| format!("the kubeconfig has no {what} {name:?}, which its current context names"))
+    found.ok_or_else(|| format!("the kubeconfig has no {what} {name:?}, which its current context refers to"))
 }
 
 fn reach(cluster: &Cluster, file: &Path) -> Result<Access, String> {
     let given = |text: &Option<String>| text.as_ref().is_some_and(|text| !text.is_empty());
     for (is_given, option, instead) in [
         (cluster.insecure_skip_tls_verify, "insecure-skip-tls-verify", "give api and ca-file"),
-        (given(&cluster.tls_server_name), "tls-server-name", "give api with a name that the certificate has"),
-        (given(&cluster.proxy_url), "proxy-url", "give api with an address that is reached directly"),
+        (
+            given(&cluster.tls_server_name),
+            "tls-server-name",
+            "give api with a name that is in the server's certificate",
+        ),
+        (given(&cluster.proxy_url), "proxy-url", "give api with an address that is directly reachable"),
     ] {
         if is_given {
-            return Err(format!("{option} of the kubeconfig {} is not supported: {instead}", file.display()));
+            return Err(format!("{option} in the kubeconfig {} is not supported: {instead}", file.display()));
         }
     }
     let server = server(&cluster.server).map_err(|error| error.to_string())?;
@@ -122,7 +128,7 @@ fn reach(cluster: &Cluster, file: &Path) -> Result<Access, String> {
     Ok(Access { server, namespace: None, token: Token::None, tls: TlsFiles { ca, ..TlsFiles::default() } })
 }
 
-/// Token and certificate of a user.
+/// A kubeconfig user's bearer token, and client certificate and key.
 type Credential = (Token, Option<(Pem, Pem)>);
 
 fn credential(user: &User, name: &str, file: &Path) -> Result<Credential, String> {
@@ -138,11 +144,12 @@ fn credential(user: &User, name: &str, file: &Path) -> Result<Credential, String
                 User { exec: Some(_), .. } => "an exec plugin",
                 User { auth_provider: Some(_), .. } => "an auth-provider",
                 User { username: Some(_), .. } => "a password",
-                _ => "nothing",
+                _ => "no credentials",
             };
             Token::Unsupported(format!(
-                "the user {name:?} of the kubeconfig {} logs in by {way}, and only a token or a client certificate is \
-                 supported: `kubectl create token SERVICEACCOUNT` makes a token for token-file",
+                "the user {name:?} in the kubeconfig {} authenticates with {way}, but only a token or a \
+                 client certificate is supported: create a token for token-file with `kubectl create \
+                 token SERVICEACCOUNT`",
                 file.display()
             ))
         }
@@ -150,17 +157,18 @@ fn credential(user: &User, name: &str, file: &Path) -> Result<Credential, String
     Ok((token, identity))
 }
 
-/// What stands in the file itself counts more than what it names.
+/// Returns the source of a certificate or key. Inline base64 data takes precedence over a path.
 fn pem(file: &Path, data: &Option<String>, path: &Option<PathBuf>) -> Result<Option<Pem>, String> {
     if let Some(data) = data.as_ref().filter(|data| !data.is_empty()) {
         let pem = STANDARD.decode(data.trim());
-        let pem = pem.map_err(|_| format!("a certificate or key in {} is not in base64", file.display()))?;
+        let pem =
+            pem.map_err(|_| format!("a certificate or key in {} is not valid base64", file.display()))?;
         return Ok(Some(Pem::Within { file: file.to_owned(), pem }));
     }
     Ok(path.as_ref().filter(|path| !path.as_os_str().is_empty()).map(|path| beside(file, path).into()))
 }
 
-/// Paths are relative to the file that has them.
+/// Resolves `path` relative to the directory of the kubeconfig `file`.
 fn beside(file: &Path, path: &Path) -> PathBuf {
     file.parent().map_or_else(|| path.to_owned(), |folder| folder.join(path))
 }
@@ -217,7 +225,7 @@ mod tests {
                 "clusters: [{name: one, cluster: {server: 'https://a', certificate-authority-data: '*'}}]",
                 "base64",
             ),
-            ("clusters: {secret-1: secret-1}", "/me/.kube/config is no kubeconfig at line 4"),
+            ("clusters: {secret-1: secret-1}", "/me/.kube/config is not a valid kubeconfig at line 4"),
         ] {
             let error = read(&FIRST.replace("clusters: null", wrong)).map(|_| ()).unwrap_err();
             assert!(error.contains(part) && !error.contains("secret-1"), "{error}");

@@ -1,4 +1,4 @@
-//! Lists: pages put together, within caps.
+//! Fetches paginated lists from the Kubernetes API, within size limits.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,38 +13,40 @@ use super::error::ApiError;
 use super::objects::Page;
 use crate::{Attempt, Candidates, DiscoverContext};
 
-/// How many objects a page has: at a hundred endpoints a slice, or ten kilobytes a Pod, less than a megabyte.
+/// The number of objects per page. With 100 endpoints per slice or 10 KB per Pod, a page is less than 1 MB.
 const PAGE_ITEMS: &str = "50";
 
-/// The most bytes of a page: the largest objects that there can be fill it with five.
+/// The maximum size of a page, enough for five objects of Kubernetes' maximum size.
 const PAGE_BYTES_MAX: usize = 8 << 20;
 
-/// The most objects: slices for far more endpoints than candidates, or that many Pods.
+/// The maximum number of Pods or EndpointSlices to keep. That many slices hold far more endpoints than can
+/// become candidates.
 const ITEMS_MAX: usize = 1_024;
 
-/// The most endpoints that are kept: some more than candidates, so that the ready ones come first.
+/// The maximum number of endpoints to keep. It exceeds the candidate limit so that ready endpoints can be
+/// preferred.
 const ENDPOINTS_MAX: usize = 8 * Candidates::LENGTH_MAX;
 
-/// The most pages, also of a server that gives none or few objects on each.
+/// The maximum number of pages per list, which also bounds a server that returns few or no objects per page.
 const PAGES_MAX: usize = 64;
 
-/// How often to begin anew where the server has forgotten the next page.
+/// How many times to restart a list after its continue token has expired.
 const RESTARTS_MAX: usize = 2;
 
-/// The longest that all pages take together.
+/// The time limit for fetching all pages of a list.
 const LIST_TIME_MAX: Duration = Duration::from_secs(30);
 
-/// The objects that are there, by name, as of a version.
+/// The endpoints of the listed Kubernetes objects, by object name, at one resource version.
 #[derive(Debug, Default)]
 pub(super) struct Listed {
     items: BTreeMap<String, Vec<Endpoint>>,
     pub(super) version: String,
-    /// What was asked for, for people to read.
+    /// The URL and label selector of the request, for the journal.
     pub(super) name: String,
     pub(super) server: String,
 }
 
-/// Asks for everything that is there now.
+/// Lists the objects from the API server, caches them, and returns their candidates.
 pub(super) async fn candidates(
     strategy: &Kubernetes,
     context: &DiscoverContext,
@@ -54,7 +56,7 @@ pub(super) async fn candidates(
 }
 
 impl Listed {
-    /// Puts an object in, or in the place of what it was; says whether there is room.
+    /// Inserts or replaces an object's endpoints. Returns `false` if a size limit caused any to be dropped.
     pub(super) fn put(&mut self, name: String, mut endpoints: Vec<Endpoint>) -> bool {
         self.items.remove(&name);
         let kept: usize = self.items.values().map(Vec::len).sum();
@@ -67,30 +69,30 @@ impl Listed {
         has_room
     }
 
-    /// Takes an object out.
+    /// Removes an object and its endpoints from the listing.
     pub(super) fn remove(&mut self, name: &str) {
         self.items.remove(name);
     }
 
-    /// All endpoints without repeats, the best first, else in the order of their objects' names.
+    /// Returns all distinct endpoints as candidates, sorted by readiness and then by object name.
     pub(super) fn candidates(&self) -> Candidates {
         let mut endpoints: Vec<_> = self.items.values().flatten().collect();
         endpoints.sort_by_key(|endpoint| endpoint.rank);
         endpoints.into_iter().map(|endpoint| endpoint.candidate.clone()).collect()
     }
 
-    /// All endpoints with their objects, for people to read.
+    /// Returns one journal line per endpoint, with its object's name.
     pub(super) fn lines(&self) -> Vec<String> {
         lines(self.items.iter().map(|(name, endpoints)| (name, &endpoints[..])))
     }
 }
 
 impl Api<'_> {
-    /// Everything that is there now.
+    /// Fetches all pages of the list within `LIST_TIME_MAX`.
     pub(super) async fn list(&self, context: &DiscoverContext) -> Result<Listed, ApiError> {
         let listed = timeout(LIST_TIME_MAX, self.list_pages(context)).await;
         listed.unwrap_or_else(|_| {
-            let reason = format!("the list is not whole after {} s", LIST_TIME_MAX.as_secs());
+            let reason = format!("the list was still incomplete after {} s", LIST_TIME_MAX.as_secs());
             Err(ApiError::Unreachable { server: self.server.clone(), reason })
         })
     }
@@ -123,13 +125,13 @@ impl Api<'_> {
         }
         if next.is_some() {
             self.strategy.too_many.call_once(|| {
-                warn!(list = %self.name(), "there is more than can be control nodes: narrow the selector");
+                warn!(list = %self.name(), "too many Kubernetes objects match, so some nodes may not be found; narrow the selector");
             });
         }
         Ok(listed)
     }
 
-    /// One page, noted as an attempt.
+    /// Fetches one page and records the attempt in the journal.
     async fn page(&self, context: &DiscoverContext, next: Option<&str>) -> Result<Page, ApiError> {
         let page = self.read_page(next).await;
         context.tried(|| Attempt {
@@ -165,7 +167,7 @@ mod tests {
 
     fn endpoint(last: u16, rank: Rank) -> Endpoint {
         let ip = std::net::Ipv4Addr::from(0x0a00_0000 + u32::from(last));
-        Choice::default().endpoint(ip.into(), 7000, rank).expect("everything is wanted")
+        Choice::default().endpoint(ip.into(), 7000, rank).expect("the default filter accepts every endpoint")
     }
 
     #[test]

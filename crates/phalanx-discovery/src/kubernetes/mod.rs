@@ -1,7 +1,7 @@
-//! The Kubernetes API: the Pods behind a Service, or Pods with certain labels.
+//! Discovery through the Kubernetes API: the Pods behind a Service, or the Pods that match a label selector.
 //!
-//! A thin client of our own rather than the `kube` crate: the token must be read at each request, since it is rotated, and
-//! who wants two requests should not build a whole client of Kubernetes.
+//! This is a thin custom client rather than the `kube` crate. The token is rotated and must be read at each
+//! request, and two kinds of request do not justify compiling a full Kubernetes client.
 
 mod address;
 mod api;
@@ -29,35 +29,37 @@ pub(crate) use address::from_address;
 pub use endpoint::{IpFamily, NotReady};
 pub use error::KubernetesError;
 
-/// Where Kubernetes puts what a Pod needs to talk to the API.
+/// The directory in which Kubernetes mounts a Pod's service account credentials.
 const ACCOUNT_FOLDER: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 
-/// The longest label selector: that of the text of a strategy leaves less.
+/// The maximum length of a label selector, in bytes.
 const SELECTOR_BYTES_MAX: usize = 1_024;
 
-/// How long a request may take until its answer is there, unless the user says otherwise: an API server that is overloaded
-/// sheds requests, it does not keep them for long.
+/// The default request timeout. An overloaded API server sheds requests rather than holding them for long.
 const REQUEST_TIME_MAX: Duration = Duration::from_secs(10);
 
-/// Control nodes by the Kubernetes API, over TLS only: the Pods behind a Service by its EndpointSlices
-/// (`discovery.k8s.io/v1`, Kubernetes 1.21 and later), or the Pods with certain labels.
+/// A strategy that finds control nodes through the Kubernetes API, over TLS only. It lists either the Pods
+/// behind a Service, using its EndpointSlices (`discovery.k8s.io/v1`, Kubernetes 1.21 or later), or the Pods
+/// that match a label selector.
 ///
-/// As text: `phalanx://SERVICE.NAMESPACE:PORT;discover=kubernetes`, where namespace and port may be left out, or
-/// `phalanx://;discover=kubernetes;selector=app=phalanx`. Further parameters: `namespace`, `port`, `port-name`,
-/// `not-ready=include|exclude`, `family=any|ipv4|ipv6`, `api=https://host:port`, `token-file`, `ca-file`, `refresh`.
+/// Address syntax: `phalanx://SERVICE.NAMESPACE:PORT;discover=kubernetes`, with optional namespace and port,
+/// or `phalanx://;discover=kubernetes;selector=app=phalanx`. Other parameters: `namespace`, `port`,
+/// `port-name`, `not-ready=include|exclude`, `family=any|ipv4|ipv6`, `api=https://host:port`, `token-file`,
+/// `ca-file`, `refresh`.
 ///
-/// Outside of a cluster the files of `kubectl` say how it is reached: those that `KUBECONFIG` names, else `~/.kube/config`. Of
-/// them the server, its CA, and a token or a client certificate are used. Users who log in by a plugin (`exec`) or through a
-/// proxy (`proxy-url`) are refused with a reason, and so is a server without a known certificate.
+/// Outside a Kubernetes cluster, the strategy reads the kubeconfig files named in `KUBECONFIG`, or else
+/// `~/.kube/config`. It uses their server, CA, and token or client certificate. Authentication plugins
+/// (`exec`), proxies (`proxy-url`) and servers without a trusted certificate are rejected with an
+/// explanation.
 ///
-/// Inside a Pod nothing else is needed than the right to `list` and `watch` `endpointslices` (or `pods`) in the namespace.
-/// Token and CA are read from their files again and again, since Kubernetes rotates them. In both modes Pods that are not
-/// ready are found too, after the ready ones ([`NotReady`]): a Service needs no `publishNotReadyAddresses` for that.
-/// Pods that terminate come last.
+/// Inside a Pod, the only requirement is permission to `list` and `watch` `endpointslices` (or `pods`) in the
+/// namespace. The token and CA files are read repeatedly, because Kubernetes rotates them. In both modes,
+/// Pods that are not ready are included after the ready ones (see [`NotReady`]), so the Service does not need
+/// `publishNotReadyAddresses`. Terminating Pods come last.
 ///
-/// [`changed`](Discover::changed) watches, and returns a quarter of a second after the candidates have become others than
-/// those last seen. Whatever the server does meanwhile, it tries again with growing pauses. While the watch lives, look-ups
-/// are answered from what it says, and ask the server nothing.
+/// [`changed`](Discover::changed) uses a watch, and returns 250 ms after the candidates differ from those
+/// last seen. It retries with backoff after any server failure. While the watch is active, lookups are served
+/// from its cache without a request to the server.
 ///
 /// ```
 /// use phalanx_discovery::{Kubernetes, NotReady};
@@ -72,42 +74,41 @@ const REQUEST_TIME_MAX: Duration = Duration::from_secs(10);
 #[derive(Debug)]
 pub struct Kubernetes {
     resource: Resource,
-    /// The label selector.
+    /// The label selector for the EndpointSlices or Pods.
     selector: String,
-    /// `None`: the Pod's own.
+    /// The namespace to search. `None` means the Pod's own, or the kubeconfig's.
     namespace: Option<String>,
-    /// `None`: the one that the Pod's environment names, or a kubeconfig.
+    /// The API server's URL. `None` means the one in the Pod's environment or the kubeconfig.
     server: Option<String>,
-    /// `None`: the service account's, or what a kubeconfig has.
+    /// The bearer token file. `None` means the service account's token or the kubeconfig's credentials.
     token_file: Option<PathBuf>,
     ca_file: Option<PathBuf>,
-    /// What was told of certificates that cannot be read.
+    /// The invalid CA certificates that have already been logged.
     odd: Arc<OddLines>,
     choice: Choice,
     request_time_max: Duration,
     refresh: Refresh,
-    /// What was found last, so that no change is missed between a look-up and the next watch.
+    /// The last lookup result, kept so that no change is missed between a lookup and the next watch.
     known: Mutex<Option<BTreeSet<Candidate>>>,
     live: Live<Listed>,
     outage: Outage,
-    /// The warning that there is more than is taken.
+    /// Ensures that the warning about too many objects is logged only once.
     too_many: Once,
 }
 
 impl Kubernetes {
-    /// The Pods behind a Service, headless or not.
+    /// Creates a strategy for the Pods behind a Service, which may be headless.
     ///
-    /// # Errors
-    /// [`KubernetesError::Name`] where no Service can have this name.
+    /// # Errors Returns [`KubernetesError::Name`] if `name` is not a valid Service name.
     pub fn service(name: &str) -> Result<Self, KubernetesError> {
         check_label("Service", name)?;
         Ok(Self::new(Resource::EndpointSlices, format!("kubernetes.io/service-name={name}")))
     }
 
-    /// The Pods with these labels, such as `app=phalanx,tier!=test`. Pods that have ended are left out.
+    /// Creates a strategy for the Pods that match a label selector, such as `app=phalanx,tier!=test`. Pods
+    /// that have finished are excluded.
     ///
-    /// # Errors
-    /// [`KubernetesError::Selector`] where it is empty or longer than 1,024 bytes.
+    /// # Errors Returns [`KubernetesError::Selector`] if the selector is empty or longer than 1,024 bytes.
     pub fn pods(selector: &str) -> Result<Self, KubernetesError> {
         let bytes = selector.len();
         if selector.trim().is_empty() || bytes > SELECTOR_BYTES_MAX {
@@ -135,77 +136,78 @@ impl Kubernetes {
         }
     }
 
-    /// In this namespace; else in that of the Pod in which this runs.
+    /// Sets the namespace to search. Defaults to the namespace of the Pod that this process runs in.
     ///
-    /// # Errors
-    /// [`KubernetesError::Name`] where no namespace can have this name.
+    /// # Errors Returns [`KubernetesError::Name`] if `namespace` is not a valid namespace name.
     pub fn namespace(self, namespace: &str) -> Result<Self, KubernetesError> {
         check_label("namespace", namespace)?;
         Ok(Self { namespace: Some(namespace.to_owned()), ..self })
     }
 
-    /// The API server, `https://host:port`; else the one that `KUBERNETES_SERVICE_HOST` and `KUBERNETES_SERVICE_PORT` name.
+    /// Sets the API server's URL, `https://host:port`. Defaults to the environment variables
+    /// `KUBERNETES_SERVICE_HOST` and `KUBERNETES_SERVICE_PORT`.
     ///
-    /// # Errors
-    /// [`KubernetesError::Server`] where it is no URL, or not `https`.
+    /// # Errors Returns [`KubernetesError::Server`] if `url` is not a valid `https` URL.
     pub fn server(self, url: &str) -> Result<Self, KubernetesError> {
         Ok(Self { server: Some(setup::server(url)?), ..self })
     }
 
-    /// The file of the bearer token, read at each request; else the service account's.
+    /// Sets the bearer token file, which is read at each request. Defaults to the service account's token.
     #[must_use]
     pub fn token_file(self, path: impl Into<PathBuf>) -> Self {
         Self { token_file: Some(path.into()), ..self }
     }
 
-    /// The PEM file of the certificates that vouch for the API server, read at each look-up; else the service account's.
+    /// Sets the PEM file with the CA certificates for verifying the API server, which is read at each lookup.
+    /// Defaults to the service account's CA.
     #[must_use]
     pub fn ca_file(self, path: impl Into<PathBuf>) -> Self {
         Self { ca_file: Some(path.into()), ..self }
     }
 
-    /// This port of each Pod; else the port named `phalanx`, else the only one that is declared, else 7000.
+    /// Sets the port to dial on each Pod. The default is the port named `phalanx`, or else the only declared
+    /// port, or else 7000.
     #[must_use]
     pub fn port(mut self, port: u16) -> Self {
         self.choice.port = PortChoice::Number(port);
         self
     }
 
-    /// The port of this name; Pods without one are left out.
+    /// Selects the port to dial by name. Pods that have no port with this name are excluded.
     #[must_use]
     pub fn port_name(mut self, name: impl Into<String>) -> Self {
         self.choice.port = PortChoice::Name(name.into());
         self
     }
 
-    /// What to do with Pods that are not ready; they are included unless this says otherwise.
+    /// Sets whether Pods that are not ready are candidates. They are included by default.
     #[must_use]
     pub fn not_ready(mut self, not_ready: NotReady) -> Self {
         self.choice.not_ready = not_ready;
         self
     }
 
-    /// The IP addresses to take; all unless this says otherwise.
+    /// Restricts candidates to one IP address family. Both are used by default.
     #[must_use]
     pub fn family(mut self, family: IpFamily) -> Self {
         self.choice.family = family;
         self
     }
 
-    /// How long a request may take until its answer is there; 10 s unless this says otherwise.
+    /// Sets the timeout for a request to the API server. Defaults to 10 s.
     #[must_use]
     pub fn request_time_max(self, request_time_max: Duration) -> Self {
         Self { request_time_max, ..self }
     }
 
-    /// How often to look.
+    /// Sets how often the Kubernetes lookup is repeated.
     #[must_use]
     pub fn refresh(self, refresh: Refresh) -> Self {
         Self { refresh, ..self }
     }
 
-    /// Remembers what is there now, and says whether it is something else than before. What is seen first is no change, nor
-    /// is another order.
+    /// Stores the current candidates and returns whether they differ from the previous set. The first result
+    /// and a different order do not count as changes.
     fn is_new(&self, now: &Candidates) -> bool {
         let now: BTreeSet<_> = now.iter().cloned().collect();
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
@@ -236,7 +238,7 @@ impl Discover for Kubernetes {
     }
 }
 
-/// Checks a name after RFC 1123: it becomes part of a path or of a selector.
+/// Checks that `text` is an RFC 1123 label, because it becomes part of a URL path or a selector.
 fn check_label(what: &'static str, text: &str) -> Result<(), KubernetesError> {
     let allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
     let edges = text.starts_with('-') || text.ends_with('-');

@@ -1,5 +1,5 @@
-//! Where the API server is, and what it is shown: what the user says, else what Kubernetes tells each Pod by its environment
-//! and files, else the files of `kubectl`.
+//! Determines the API server's address and the credentials for it. Explicit options come first, then the
+//! Pod's environment variables and service account files, then the kubeconfig.
 
 use std::net::Ipv6Addr;
 use std::path::{Path, PathBuf};
@@ -10,28 +10,28 @@ use super::error::{ApiError, KubernetesError};
 use super::{ACCOUNT_FOLDER, Kubernetes, kubeconfig};
 use crate::http::{HttpError, TlsFiles, read_file, read_secret};
 
-/// The way to an API server.
+/// The settings for connecting and authenticating to a Kubernetes API server.
 pub(super) struct Access {
     pub(super) server: String,
-    /// `None`: what the account's file says.
+    /// The kubeconfig's namespace. `None` means the one in the service account's namespace file.
     pub(super) namespace: Option<String>,
     pub(super) token: Token,
     pub(super) tls: TlsFiles,
 }
 
-/// The bearer token.
+/// The source of the bearer token for the Kubernetes API.
 pub(super) enum Token {
-    /// Read at each request: it may be rotated.
+    /// A token file, which is read at each request because the token may be rotated.
     File(PathBuf),
     Text(String),
-    /// The client's certificate says who it is.
+    /// No token: the client certificate identifies the user.
     None,
-    /// There is none, for this reason.
+    /// The kubeconfig has no supported credentials. Holds the error message.
     Unsupported(String),
 }
 
 impl Token {
-    /// The token now, where one is to be sent.
+    /// Returns the current bearer token, or `None` if no token is needed.
     pub(super) fn read(&self) -> Result<Option<String>, ApiError> {
         match self {
             Self::File(path) => read_secret(path).map(Some).map_err(|error| set_up(&error)),
@@ -46,7 +46,8 @@ fn set_up(error: &HttpError) -> ApiError {
     ApiError::SetUp(error.to_string())
 }
 
-/// Reads the environment and, outside of a Pod, the files of `kubectl`.
+/// Builds the connection settings from the strategy's options, the environment and, outside a Pod, the
+/// kubeconfig.
 pub(super) fn access(strategy: &Kubernetes) -> Result<Access, ApiError> {
     let server = match &strategy.server {
         Some(server) => Some(server.clone()),
@@ -72,12 +73,12 @@ pub(super) fn access(strategy: &Kubernetes) -> Result<Access, ApiError> {
     Ok(access)
 }
 
-/// The namespace of an access that names none: that of the Pod.
+/// Reads the Pod's namespace from the service account's namespace file.
 pub(super) fn own_namespace() -> Result<String, ApiError> {
     read_secret(&Path::new(ACCOUNT_FOLDER).join("namespace")).map_err(|error| set_up(&error))
 }
 
-/// Every file that `kubectl` would read, where it exists.
+/// Reads each existing kubeconfig file that `kubectl` would read.
 fn kubeconfigs() -> Result<Vec<(PathBuf, Vec<u8>)>, ApiError> {
     let named = std::env::var_os("KUBECONFIG").filter(|paths| !paths.is_empty());
     let paths: Vec<PathBuf> = match named {
@@ -91,13 +92,14 @@ fn kubeconfigs() -> Result<Vec<(PathBuf, Vec<u8>)>, ApiError> {
         let paths: Vec<_> = paths.iter().map(|path| path.display().to_string()).collect();
         let looked = paths.join(", ");
         return Err(ApiError::SetUp(format!(
-            "KUBERNETES_SERVICE_HOST is not set, so this is no Pod, and there is no kubeconfig ({looked})"
+            "KUBERNETES_SERVICE_HOST is not set, so this is not a Pod, and there is no kubeconfig \
+             (looked for {looked})"
         )));
     }
     Ok(files)
 }
 
-/// Checks the URL of an API server; the path of a proxy in front of it may follow. Without a final `/`.
+/// Validates an API server URL, which may include a proxy's path, and returns it without a trailing `/`.
 pub(super) fn server(text: &str) -> Result<String, KubernetesError> {
     let wrong = || KubernetesError::Server { text: text.chars().take(200).collect() };
     let url = Url::parse(text).map_err(|_| wrong())?;
@@ -109,7 +111,7 @@ pub(super) fn server(text: &str) -> Result<String, KubernetesError> {
     Ok(url.as_str().trim_end_matches('/').to_owned())
 }
 
-/// The server that the environment of a Pod names.
+/// Returns the API server URL from a Pod's environment variables, or `None` outside a Pod.
 fn server_of_pod() -> Result<Option<String>, ApiError> {
     let variable = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
     let (host, port) = (variable("KUBERNETES_SERVICE_HOST"), variable("KUBERNETES_SERVICE_PORT"));

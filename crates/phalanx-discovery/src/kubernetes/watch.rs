@@ -1,4 +1,4 @@
-//! Watches: waiting until the candidates are others than before, whatever the server does meanwhile.
+//! Watches the Kubernetes API for changes to the candidates, and retries after any server failure.
 
 use std::time::Duration;
 
@@ -12,19 +12,21 @@ use super::{Kubernetes, list};
 use crate::http::{Backoff, Lines, Said, Watch, quoted};
 use crate::{Attempt, Candidates, DiscoverContext};
 
-/// What a line of the log says.
+/// The server's name in log messages.
 const SERVER: &str = "Kubernetes";
 
-/// How long the server is asked to keep a watch: less than the 350 s after which load balancers forget a connection.
+/// The watch timeout to request from the server, in seconds. It is below the 350 s after which load balancers
+/// drop an idle connection.
 const WATCH_S: &str = "290";
 
-/// The longest line: an object has up to 1.5 MiB in etcd.
+/// The maximum length of a line in a watch stream. An object can be up to 1.5 MiB in etcd.
 const LINE_BYTES_MAX: usize = 2 << 20;
 
-/// How long to wait after a change: others mostly follow, and a client that writes all the time costs no more than this.
+/// The delay before reporting a change. Changes tend to come in bursts, and this also limits the cost of a
+/// client that writes constantly.
 const CHANGE_PAUSE: Duration = Duration::from_millis(250);
 
-/// Returns when the candidates are others than those that were last seen.
+/// Waits until the candidates differ from those last seen.
 pub(super) async fn changed(strategy: &Kubernetes, context: &DiscoverContext) {
     let mut place = strategy.live.watch.lock().await;
     let mut backoff = Backoff::default();
@@ -39,12 +41,12 @@ pub(super) async fn changed(strategy: &Kubernetes, context: &DiscoverContext) {
         };
         strategy.live.set_watch(&mut place, None);
         match &error {
-            // A version that was forgotten is the way of a busy API.
-            None | Some(ApiError::Gone) => debug!("a watch of Kubernetes begins anew"),
+            // An expired resource version is normal on a busy API server.
+            None | Some(ApiError::Gone) => debug!("restarting the Kubernetes watch"),
             Some(error) => strategy.outage.failed(SERVER, error),
         }
-        // After a cut the watch goes on where it was; after anything else only a list says what is true, also where
-        // listing is allowed and watching is not.
+        // After a disconnect or a busy response, resume the watch at the last version. After any other error,
+        // list again, which also finds changes if listing is permitted and watching is not.
         if !matches!(error, None | Some(ApiError::Unreachable { .. } | ApiError::Busy { .. })) {
             strategy.live.forget();
         }
@@ -53,7 +55,8 @@ pub(super) async fn changed(strategy: &Kubernetes, context: &DiscoverContext) {
     }
 }
 
-/// Begins the watch if there is none, and takes in what it says until the candidates have changed or it ends.
+/// Starts a watch if there is none and applies its events. Returns `true` when the candidates have changed,
+/// and `false` when the watch ends.
 async fn follow(
     strategy: &Kubernetes,
     context: &DiscoverContext,
@@ -85,7 +88,7 @@ async fn follow(
     }
 }
 
-/// The candidates by a watch that lives, noted as an attempt.
+/// Returns the cached candidates if a watch is active, and records this in the journal.
 pub(super) fn watched(strategy: &Kubernetes, context: &DiscoverContext) -> Option<Candidates> {
     let can_read = |line: &[u8]| take_in(strategy, line).is_ok();
     if !strategy.live.is_watched(can_read) {
@@ -101,12 +104,12 @@ pub(super) fn watched(strategy: &Kubernetes, context: &DiscoverContext) -> Optio
     })
 }
 
-/// The server that is watched.
+/// Returns the URL of the watched API server, or an empty string if nothing is cached.
 fn server(strategy: &Kubernetes) -> String {
     strategy.live.with(|listed| listed.server.clone()).unwrap_or_default()
 }
 
-/// Takes in a line of the watch.
+/// Applies one line of the watch stream to the cached listing.
 fn take_in(strategy: &Kubernetes, line: &[u8]) -> Result<(), ApiError> {
     let event = strategy.resource.event(line, &strategy.choice);
     let garbled = |reason: String| ApiError::Garbled { server: server(strategy), reason };
@@ -119,7 +122,7 @@ fn take_in(strategy: &Kubernetes, line: &[u8]) -> Result<(), ApiError> {
             _ => ApiError::Status { status, message },
         });
     }
-    // Without a list there is nothing to keep true, and the next one has this change.
+    // Without a cached listing there is nothing to update; the next listing will include this change.
     strategy.live.with(|listed| {
         let version = match event {
             WatchEvent::Present(item, version) => {
@@ -141,7 +144,7 @@ fn take_in(strategy: &Kubernetes, line: &[u8]) -> Result<(), ApiError> {
 }
 
 impl Api<'_> {
-    /// Begins a watch after a version, noted as an attempt.
+    /// Starts a watch for changes after `version`, and records the attempt in the journal.
     async fn watch(&self, context: &DiscoverContext, version: &str) -> Result<Lines, ApiError> {
         let query = [
             ("watch", "1"),

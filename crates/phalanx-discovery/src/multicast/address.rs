@@ -1,15 +1,16 @@
-//! The strategy from its text.
+//! Builds the multicast strategy from a strategy address.
 
 use super::Multicast;
 use super::options::{self, INTERVAL_MAX};
 use crate::{DynDiscover, Refresh, StrategyAddress, StrategyError};
 
-/// The strategy of an address.
+/// Builds a multicast strategy from a strategy address.
 pub(crate) fn from_address(address: &mut StrategyAddress) -> Result<DynDiscover, StrategyError> {
     if address.path().is_some_and(|path| path != "/") {
-        return Err(
-            address.wrong("multicast has groups and no path: phalanx://239.255.1.2:17000;discover=multicast")
-        );
+        return Err(address.wrong(
+            "multicast discovery takes groups and no path, as in \
+             phalanx://239.255.1.2:17000;discover=multicast",
+        ));
     }
     let mut given = Vec::new();
     for (host, port) in address.hosts() {
@@ -29,12 +30,12 @@ pub(crate) fn from_address(address: &mut StrategyAddress) -> Result<DynDiscover,
     made = match address.take("loop").as_deref() {
         None | Some("on") => made,
         Some("off") => made.loops(false),
-        Some(other) => return Err(address.wrong(format!("loop={other}: write on or off"))),
+        Some(other) => return Err(address.wrong(format!("loop={other}: expected on or off"))),
     };
     made = match address.take_parsed("interval")? {
         None => made,
         Some(Refresh::Every(interval)) if interval <= INTERVAL_MAX => made.interval(interval),
-        Some(_) => return Err(address.wrong("interval: write 100ms to 60s")),
+        Some(_) => return Err(address.wrong("interval: expected 100ms to 60s")),
     };
     Ok(DynDiscover::new(made.mode(address.take_parsed("mode")?.unwrap_or_default())))
 }

@@ -1,4 +1,4 @@
-//! What a node announces, for as long as it does.
+//! A guard that keeps a node's multicast announcement active.
 
 use std::sync::Arc;
 
@@ -7,10 +7,11 @@ use tokio::sync::watch;
 use super::driver::{Announced, AnnouncedMap};
 use super::error::MulticastError;
 
-/// How many nodes announce themselves by one strategy: one, and another while addresses change; more are a leak.
+/// The maximum number of concurrent announcements per strategy. Normally there is one, or two while addresses
+/// change; many more indicate a leak.
 pub(super) const ANNOUNCED_MAX: usize = 16;
 
-/// An announcement that lasts until this is dropped.
+/// A guard that withdraws a multicast announcement when dropped.
 pub(super) struct Announcing<'a> {
     announced: &'a watch::Sender<Arc<AnnouncedMap>>,
     revision: u64,

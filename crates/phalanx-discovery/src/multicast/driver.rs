@@ -1,4 +1,4 @@
-//! The task that owns the sockets and the cores. It ends with the strategy.
+//! The task that owns the multicast sockets and state machines. It runs until the strategy is dropped.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,38 +16,38 @@ use super::options::Options;
 use super::packet::Question;
 use super::speaking::Speaking;
 
-/// How often to look for interfaces that have come or gone: soon after a cable was plugged in.
+/// How often to check for added or removed interfaces, so that a newly connected cable is noticed quickly.
 const REFRESH_PAUSE: Duration = Duration::from_secs(2);
 
-/// How often at most to ask who is there, however many look-ups want to know.
+/// The minimum time between multicast queries, however many lookups request one.
 const ASK_PAUSE: Duration = Duration::from_millis(250);
 
-/// How often at most to log what was ignored.
+/// The minimum time between log messages about ignored packets.
 const LOG_PAUSE: Duration = Duration::from_secs(10);
 
-/// What one node has to say: sealed once, sent often.
+/// The packets for one node's announcement, which are signed once and sent repeatedly.
 #[derive(Debug)]
 pub(super) struct Announced {
     pub(super) revision: u64,
     pub(super) boot: Boot,
-    /// One for each secret of the cluster.
+    /// The beacon packets, one signed with each of the cluster's secrets.
     pub(super) beacons: Vec<Vec<u8>>,
     pub(super) farewells: Vec<Vec<u8>>,
 }
 
-/// What is announced, by its revision, which no two share.
+/// The active announcements, keyed by their unique revision.
 pub(super) type AnnouncedMap = BTreeMap<u64, Arc<Announced>>;
 
-/// What was heard, for readers.
+/// The driver's view of the discovered nodes, published for lookups.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Snapshot {
     pub(super) nodes: Vec<HeardNode>,
-    /// Grows with each node that is new or says something new.
+    /// A counter that increases whenever a node appears or announces something new.
     pub(super) news: u64,
     pub(super) ignored: Ignored,
-    /// Over what it listens.
+    /// The groups and interfaces in use, formatted for the journal.
     pub(super) names: String,
-    /// Why nothing can be sent now, and so nothing need be waited for.
+    /// The error from the last failed send or socket refresh. A lookup that finds no node returns it.
     pub(super) failure: Option<String>,
 }
 
@@ -65,11 +65,11 @@ pub(super) struct Driver {
     refreshed: Instant,
     asked: Option<Instant>,
     logged: (Instant, Ignored),
-    /// Why the last packet could not be sent.
+    /// The error from the last attempt to send a packet, if it failed.
     unsent: Option<String>,
 }
 
-/// What the task waits for.
+/// An event that wakes the multicast driver task.
 enum Event {
     Ended,
     Announced,
@@ -83,7 +83,7 @@ fn now() -> Instant {
 }
 
 impl Driver {
-    /// A driver over sockets that are open.
+    /// Creates a driver for sockets that are already open.
     pub(super) fn new(
         options: Options,
         scope: ClusterScope,
@@ -110,12 +110,12 @@ impl Driver {
         }
     }
 
-    /// How to ask who is there.
+    /// Returns the handle with which a lookup makes the driver send a query.
     pub(super) fn wanted(&self) -> Arc<Notify> {
         self.wanted.clone()
     }
 
-    /// What is heard.
+    /// Subscribes to snapshots of the discovered nodes.
     pub(super) fn snapshot(&self) -> watch::Receiver<Snapshot> {
         self.snapshot.subscribe()
     }
@@ -142,7 +142,7 @@ impl Driver {
     async fn next_event(&mut self) -> Event {
         let timeouts = [self.speaking.poll_timeout(), self.hearing.poll_timeout()];
         let timeout = timeouts.into_iter().flatten().fold(self.refreshed + REFRESH_PAUSE, Instant::min);
-        // A storm of packets must not keep this node from speaking.
+        // Packets have the lowest priority, so that a flood cannot stop this node from sending beacons.
         tokio::select! {
             biased;
             changed = self.announced.changed() => if changed.is_ok() { Event::Announced } else { Event::Ended },
@@ -153,11 +153,11 @@ impl Driver {
         }
     }
 
-    /// Takes what there is to say now, and says farewell for what is not said any more.
+    /// Replaces the active announcements, and sends farewell beacons for those that were withdrawn.
     fn set_said(&mut self, announced: Arc<AnnouncedMap>) {
         let gone = self.said.iter().filter(|(revision, _)| !announced.contains_key(revision));
         for farewell in gone.flat_map(|(_, gone)| &gone.farewells) {
-            // A peer that does not hear it forgets the node a little later.
+            // A peer that misses the farewell expires the node a little later.
             let _ = self.ether.send(farewell);
         }
         if announced.keys().any(|revision| !self.said.contains_key(revision)) {
@@ -198,7 +198,7 @@ impl Driver {
         }
     }
 
-    /// Looks for interfaces that have come or gone. Over new ones everything is said anew.
+    /// Checks for added or removed interfaces. If there is a new one, restarts the beacon schedule.
     fn refresh(&mut self) {
         let refreshed = self.ether.refresh(&self.options);
         if matches!(refreshed, Ok(true)) && !self.said.is_empty() {
@@ -211,12 +211,12 @@ impl Driver {
         let ignored = self.hearing.ignored();
         let (logged, before) = self.logged;
         if ignored != before && self.refreshed.saturating_duration_since(logged) >= LOG_PAUSE {
-            debug!(packets = %ignored.summary(), "multicast packets are ignored");
+            debug!(packets = %ignored.summary(), "ignored some multicast packets");
             self.logged = (self.refreshed, ignored);
         }
     }
 
-    /// Tells readers what none of them waits for.
+    /// Updates the snapshot's diagnostics without waking its subscribers.
     fn tell(&self) {
         let (names, failure, ignored) = (self.ether.names(), self.unsent.clone(), self.hearing.ignored());
         self.snapshot.send_if_modified(|snapshot| {
@@ -225,7 +225,7 @@ impl Driver {
         });
     }
 
-    /// Tells readers what was heard.
+    /// Publishes the discovered nodes to the snapshot and wakes its subscribers.
     fn publish(&self) {
         let (nodes, news, ignored) =
             (self.hearing.nodes().cloned().collect(), self.hearing.news(), self.hearing.ignored());

@@ -1,18 +1,23 @@
-//! Why multicast cannot be used.
+//! Errors of the multicast strategy.
 
 use super::announcing::ANNOUNCED_MAX;
 use super::options::GroupError;
 
-/// Why multicast cannot be used.
+/// An error that prevents a multicast lookup or announcement.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum MulticastError {
-    #[error("beacons are sealed with the cluster's secret: give the secret, or a worker's credential")]
+    #[error(
+        "multicast discovery needs the cluster's key to verify beacons: give the secret or a worker's \
+         credential"
+    )]
     NoCluster,
-    #[error("no address to announce: give the node one that others can reach")]
+    #[error("no address to announce: give the node an address that other nodes can reach")]
     NoAddress,
-    #[error("more than {ANNOUNCED_MAX} nodes announce themselves: give each a strategy of its own")]
+    #[error(
+        "more than {ANNOUNCED_MAX} announcements use one multicast strategy: give each node its own strategy"
+    )]
     TooMany,
-    #[error("no multicast now: {0}")]
+    #[error("multicast is unavailable: {0}")]
     Failed(String),
     #[error(transparent)]
     Groups(#[from] GroupError),

@@ -1,4 +1,4 @@
-//! The sockets: one for each interface and family of addresses, joined to its group.
+//! The multicast sockets: one per interface and address family, each joined to its group.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV4, SocketAddrV6};
@@ -13,20 +13,23 @@ use super::interfaces::{InterfaceError, Interfaces, Way};
 use super::options::Options;
 use super::packet::PACKET_BYTES_MAX;
 
-/// Why there is no socket at all.
+/// The reason why no multicast socket is usable.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum EtherError {
     #[error(transparent)]
     Interface(#[from] InterfaceError),
-    #[error("no interface has an address of the group's family now: wait, or give an IPv4 and an IPv6 group")]
+    #[error(
+        "no interface has an address in the multicast group's family: wait for one, or give both an \
+         IPv4 and an IPv6 group"
+    )]
     NoGroup,
-    #[error("cannot use the group {0} on {1}: {2}; choose another interface or port")]
+    #[error("cannot use the multicast group {0} on {1}: {2}; choose another interface or port")]
     Socket(SocketAddr, String, #[source] io::Error),
     #[error("multicast needs a tokio runtime")]
     NoRuntime,
 }
 
-/// A socket, and where it sends to.
+/// A UDP socket for one multicast group on one interface.
 struct Line {
     way: Way,
     name: String,
@@ -34,22 +37,22 @@ struct Line {
     socket: UdpSocket,
 }
 
-/// All sockets of one strategy.
+/// All multicast sockets of one strategy.
 pub(super) struct Ether {
     lines: Vec<Line>,
-    /// Where to begin to look for the next packet, so that no interface drowns the others.
+    /// The index of the socket to poll first. It rotates so that no interface starves the others.
     turn: usize,
     buffer: Box<[u8]>,
 }
 
 impl Ether {
     pub(super) fn new() -> Self {
-        // One byte more tells a packet that is too long from one that just fits.
+        // The extra byte distinguishes an oversized packet from one of maximum size.
         Self { lines: Vec::new(), turn: 0, buffer: vec![0; PACKET_BYTES_MAX + 1].into() }
     }
 
-    /// Opens what is missing and closes what is not wanted any more, as interfaces come and go. The error is why there is
-    /// not one socket; that some fail is for the log.
+    /// Opens and closes sockets to match the current interfaces, and returns whether any was opened. Fails
+    /// only if no socket is left; individual failures are logged.
     pub(super) fn refresh(&mut self, options: &Options) -> Result<bool, EtherError> {
         if tokio::runtime::Handle::try_current().is_err() {
             return Err(EtherError::NoRuntime);
@@ -76,7 +79,7 @@ impl Ether {
                     self.lines.push(Line { way, name, group, socket });
                 }
                 Err(error) => {
-                    debug!(%group, interface = %name, %error, "no multicast over this interface");
+                    debug!(%group, interface = %name, %error, "cannot open a multicast socket on this interface");
                     failed = EtherError::Socket(group, name, error);
                 }
             }
@@ -84,14 +87,14 @@ impl Ether {
         if self.lines.is_empty() { Err(failed) } else { Ok(is_new) }
     }
 
-    /// For people: groups and interfaces.
+    /// Lists the groups and interfaces in use, for the journal.
     pub(super) fn names(&self) -> String {
         let names = self.lines.iter().map(|line| format!("{} on {}", line.group, line.name));
         names.collect::<Vec<_>>().join(", ")
     }
 
-    /// Sends a packet over every socket. What cannot be sent now is lost: it is sent again soon anyway. The error is why it
-    /// went over none.
+    /// Sends a packet on every socket, and fails only if all sends fail. A packet that cannot be sent
+    /// immediately is dropped, because it will be sent again soon.
     pub(super) fn send(&self, packet: &[u8]) -> Result<(), EtherError> {
         let mut failed = EtherError::NoGroup;
         let mut is_sent = false;
@@ -99,7 +102,7 @@ impl Ether {
             match SockRef::from(&line.socket).send_to(packet, &line.group.into()) {
                 Ok(_) => is_sent = true,
                 Err(error) => {
-                    debug!(group = %line.group, interface = %line.name, %error, "a multicast packet could not be sent");
+                    debug!(group = %line.group, interface = %line.name, %error, "cannot send a multicast packet");
                     failed = EtherError::Socket(line.group, line.name.clone(), error);
                 }
             }
@@ -107,8 +110,8 @@ impl Ether {
         if is_sent { Ok(()) } else { Err(failed) }
     }
 
-    /// The next packet, and the index of the interface over which it came. Never ends where there is no socket. Cancellation
-    /// safe.
+    /// Waits for the next packet, and returns the index of its interface and its bytes. Never returns if
+    /// there are no sockets. Cancellation safe.
     pub(super) async fn receive(&mut self) -> (u32, &[u8]) {
         let Self { lines, turn, buffer } = self;
         let received = std::future::poll_fn(|context| poll_receive(lines, turn, buffer, context));
@@ -134,7 +137,7 @@ fn poll_receive(
                 return Poll::Ready((lines[which].way.index(), buffer.filled().len()));
             }
             Poll::Ready(Err(error)) => {
-                // The interface may be gone; it is opened again if it is there at the next refresh.
+                // The interface may be gone. If it still exists, the next refresh reopens the socket.
                 let line = lines.swap_remove(which);
                 debug!(group = %line.group, interface = %line.name, %error, "multicast socket closed");
                 at = 0;
@@ -144,7 +147,8 @@ fn poll_receive(
     Poll::Pending
 }
 
-/// Opens a socket for a group over an interface. With address reuse, so that several nodes of one machine hear the group.
+/// Opens a socket for a group on one interface. Enables address reuse so that several nodes on one machine
+/// can receive from the group.
 fn open(group: SocketAddr, way: Way, options: &Options) -> io::Result<UdpSocket> {
     let socket = Socket::new(Domain::for_address(group), Type::DGRAM, Some(Protocol::UDP))?;
     socket.set_nonblocking(true)?;
@@ -172,8 +176,9 @@ fn set_up_v4(socket: &Socket, group: Ipv4Addr, port: u16, way: Way, options: &Op
     socket.set_multicast_ttl_v4(options.hops_max.into())?;
     socket.set_multicast_loop_v4(options.loops)?;
     if options.mode.listens() {
-        // Only what comes over the interface that this very socket joined; by default Linux gives it all of the group. Where
-        // that cannot be had, packets come more than once, which costs little.
+        // Receive only from the interface that this socket joined; by default Linux delivers the group's
+        // packets from all interfaces. If the option is unavailable, packets arrive more than once, which
+        // costs little.
         let _ = socket.set_multicast_all_v4(false);
         socket.bind(&SocketAddrV4::new(group, port).into())?;
         socket.join_multicast_v4_n(&group, &interface)?;

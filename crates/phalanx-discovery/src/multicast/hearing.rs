@@ -1,8 +1,8 @@
-//! Whose beacons were heard: a table without I/O and clock.
+//! The table of nodes whose beacons were received. It has no I/O or clock of its own.
 //!
-//! Any host in the network can send anything, as often as the network carries it. So a packet is looked at in the order of
-//! what it costs: length, shape, cluster, whether it repeats what is known or refused already. Only what is left has its seal
-//! checked, so many times a second.
+//! Any host on the network can send anything at line rate, so the cheapest checks come first: length, format,
+//! cluster, and whether the packet repeats a known or rejected one. Only the remaining packets have their
+//! signature verified, at a limited rate.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
@@ -13,72 +13,74 @@ use crate::ClusterScope;
 
 use super::packet::{Beacon, Packet, Unreadable};
 
-/// How many nodes are remembered: twice as many as a cluster has control nodes, since some may have been renamed.
+/// The maximum number of nodes in the table: twice the maximum number of control nodes, because some may have
+/// been renamed.
 pub(super) const NODES_MAX: usize = 2 * 128;
 
-/// How many seals are checked in a second: at 50 µs each a hundredth of one core. Each node costs one check for each change
-/// of what it says, not one for each beacon.
+/// The maximum number of signature checks per second. At 50 µs each, this is 1% of a core. A node costs one
+/// check per change of its announcement, not one per beacon.
 pub(super) const CHECKS_PER_SECOND_MAX: u32 = 200;
 
-/// How many refused packets are remembered, so that a storm of the same one costs one check: 64 of 1,200 bytes.
+/// The number of rejected packets to remember, so that a flood of one forged packet costs a single signature
+/// check. Each takes up to 1,200 bytes.
 const REFUSED_MAX: usize = 64;
 
-/// How long a beacon is believed at least and at most, whatever it says.
+/// The bounds on a beacon's lifetime, whatever lifetime the beacon claims.
 const LIFETIME_MIN: Duration = Duration::from_secs(1);
 const LIFETIME_MAX: Duration = Duration::from_secs(600);
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// What a packet asks of the driver.
+/// The action that the driver must take after a received packet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Reaction {
     Nothing,
-    /// The table is another than it was.
+    /// The node table changed.
     Changed,
-    /// A host asks for beacons.
+    /// A host sent a query for this cluster's beacons.
     Asked,
 }
 
-/// Packets that changed nothing, by the reason.
+/// Counts of ignored multicast packets, by reason.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct Ignored {
     pub(super) malformed: u64,
     pub(super) other_versions: u64,
     pub(super) strangers: u64,
-    /// Beacons whose seal is wrong: a stranger uses the id of our cluster.
+    /// Beacons that have this cluster's ID but an invalid signature.
     pub(super) forged: u64,
-    /// Beacons that are older than what is known.
+    /// Beacons that are no newer than the one already known for their node.
     pub(super) outdated: u64,
-    /// Beacons beyond the seals that are checked in a second.
+    /// Beacons dropped because the limit on signature checks per second was reached.
     pub(super) unchecked: u64,
 }
 
-/// A node that was heard.
+/// A control node from which a valid beacon was received.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct HeardNode {
     pub(super) boot: Boot,
     pub(super) addresses: AddressList,
-    /// The index of the interface where it was heard first; 0 where that is not known.
+    /// The index of the interface on which the node's first beacon arrived, or 0 if unknown.
     pub(super) interface: u32,
 }
 
 struct Heard {
     node: HeardNode,
     revision: u64,
-    /// The packet itself: the same one again is known without a look at its seal.
+    /// The raw beacon, so that a repeat is recognized without verifying its signature.
     packet: Box<[u8]>,
     lifetime: Duration,
     last: Instant,
 }
 
-/// The table of what was heard.
+/// The table of control nodes that were discovered through beacons.
 pub(super) struct Hearing {
     scope: ClusterScope,
-    /// The boots that speak here: their own beacons come back to them.
+    /// The boots that this strategy announces, whose beacons loop back to it.
     own: BTreeSet<Boot>,
     heard: BTreeMap<NodeId, Heard>,
     refused: VecDeque<Box<[u8]>>,
-    /// When the present second began, and how many seals were checked in it.
+    /// The start of the current one-second window, and the number of signature checks in it.
     second: Option<(Instant, u32)>,
     ignored: Ignored,
     news: u64,
@@ -97,18 +99,18 @@ impl Hearing {
         }
     }
 
-    /// Who speaks here and need not be heard.
+    /// Sets the boots that this strategy announces, which are excluded from the table.
     pub(super) fn set_own(&mut self, own: BTreeSet<Boot>) {
         self.heard.retain(|_, heard| !own.contains(&heard.node.boot));
         self.own = own;
     }
 
-    /// The nodes that can be reached, by name.
+    /// Iterates over the nodes that have addresses, sorted by name.
     pub(super) fn nodes(&self) -> impl Iterator<Item = &HeardNode> {
         self.heard.values().map(|heard| &heard.node).filter(|node| !node.addresses.is_empty())
     }
 
-    /// Grows with each node that is new, or says something new.
+    /// Returns a counter that increases whenever a node appears or announces something new.
     pub(super) fn news(&self) -> u64 {
         self.news
     }
@@ -117,19 +119,19 @@ impl Hearing {
         self.ignored
     }
 
-    /// When the next node has not been heard for too long.
+    /// Returns the time at which the next table entry expires.
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
         self.heard.values().map(|heard| heard.last + heard.lifetime).min()
     }
 
-    /// Forgets the nodes that have not been heard for too long, and says whether there were any.
+    /// Removes expired nodes, and returns whether there were any.
     pub(super) fn handle_timeout(&mut self, now: Instant) -> bool {
         let before = self.heard.len();
         self.heard.retain(|_, heard| now < heard.last + heard.lifetime);
         self.heard.len() != before
     }
 
-    /// Takes a packet that came over an interface.
+    /// Handles a packet that arrived on the interface with index `interface`.
     pub(super) fn handle_packet(&mut self, now: Instant, interface: u32, bytes: &[u8]) -> Reaction {
         let (beacon, sealed, seal) = match Packet::decode(bytes) {
             Err(Unreadable::Malformed) => return ignore(&mut self.ignored.malformed),
@@ -150,7 +152,7 @@ impl Hearing {
                 return Reaction::Nothing;
             }
             if known.packet.split_last_chunk::<SEAL_BYTES>().is_some_and(|(said, _)| said == sealed) {
-                // The same, sealed by the other secret of a cluster that changes it.
+                // The same beacon, signed with the other secret during a secret rotation.
                 return Reaction::Nothing;
             }
             if (beacon.boot.generation, beacon.revision) <= (known.node.boot.generation, known.revision) {
@@ -171,7 +173,7 @@ impl Hearing {
         Reaction::Changed
     }
 
-    /// Counts a check of a seal, if there may be one more in this second.
+    /// Counts a signature check. Returns `false` if the limit for this second has been reached.
     fn may_check(&mut self, now: Instant) -> bool {
         let (_, checks) = match &mut self.second {
             Some(second) if now.saturating_duration_since(second.0) < SECOND => second,
@@ -189,7 +191,7 @@ impl Hearing {
         self.refused.push_back(bytes.into());
     }
 
-    /// Takes a beacon into the table that one of our control nodes has sealed, and that is newer than what is known.
+    /// Stores a beacon that has a valid signature and is newer than the known one for its node.
     fn believe(&mut self, now: Instant, interface: u32, beacon: Beacon, bytes: &[u8]) {
         let id = beacon.boot.node.clone();
         let known = self.heard.get(&id);
@@ -200,7 +202,7 @@ impl Hearing {
         }
         let interface = known.map_or(interface, |known| known.node.interface);
         if known.is_none() && self.heard.len() >= NODES_MAX {
-            // Among so many the one that is silent for longest is the least likely to be there.
+            // The table is full. Evict the least recently seen node, which is the least likely to be alive.
             let silent = self.heard.iter().min_by_key(|(_, heard)| heard.last).map(|(id, _)| id.clone());
             silent.and_then(|id| self.heard.remove(&id));
         }
@@ -217,15 +219,15 @@ fn ignore(count: &mut u64) -> Reaction {
 }
 
 impl Ignored {
-    /// For people: what was passed over; nothing where there was nothing.
+    /// Formats the nonzero counts for logs and the journal. Returns an empty string if no packet was ignored.
     pub(super) fn summary(&self) -> String {
         let counts = [
             (self.malformed, "malformed"),
-            (self.other_versions, "of another version"),
-            (self.strangers, "of other clusters"),
-            (self.forged, "with a wrong seal"),
+            (self.other_versions, "with another protocol version"),
+            (self.strangers, "from other clusters"),
+            (self.forged, "with an invalid signature"),
             (self.outdated, "outdated"),
-            (self.unchecked, "too many to check"),
+            (self.unchecked, "over the verification rate limit"),
         ];
         let counts = counts.iter().filter(|(count, _)| *count > 0);
         counts.map(|(count, what)| format!("{count} {what}")).collect::<Vec<_>>().join(", ")

@@ -1,20 +1,23 @@
-//! Over which interfaces to speak and listen.
+//! Selects the network interfaces on which to send and receive beacons.
 //!
-//! The kernel's own choice is one interface, by its table of routes, which is the wrong one on many machines, and none where
-//! there is no default route. So each interface is named to the kernel, with a socket of its own.
+//! By default the kernel picks one interface from its routing table. That is the wrong one on many machines,
+//! and there is none without a default route. So each interface is selected explicitly and has its own
+//! socket.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-/// The most interfaces that are used where none is named: those with the lowest numbers, which are the machine's own, before
-/// those of its containers.
+/// The maximum number of interfaces per address family if none is configured. The lowest indexes are used,
+/// which puts the machine's own interfaces before those of its containers.
 const INTERFACES_MAX: usize = 16;
 
 const LOOPBACK: &str = "lo";
-/// Duplicate address detection goes on, or has failed: nothing can be sent from there (`IFA_F_TENTATIVE`, `IFA_F_DADFAILED`).
+/// The flags of an IPv6 address that cannot send because duplicate address detection is in progress or has
+/// failed (`IFA_F_TENTATIVE`, `IFA_F_DADFAILED`).
 const UNUSABLE_FLAGS: u32 = 0x40 | 0x08;
 
-/// What to tell the kernel of an interface, for one family of addresses.
+/// The identifier of an interface for one address family, as passed to the kernel: an index or an IPv4
+/// address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Way {
     V4(u32),
@@ -23,7 +26,7 @@ pub(super) enum Way {
 }
 
 impl Way {
-    /// The interface's number, where it is known.
+    /// Returns the interface's index, or 0 if it is identified by its address.
     pub(super) fn index(self) -> u32 {
         match self {
             Self::V4(index) | Self::V6(index) => index,
@@ -36,20 +39,21 @@ impl Way {
     }
 }
 
-/// Why there is no interface.
+/// The reason why no multicast interface is available.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(super) enum InterfaceError {
     #[error(
-        "the list of interfaces cannot be read ({0}); name an interface by its IPv4 address: interface=10.0.0.1"
+        "cannot read the list of network interfaces ({0}); select an interface by its IPv4 address, as \
+         in interface=10.0.0.1"
     )]
     Unlisted(String),
-    #[error("no interface {wanted:?} that is up and can do multicast; there are: {there}")]
+    #[error("no interface {wanted:?} is up and supports multicast; available: {there}")]
     Unknown { wanted: String, there: String },
-    #[error("no interface is up and can do multicast")]
+    #[error("no network interface is up and supports multicast")]
     None,
 }
 
-/// The interfaces that are up and can do multicast.
+/// The network interfaces that are up and support multicast.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Interfaces {
     v4: BTreeMap<u32, String>,
@@ -58,19 +62,20 @@ pub(super) struct Interfaces {
 }
 
 impl Interfaces {
-    /// Those of this process's network namespace.
+    /// Lists the multicast interfaces in this process's network namespace.
     pub(super) fn list() -> Result<Self, InterfaceError> {
         let unlisted = |error: std::io::Error| InterfaceError::Unlisted(error.to_string());
         let v4 = std::fs::read_to_string("/proc/net/igmp").map_err(unlisted)?;
-        // Missing where the kernel has no IPv6.
+        // The file is missing if the kernel has no IPv6.
         let v6 = std::fs::read_to_string("/proc/net/if_inet6").unwrap_or_default();
         Ok(Self::parse(&v4, &v6))
     }
 
-    /// Reads the kernel's lists: of IPv4 groups by interface, and of IPv6 addresses (proc(5)).
+    /// Parses `/proc/net/igmp` (IPv4 groups by interface) and `/proc/net/if_inet6` (IPv6 addresses); see
+    /// proc(5).
     fn parse(igmp: &str, if_inet6: &str) -> Self {
         let mut found = Self::default();
-        // Lines that begin with white space are groups; the first line is a heading.
+        // Skip the header line and the indented lines, which list groups.
         for line in igmp.lines().filter(|line| line.starts_with(|c: char| c.is_ascii_digit())) {
             let mut words = line.split_whitespace();
             if let (Some(Ok(index)), Some(name)) = (words.next().map(str::parse), words.next()) {
@@ -93,8 +98,8 @@ impl Interfaces {
         found
     }
 
-    /// The ways over the wanted interfaces, each a name or an IP address. Where none is named, over all but the loopback, and
-    /// over the loopback where there is no other.
+    /// Returns the IDs of the `wanted` interfaces, each given by name or IP address. If `wanted` is empty,
+    /// returns all except loopback, or loopback if there is no other.
     pub(super) fn ways(&self, wanted: &[String]) -> Result<Vec<Way>, InterfaceError> {
         let mut ways = Vec::new();
         for wanted in wanted {
@@ -141,7 +146,7 @@ impl Interfaces {
         names
     }
 
-    /// For people: what a way leads over.
+    /// Returns the interface's name for messages, falling back to its address or index.
     pub(super) fn name(&self, way: Way) -> String {
         let known = match way {
             Way::V4At(ip) => return ip.to_string(),
@@ -176,10 +181,10 @@ mod tests {
         assert_eq!(ways(&["10.0.0.1", "fd00::2"]), Ok(vec![Way::V4At([10, 0, 0, 1].into()), Way::V6(4)]));
         assert_eq!(Interfaces::parse("1 lo: 1 V3", "").ways(&[]), Ok(vec![Way::V4(1)]));
         assert_eq!(Interfaces::default().ways(&[]), Err(InterfaceError::None));
-        // The third interface has an address that is not yet known to be its own.
+        // The address of the third interface is still tentative.
         for wanted in ["eth1", "fe80::a", "eth9"] {
             let error = ways(&["lo", wanted]).unwrap_err().to_string();
-            assert!(error.contains(wanted) && error.ends_with("there are: enp0s31f6123, lo"), "{error}");
+            assert!(error.contains(wanted) && error.ends_with("available: enp0s31f6123, lo"), "{error}");
         }
     }
 

@@ -1,7 +1,7 @@
-//! Beacons in the local network.
+//! Discovery through multicast beacons on the local network.
 //!
-//! `packet` is what goes over the wire, `hearing` and `speaking` decide and do no I/O, `interfaces` and `ether` are the
-//! sockets, and `driver` is the one task that owns them all.
+//! `packet` defines the wire format. `node_table` and `schedule` are state machines without I/O. `interfaces`
+//! and `sockets` manage the sockets, and `driver` is the task that owns all of these.
 
 mod address;
 mod announcing;
@@ -43,56 +43,61 @@ use speaking::Speaking;
 pub(crate) use address::from_address;
 pub use options::{MulticastMode, MulticastModeError};
 
-/// How long a look-up waits where no node has been heard, in two parts with a question before each, since packets get lost.
+/// How long a lookup waits if no node is known yet. There are two waits, each preceded by a query, because
+/// packets can be lost.
 const FIND_WAITS: [Duration; 2] = [Duration::from_millis(400), Duration::from_millis(600)];
 
-/// How long a look-up waits for more once the first has answered: a little longer than answers are spread.
+/// How long a lookup waits for more beacons after the first: somewhat longer than the random delay of
+/// responses.
 const GATHER_WAIT: Duration = speaking::ANSWER_SPREAD.saturating_mul(2);
 
-/// How long to wait before the next try where there is no socket.
+/// The delay before retrying when no multicast socket can be opened.
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
 
-/// Numbers what is said in this process, which is one boot of a node: whichever strategy says something new, it counts as
-/// later than what any said before.
+/// The next beacon revision. It is shared by the whole process, which is one boot of a node, so that a new
+/// announcement from any strategy supersedes all earlier ones.
 static REVISION: AtomicU64 = AtomicU64::new(1);
 
-/// The control nodes in the local network, by beacons that they send to a multicast group.
+/// A strategy that finds control nodes on the local network through the beacons that they send to a multicast
+/// group.
 ///
-/// A control node sends beacons with its addresses, five at a fifth of the interval and then one each interval (5 s), and
-/// says farewell when it is withdrawn. Each is sealed with the cluster's key: beacons of strangers are passed over, and a node
-/// with a worker's credential hears beacons and sends none. What was recorded and a stranger sends again can at most
-/// bring an address back that a control node had. Forged beacons cost little, but a storm of them can keep nodes out that are
-/// new, for as long as it lasts; nodes that are known stay.
+/// A control node sends beacons with its addresses: five at a fifth of the interval, and then one per
+/// interval (5 s). When its announcement is withdrawn, it sends a farewell beacon. Each beacon is signed with
+/// the cluster's key, and beacons without a valid signature are ignored. A node with a worker's credential
+/// receives beacons but sends none. Replaying a recorded beacon can at most bring back an address that a
+/// control node once had. Forged beacons are cheap to reject, but a flood of them can hide new nodes while it
+/// lasts; known nodes are not affected.
 ///
-/// Who looks for nodes asks the group, and is answered within 0.1 s, or 0.5 s after the last beacon; a look-up waits for a
-/// second where no node has been heard, and answers at once where one has. A node that misses four beacons is forgotten.
-/// The node itself is not among what it finds. Addresses beyond what fits into a packet of 1,200 bytes are left out.
+/// A lookup sends a query to the group, and nodes respond within 0.1 s, or 0.5 s after their last beacon. The
+/// lookup waits up to a second if no node is known yet, and otherwise returns immediately. A node is removed
+/// after four missed beacons. Results do not include the local node. Addresses that do not fit into a
+/// 1,200-byte packet are omitted.
 ///
-/// By default it uses every interface that is up and can do multicast, but the loopback only where there is no other; each
-/// gets a socket of its own, and interfaces that come or go later are noticed within 2 s. Packets pass no router (one hop), and
-/// reach other nodes of the same machine.
+/// By default, the strategy uses every interface that is up and supports multicast, and loopback only if
+/// there is no other. Each interface has its own socket, and added or removed interfaces are detected within
+/// 2 s. Packets do not cross routers (one hop), and also reach other nodes on the same machine.
 ///
-/// The context must name a cluster, the same at each call. The first call starts a task, which ends when the strategy is
-/// dropped; it needs a tokio runtime with I/O and time.
+/// The context must have a cluster, which must be the same on every call. The first call spawns a task that
+/// runs until the strategy is dropped. It needs a tokio runtime with I/O and time enabled.
 ///
-/// As text: `phalanx://;discover=multicast`, or with groups, one of each family at most, and parameters:
-/// `phalanx://239.255.1.2:17000,[ff12::1]:17000;discover=multicast;interface=eth0`. Where no groups are given they are
-/// `239.255.112.104` (of local scope, RFC 2365) and `ff12::7068:6c78` (of link-local scope and not registered, RFC 4291), on
-/// port 17000.
+/// Address syntax: `phalanx://;discover=multicast`, optionally with at most one group per address family and
+/// with parameters:
+/// `phalanx://239.255.1.2:17000,[ff12::1]:17000;discover=multicast;interface=eth0`. The default groups are `239.255.112.104` (local scope, RFC 2365) and `ff12::7068:6c78`
+/// (link-local scope and unregistered, RFC 4291), on port 17000.
 ///
-/// | parameter | default | |
+/// | parameter | default | meaning |
 /// |---|---|---|
-/// | `interface=` | all | names or IP addresses, with commas; a name stands for both families, an address for its own |
-/// | `ttl=` | `1` | how many links a packet may cross (1 to 255) |
-/// | `loop=` | `on` | whether nodes of the same machine hear it: `on` or `off` |
-/// | `interval=` | `5s` | between two beacons (100 ms to 60 s) |
-/// | `mode=` | `both` | `announce`: sends beacons and hears none; `listen`: hears beacons and sends none |
-/// | `refresh=` | `5s` | how often to look while the cluster is not formed |
+/// | `interface=` | all | comma-separated names or IP addresses; a name selects both families, an address only its own |
+/// | `ttl=` | `1` | the hop limit of packets (1 to 255) |
+/// | `loop=` | `on` | whether nodes on the same machine receive the packets: `on` or `off` |
+/// | `interval=` | `5s` | the time between beacons (100 ms to 60 s) |
+/// | `mode=` | `both` | `announce` only sends beacons; `listen` only receives them |
+/// | `refresh=` | `5s` | how often to repeat the lookup until the cluster has formed |
 ///
 /// ```
 /// use phalanx_discovery::{Multicast, MulticastMode};
 ///
-/// let of_a_worker = Multicast::new().interfaces(["eth0"]).mode(MulticastMode::Listen);
+/// let for_worker = Multicast::new().interfaces(["eth0"]).mode(MulticastMode::Listen);
 /// ```
 #[derive(Debug)]
 pub struct Multicast {
@@ -102,19 +107,19 @@ pub struct Multicast {
     running: Mutex<Option<Arc<Running>>>,
 }
 
-/// The task, and the ways to it.
+/// The running multicast driver task, and the channels to it.
 #[derive(Debug)]
 struct Running {
     cluster: String,
     snapshot: watch::Receiver<Snapshot>,
     wanted: Arc<Notify>,
     task: JoinHandle<()>,
-    /// The news of which a look-up knows.
+    /// The latest `Snapshot::change_count` that a caller has seen.
     found: AtomicU64,
 }
 
 impl Multicast {
-    /// Multicast as by default.
+    /// Creates a multicast strategy with the default options.
     #[must_use]
     pub fn new() -> Self {
         Self {
@@ -125,57 +130,58 @@ impl Multicast {
         }
     }
 
-    /// Other groups than the default ones: one of IPv4, one of IPv6, or both, with their ports. Any others are an error at
-    /// the first call.
+    /// Sets the multicast groups and their ports: one IPv4 group, one IPv6 group, or one of each. Any other
+    /// combination is an error at the first lookup or announcement.
     #[must_use]
     pub fn groups(mut self, groups: impl IntoIterator<Item = SocketAddr>) -> Self {
         self.options.groups = groups.into_iter().collect();
         self
     }
 
-    /// Only these interfaces, each by its name, for both families, or by one of its addresses, for the family of that. None
-    /// stands for all.
+    /// Restricts the strategy to these interfaces. A name selects both address families of an interface, and
+    /// an IP address selects only its own family. An empty list selects all interfaces.
     #[must_use]
     pub fn interfaces(mut self, interfaces: impl IntoIterator<Item = impl Into<String>>) -> Self {
         self.options.interfaces = interfaces.into_iter().map(Into::into).collect();
         self
     }
 
-    /// How many links a packet may cross: 1, the default, keeps it in the local network. 0 is taken as 1.
+    /// Sets the hop limit (TTL) of packets. The default of 1 keeps them on the local network. 0 is treated
+    /// as 1.
     #[must_use]
     pub fn hops_max(mut self, hops_max: u8) -> Self {
         self.options.hops_max = hops_max.max(1);
         self
     }
 
-    /// Whether other nodes of the same machine hear this one; on by default.
+    /// Sets whether other nodes on the same machine receive this node's packets. Enabled by default.
     #[must_use]
     pub fn loops(mut self, loops: bool) -> Self {
         self.options.loops = loops;
         self
     }
 
-    /// The time between two beacons, 5 s by default, from 100 ms to 60 s.
+    /// Sets the time between beacons, clamped between 100 ms and 60 s. Defaults to 5 s.
     #[must_use]
     pub fn interval(mut self, interval: Duration) -> Self {
         self.options.interval = interval.clamp(INTERVAL_MIN, INTERVAL_MAX);
         self
     }
 
-    /// Whether to send, to hear, or both, which is the default.
+    /// Sets whether to send beacons, receive them, or both (the default).
     #[must_use]
     pub fn mode(mut self, mode: MulticastMode) -> Self {
         self.options.mode = mode;
         self
     }
 
-    /// How often to look while the cluster is not formed.
+    /// Sets how often the lookup is repeated until the cluster has formed.
     #[must_use]
     pub fn refresh(self, refresh: Refresh) -> Self {
         Self { refresh, ..self }
     }
 
-    /// The task for this context's cluster, started where there is none.
+    /// Returns the driver task for the context's cluster, starting it if necessary.
     fn running(&self, context: &DiscoverContext) -> Result<Arc<Running>, MulticastError> {
         let scope = context.cluster.as_ref().ok_or(MulticastError::NoCluster)?;
         let mut running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
@@ -197,13 +203,13 @@ impl Multicast {
             found: AtomicU64::new(0),
         });
         if let Some(former) = running.replace(started.clone()) {
-            // It would go on for the former cluster for as long as the strategy is there.
+            // Otherwise the old task would serve the previous cluster until the strategy is dropped.
             former.task.abort();
         }
         Ok(started)
     }
 
-    /// What is heard now, after a while where no node has been heard yet.
+    /// Returns the currently known nodes. If there are none yet, first sends queries and waits for responses.
     async fn listen(&self, context: &DiscoverContext) -> Result<Snapshot, MulticastError> {
         let running = self.running(context)?;
         let mut heard = running.snapshot.clone();
@@ -225,7 +231,8 @@ impl Multicast {
         }
     }
 
-    /// Seals what a node says; `None` where its credential is a worker's.
+    /// Builds and signs the beacons for an announcement. Returns `None` if the node has only a worker's
+    /// credential, which cannot sign.
     fn seal(&self, scope: &ClusterScope, who: &Announcement) -> Result<Option<Announced>, DiscoverError> {
         if who.addresses.is_empty() {
             return Err(DiscoverError::other(MulticastError::NoAddress));
@@ -255,7 +262,7 @@ impl Running {
     }
 }
 
-/// What was heard, for people to read.
+/// Builds the journal entry for a multicast lookup.
 fn attempt(groups: &[SocketAddr], heard: &Result<Snapshot, MulticastError>) -> Attempt {
     let (name, outcome) = match heard {
         Err(error) => {
@@ -272,7 +279,8 @@ fn attempt(groups: &[SocketAddr], heard: &Result<Snapshot, MulticastError>) -> A
     Attempt { kind: "multicast", name, outcome }
 }
 
-/// An IPv6 address of link-local scope is one of several interfaces: it is dialled over that where it was heard.
+/// Sets the scope ID of a link-local IPv6 candidate to the interface on which its beacon arrived. Without
+/// one, the address is ambiguous.
 fn with_scope(candidate: Candidate, interfaces: &BTreeMap<Ipv6Addr, u32>) -> Candidate {
     let mut socket = candidate.socket;
     if let SocketAddr::V6(v6) = &mut socket

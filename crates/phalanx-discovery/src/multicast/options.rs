@@ -1,41 +1,43 @@
-//! What a user may choose.
+//! The options of the multicast strategy.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::str::FromStr;
 use std::time::Duration;
 
-/// The port of both groups: the default port of nodes and 10,000, so that nodes on 7000, 7001 and so on of the same machine do
-/// not meet it.
+/// The default port of both groups. It is the default node port plus 10,000, to avoid conflicts with nodes on
+/// ports 7000, 7001 and so on.
 const PORT: u16 = 17_000;
 
-/// In the IPv4 Local Scope (RFC 2365, section 6.1), which no router carries out of a site and whose addresses need no
-/// registration; `ph` in ASCII.
+/// The default IPv4 group. It is in the IPv4 Local Scope (RFC 2365, section 6.1), which is not routed out of
+/// a site and needs no registration. The last two bytes are `ph` in ASCII.
 const GROUP_V4: Ipv4Addr = Ipv4Addr::new(239, 255, b'p', b'h');
 
-/// Of link-local scope, which no router carries at all, and transient (RFC 4291, section 2.7), since it is not registered:
-/// `ff02::` with the flag for that. `phlx` in ASCII.
+/// The default IPv6 group. It has link-local scope, so it is never routed, and the transient flag (RFC 4291,
+/// section 2.7), because it is not registered. The last four bytes are `phlx` in ASCII.
 const GROUP_V6: Ipv6Addr = Ipv6Addr::new(0xff12, 0, 0, 0, 0, 0, 0x7068, 0x6c78);
 
-/// The shortest and the longest interval: no operator wants a storm, and a node that is heard once a minute is found too late.
+/// The bounds on the beacon interval. A shorter one would flood the network, and a longer one would delay
+/// discovery too much.
 pub(super) const INTERVAL_MIN: Duration = Duration::from_millis(100);
 pub(super) const INTERVAL_MAX: Duration = Duration::from_secs(60);
 
-/// Whether a node speaks, listens, or both.
+/// Whether a node sends multicast beacons, receives them, or both.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum MulticastMode {
-    /// It sends beacons and hears others: for control nodes.
+    /// Send and receive beacons. Intended for control nodes.
     #[default]
     Both,
-    /// It sends beacons only, and finds no node. Questions are not heard either, so that it is found by its next beacon.
+    /// Only send beacons. The node finds no other nodes and does not respond to queries, so others find it at
+    /// its next beacon.
     Announce,
-    /// It hears others only: for workers.
+    /// Only receive beacons. Intended for workers.
     Listen,
 }
 
-/// Why a text is not a [`MulticastMode`].
+/// An error from parsing a [`MulticastMode`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("write both, announce or listen")]
+#[error("expected both, announce or listen")]
 pub struct MulticastModeError;
 
 impl MulticastMode {
@@ -71,11 +73,11 @@ impl fmt::Display for MulticastMode {
     }
 }
 
-/// All that a user may choose.
+/// The user-configurable options of the multicast strategy.
 #[derive(Debug, Clone)]
 pub(super) struct Options {
     pub(super) groups: Vec<SocketAddr>,
-    /// Names or IP addresses; none for all.
+    /// The interfaces to use, by name or IP address. An empty list means all.
     pub(super) interfaces: Vec<String>,
     pub(super) hops_max: u8,
     pub(super) loops: bool,
@@ -96,16 +98,17 @@ impl Default for Options {
     }
 }
 
-/// Why addresses are no groups.
+/// An invalid list of multicast groups.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(super) enum GroupError {
-    #[error("{0} is not a multicast group: write one such as {GROUP_V4} or [{GROUP_V6}]")]
+    #[error("{0} is not a multicast group: use an address such as {GROUP_V4} or [{GROUP_V6}]")]
     NotMulticast(IpAddr),
-    #[error("two groups of one family: give one of IPv4, one of IPv6, or both")]
+    #[error("two groups have the same address family: give at most one IPv4 and one IPv6 group")]
     Twice,
 }
 
-/// Takes one group of each family, with a port where one is given.
+/// Validates the given groups (at most one per address family) and fills in the default port. Returns the
+/// default groups if none is given.
 pub(super) fn groups(given: &[(IpAddr, Option<u16>)]) -> Result<Vec<SocketAddr>, GroupError> {
     let mut groups: Vec<SocketAddr> = Vec::new();
     for (ip, port) in given {

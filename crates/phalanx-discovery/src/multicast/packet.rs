@@ -1,17 +1,19 @@
-//! What goes over the wire: beacons, and the question who is there.
+//! The wire format of multicast beacons and queries.
 //!
-//! `phlx`, the version, the kind, then a body in postcard; a beacon ends with the seal over everything before it. A packet
-//! of another version is passed over, so that later versions can share the group.
+//! A packet is `phlx`, the version, the kind, and a postcard body. A beacon ends with a seal, which is a
+//! signature over all preceding bytes. Packets of other versions are ignored, so that later versions can
+//! share the group.
 
 use phalanx_base::{AddressList, Boot, SEAL_BYTES};
 use serde::{Deserialize, Serialize};
 
 use crate::{Announcement, ClusterScope};
 
-/// The longest packet: what passes every network without being cut into pieces (RFC 8200: 1,280 bytes), headers taken off.
+/// The maximum packet size. With headers, it fits the minimum IPv6 MTU of 1,280 bytes (RFC 8200), so it is
+/// never fragmented.
 pub(super) const PACKET_BYTES_MAX: usize = 1_200;
 
-/// The longest text of a cluster's id that fits beside one address of the greatest length.
+/// The maximum length of a cluster ID, which leaves space for one address of maximum length.
 const CLUSTER_BYTES_MAX: usize = 128;
 
 const MAGIC: &[u8; 4] = b"phlx";
@@ -20,49 +22,52 @@ const HEADER_BYTES: usize = MAGIC.len() + 2;
 const BEACON: u8 = 1;
 const QUESTION: u8 = 2;
 
-/// What a control node says of itself, again and again.
+/// The announcement that a control node multicasts periodically.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Beacon {
-    /// The id of the cluster as text.
+    /// The ID of the node's cluster.
     pub(super) cluster: String,
     pub(super) boot: Boot,
-    /// Grows within a boot with each change of what is said, so that an older beacon that a stranger repeats changes nothing.
+    /// A number that increases with each change of the announcement within one boot, so that replaying an
+    /// older beacon has no effect.
     pub(super) revision: u64,
-    /// How long to believe it after it was heard, in milliseconds.
+    /// How long the beacon stays valid after it is received, in milliseconds.
     pub(super) lifetime_ms: u32,
-    /// Where the node is reached; nowhere any more when it is empty.
+    /// The node's addresses. An empty list means that the node has withdrawn.
     pub(super) addresses: AddressList,
 }
 
-/// Asks the control nodes of a cluster for beacons. Any host may ask, so that the answer goes to the group only.
+/// A request for the control nodes of a cluster to send their beacons. Any host may send one, so responses go
+/// only to the multicast group.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Question {
     pub(super) cluster: String,
 }
 
-/// A packet that was taken apart. Nothing is believed yet.
+/// A decoded multicast packet. A beacon's signature has not been verified yet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Packet<'a> {
     Beacon { beacon: Beacon, sealed: &'a [u8], seal: &'a [u8] },
     Question(Question),
 }
 
-/// Why bytes are no packet for us.
+/// An error from decoding a multicast packet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Unreadable {
-    /// None of ours, cut off, or too long.
+    /// The packet is not a Phalanx packet, is truncated, or is too long.
     Malformed,
-    /// Of another version.
+    /// The packet has a different protocol version.
     Version,
 }
 
-/// Why there is no beacon to send.
+/// An error from building a beacon packet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(super) enum NoBeacon {
-    #[error("the credential is a worker's, which cannot seal beacons")]
+    #[error("a worker's credential cannot sign beacons")]
     Unsealed,
     #[error(
-        "not one of the node's addresses fits into a beacon of {PACKET_BYTES_MAX} bytes: give a short one first"
+        "the node's first address does not fit into a beacon of {PACKET_BYTES_MAX} bytes: list a \
+         shorter address first"
     )]
     TooLong,
 }
@@ -89,7 +94,7 @@ impl Packet<'_> {
     }
 }
 
-/// Decodes a body of which nothing is left over.
+/// Decodes a packet body, rejecting trailing bytes.
 fn whole<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Result<T, Unreadable> {
     match postcard::take_from_bytes(body) {
         Ok((body, [])) => Ok(body),
@@ -100,11 +105,11 @@ fn whole<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Result<T, Unreadable> {
 fn encode(kind: u8, body: &impl Serialize) -> Vec<u8> {
     let mut packet = MAGIC.to_vec();
     packet.extend([VERSION, kind]);
-    postcard::to_extend(body, packet).expect("texts and numbers can be encoded, and a vector has room")
+    postcard::to_extend(body, packet).expect("strings and numbers always serialize into a Vec")
 }
 
 impl Question {
-    /// The packet that asks; `None` where the id of the cluster is no id.
+    /// Encodes a query for `cluster`. Returns `None` if the cluster ID is too long.
     pub(super) fn packet(cluster: &str) -> Option<Vec<u8>> {
         let fits = cluster.len() <= CLUSTER_BYTES_MAX;
         fits.then(|| encode(QUESTION, &Self { cluster: cluster.to_owned() }))
@@ -112,7 +117,8 @@ impl Question {
 }
 
 impl Beacon {
-    /// The beacon of a node that cannot be reached any more.
+    /// Converts this beacon into a farewell, which has no addresses and announces that the node has
+    /// withdrawn.
     pub(super) fn farewell(self) -> Self {
         Self { addresses: AddressList::default(), revision: self.revision.saturating_add(1), ..self }
     }
@@ -122,8 +128,8 @@ impl Beacon {
         Self { cluster: scope.id.clone(), boot, revision, lifetime_ms, addresses }
     }
 
-    /// The packet, sealed by each secret that counts: who hears it may know only one of two. Addresses that do not fit are left out, the last
-    /// first.
+    /// Encodes the beacon once per active cluster secret, because during a rotation a receiver may know only
+    /// one of them. Addresses that do not fit are dropped from the end.
     pub(super) fn packets(&self, scope: &ClusterScope) -> Result<Vec<Vec<u8>>, NoBeacon> {
         let mut kept = self.addresses.as_slice();
         loop {

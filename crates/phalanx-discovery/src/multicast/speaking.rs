@@ -1,28 +1,29 @@
-//! When to send beacons: a schedule without I/O and clock.
+//! The schedule for sending beacons. It has no I/O or clock of its own.
 //!
-//! Often at first, so that nodes that start together find each other although some packets are lost; then seldom. A
-//! question brings the next beacon forward, to a random moment so that not all answer at once, and never nearer to the last
-//! one than half a second, however often a node asks: it gains nothing from asking more.
+//! Beacons are frequent at first, so that nodes that start together find each other despite packet loss, and
+//! then slow down. A query moves the next beacon forward to a random time, so that nodes do not all respond
+//! at once. Responses stay at least half a second after the previous beacon, so sending more queries gains
+//! nothing.
 
 use std::time::{Duration, Instant};
 
 use phalanx_base::Entropy;
 
-/// How many beacons are sent at the faster pace.
+/// The number of beacons to send at the fast initial rate.
 const FAST_MAX: u32 = 5;
-/// How much faster: at the default interval one a second.
+/// The factor by which the initial beacons are more frequent: one per second at the default interval.
 const FAST_DIVISOR: u32 = 5;
-/// The time between two beacons at least, so that a storm of questions brings two a second. Well within what a look-up waits,
-/// so that each is answered.
+/// The minimum time between a beacon and a response to a query, which limits a flood of queries to two
+/// beacons per second. It is well within a lookup's wait, so every lookup gets a response.
 pub(super) const ANSWER_PAUSE: Duration = Duration::from_millis(500);
-/// The same as a share of the interval, where that is short.
+/// Caps `RESPONSE_GAP` at the beacon interval divided by this number, for short intervals.
 pub(super) const ANSWER_DIVISOR: u32 = 10;
-/// Within what time a question is answered, where the last beacon is long ago.
+/// The maximum random delay before responding to a query, if the last beacon was not recent.
 pub(super) const ANSWER_SPREAD: Duration = Duration::from_millis(100);
-/// How many of a node's beacons may be lost before it is forgotten.
+/// The number of consecutive beacons that may be lost before receivers remove the node.
 const MISSED_MAX: u32 = 4;
 
-/// The schedule of what is said here.
+/// The schedule on which this node sends its beacons.
 #[derive(Debug)]
 pub(super) struct Speaking {
     interval: Duration,
@@ -36,28 +37,28 @@ impl Speaking {
         Self { interval, fast_left: 0, last: None, next: None }
     }
 
-    /// How long a beacon is to be believed that is sent at this interval, in milliseconds.
+    /// Returns the lifetime, in milliseconds, of a beacon that is sent at `interval`.
     pub(super) fn lifetime_ms(interval: Duration) -> u32 {
         u32::try_from((interval * MISSED_MAX).as_millis()).unwrap_or(u32::MAX)
     }
 
-    /// There is something new to say.
+    /// Starts the schedule at the fast rate, with the first beacon due at `now`.
     pub(super) fn begin(&mut self, now: Instant) {
         self.fast_left = FAST_MAX;
         self.next = Some(now);
     }
 
-    /// There is nothing to say any more.
+    /// Stops scheduling beacons.
     pub(super) fn end(&mut self) {
         self.next = None;
     }
 
-    /// When to speak next.
+    /// Returns the time at which the next beacon is due.
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
         self.next
     }
 
-    /// Whether it is time to speak. If so, the next time is set.
+    /// Returns whether a beacon is due, and if so schedules the next one.
     pub(super) fn handle_timeout(&mut self, now: Instant, entropy: &dyn Entropy) -> bool {
         if self.next.is_none_or(|next| now < next) {
             return false;
@@ -65,12 +66,12 @@ impl Speaking {
         let pause = if self.fast_left > 0 { self.interval / FAST_DIVISOR } else { self.interval };
         self.fast_left = self.fast_left.saturating_sub(1);
         self.last = Some(now);
-        // From three quarters of the pause up to all of it, so that nodes that were started together do not stay together.
+        // Wait 75% to 100% of the delay, so that nodes that started together drift apart.
         self.next = Some(now + pause - part(pause / 4, entropy));
         true
     }
 
-    /// A node asks which others are there.
+    /// Moves the next beacon forward in response to a query.
     pub(super) fn handle_question(&mut self, now: Instant, entropy: &dyn Entropy) {
         let Some(next) = self.next else { return };
         let soon = now + part(ANSWER_SPREAD, entropy);
@@ -80,7 +81,7 @@ impl Speaking {
     }
 }
 
-/// A random part of a span of time.
+/// Returns a random duration between zero and `span`.
 fn part(span: Duration, entropy: &dyn Entropy) -> Duration {
     let draw = u32::try_from(entropy.bits64() >> 32).unwrap_or(u32::MAX);
     span.mul_f64(f64::from(draw) / f64::from(u32::MAX))
@@ -90,7 +91,7 @@ fn part(span: Duration, entropy: &dyn Entropy) -> Duration {
 mod tests {
     use super::*;
 
-    /// Always draws the same.
+    /// A random source that always returns the same byte.
     struct Fixed(u8);
 
     impl Entropy for Fixed {

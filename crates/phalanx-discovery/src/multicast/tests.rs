@@ -1,4 +1,4 @@
-//! Properties of the table and of the schedule, and the recorded form of packets.
+//! Property tests of the node table and the beacon schedule, and tests of the wire format.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use super::packet::{Beacon, NoBeacon, PACKET_BYTES_MAX, Packet, Question, Unread
 use super::speaking::{ANSWER_DIVISOR, ANSWER_PAUSE, ANSWER_SPREAD, Speaking};
 use crate::{Announcement, ClusterScope, StrategyAddress};
 
-/// Real signatures, and how many were checked.
+/// A seal that uses real Ed25519 signatures and counts verifications.
 struct Seal {
     pair: Option<Ed25519KeyPair>,
     public: Vec<u8>,
@@ -62,7 +62,7 @@ fn packets_have_their_recorded_form() {
     let packet = beacon(&scope, &who(1, 5, "10.0.0.1:7000"), 3);
     let hex: String = packet.iter().map(|byte| format!("{byte:02x}")).collect();
     let (body, seal) = hex.split_at(hex.len() - 2 * SEAL_BYTES);
-    // phlx, version 1, kind 1; "ours", "c1", 5, 3, 20,000, the list as text.
+    // `phlx`, version 1, kind 1; then "ours", "c1", 5, 3, 20,000, and the address list as a string.
     assert_eq!(
         body,
         "70686c780101046f757273026331050\
@@ -73,7 +73,8 @@ fn packets_have_their_recorded_form() {
     assert_eq!(Question::packet(&"c".repeat(129)), None);
 }
 
-/// Of the key whose seed is 32 ones; Ed25519 signs the same message the same way each time (RFC 8032).
+/// The beacon's signature with the key whose seed is 32 bytes of 1. Ed25519 signatures are deterministic (RFC
+/// 8032).
 const RECORDED_SEAL: &str = "6e41fe03f3639e8362a145a819be28210935a1c4c0e94bd46c61815325b246da\
     fb6f2b41c8f03ce8e073dbdc482e4853b012db9da66de9bc817d097df7270203";
 
@@ -98,7 +99,7 @@ fn addresses_that_do_not_fit_are_left_out_from_the_end() {
     let addresses: Vec<_> = (0..16).map(|n| format!("{}{n}.example:7000", "a".repeat(55))).collect();
     let packet = beacon(&scope, &who(1, 5, &addresses.join(",")), 3);
     assert!(packet.len() <= PACKET_BYTES_MAX);
-    let Ok(Packet::Beacon { beacon, .. }) = Packet::decode(&packet) else { panic!("it is a beacon") };
+    let Ok(Packet::Beacon { beacon, .. }) = Packet::decode(&packet) else { panic!("expected a beacon") };
     let kept = beacon.addresses.len();
     assert!((8..16).contains(&kept));
     assert_eq!(beacon.addresses, addresses[..kept].join(",").parse::<AddressList>().unwrap());
@@ -114,7 +115,7 @@ fn a_storm_costs_so_many_checks_a_second() {
     let ((scope, seal), (forger, _)) = (scope("ours", 1), scope("ours", 2));
     let (mut hearing, start) = (Hearing::new(scope.clone()), start());
     let checks = || seal.checks.load(Ordering::Relaxed);
-    // The same beacon, genuine or forged, is checked once.
+    // A repeated beacon, genuine or forged, is verified only once.
     let genuine = beacon(&scope, &who(1, 1, "10.0.0.1"), 1);
     assert_eq!(hearing.handle_packet(start, 1, &genuine), Reaction::Changed);
     let forged = beacon(&forger, &who(2, 1, "10.0.0.2"), 1);
@@ -123,7 +124,7 @@ fn a_storm_costs_so_many_checks_a_second() {
         assert_eq!(hearing.handle_packet(start, 1, &forged), Reaction::Nothing);
     }
     assert_eq!(checks(), 2);
-    // Ever other ones are checked up to the cap, and then again in the next second.
+    // Distinct beacons are verified up to the limit, and again in the next second.
     for revision in 2..1_000 {
         hearing.handle_packet(start, 1, &beacon(&forger, &who(2, 1, "10.0.0.2"), revision));
     }
@@ -132,11 +133,11 @@ fn a_storm_costs_so_many_checks_a_second() {
     let next = beacon(&scope, &who(1, 1, "10.0.0.9"), 2);
     assert_eq!(hearing.handle_packet(start, 1, &next), Reaction::Nothing);
     assert_eq!(hearing.handle_packet(start + Duration::from_secs(1), 1, &next), Reaction::Changed);
-    // What is known is refreshed without a check all the while.
+    // The known node stays in the table throughout.
     assert_eq!(hearing.nodes().count(), 1);
 }
 
-/// The seals of a cluster that changes its secret.
+/// The seal of a cluster that is rotating its secret.
 struct Changing([Arc<Seal>; 2]);
 
 impl ClusterSeal for Changing {
@@ -166,7 +167,7 @@ fn a_node_with_two_secrets_is_heard_by_those_that_know_one_of_them() {
         let heard: Vec<_> = beacons.iter().map(|beacon| hearing.handle_packet(start(), 1, beacon)).collect();
         assert_eq!(heard.iter().filter(|heard| **heard == Reaction::Changed).count(), 1, "{heard:?}");
         let (checked, ignored) = (checks(), hearing.ignored());
-        // From then on each beacon is known, by whichever secret it is sealed.
+        // After that, each beacon is recognized whichever secret signed it.
         for beacon in beacons.iter().cycle().take(10) {
             assert_eq!(hearing.handle_packet(start(), 1, beacon), Reaction::Nothing);
         }
@@ -230,7 +231,7 @@ fn texts_make_strategies_or_say_what_is_wrong() {
     }
 }
 
-/// What may come to a listener.
+/// An input to the node table in the property test.
 #[derive(Debug, Clone)]
 enum Action {
     Beacon { node: u16, generation: u64, revision: u64, address: u8, seed: u8, cluster: bool },
@@ -258,7 +259,7 @@ fn any_action() -> impl Strategy<Value = Action> {
     ]
 }
 
-/// What is known of a node: boot, revision, address, and when it was last heard.
+/// The model's entry for a node: generation, revision, address, and the time of its last beacon.
 type Known = (u64, u64, String, Instant);
 
 proptest! {
@@ -317,7 +318,7 @@ proptest! {
     ) {
         let _ = Packet::decode(&bytes);
         let _ = Packet::decode(&[b"phlx\x01".as_slice(), &[kind], &bytes].concat());
-        // One wrong bit in a genuine beacon, and it is not believed.
+        // A genuine beacon with one flipped bit is rejected.
         let (scope, _) = scope("ours", 1);
         let mut packet = beacon(&scope, &who(1, 5, "10.0.0.1:7000,[::1]:9"), 3);
         let at = at.index(packet.len());
@@ -350,14 +351,14 @@ proptest! {
             }
             now = asked;
             speaking.handle_question(now, &entropy);
-            // Soon, unless it has just spoken.
+            // The response is due soon, unless a beacon was just sent.
             let soon = (now + ANSWER_SPREAD).max(last.map_or(now, |last| last + pause_min));
             prop_assert!(speaking.poll_timeout().is_some_and(|next| next <= soon));
         }
     }
 }
 
-/// Draws that differ, from a seed.
+/// A deterministic random source that counts up from a seed.
 struct Counting(AtomicU32);
 
 impl Entropy for Counting {

@@ -1,4 +1,4 @@
-//! What a node writes about itself, and the name of the file.
+//! The contents and the file name of a node's registry entry.
 
 use std::str::FromStr;
 
@@ -7,27 +7,27 @@ use serde::{Deserialize, Serialize};
 
 use crate::Announcement;
 
-/// The version of the text. A reader passes over what it does not know.
+/// The version of the entry format. Readers skip entries of other versions.
 const VERSION: u32 = 1;
-/// Ends the name of an entry.
+/// The file name suffix of a registry entry.
 const SUFFIX: &str = ".phalanx";
-/// Ends the name of an entry that is being written; such a name begins with a dot.
+/// The additional suffix of an entry that is still being written. Such a file name also starts with a dot.
 const UNFINISHED_SUFFIX: &str = ".new";
 
-/// One published node. As JSON, so that people and scripts can read it.
+/// A node's entry in the registry. It is stored as JSON so that people and scripts can read it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Entry {
     version: u32,
-    /// Whose node it is; none where the node was told of no cluster.
+    /// The ID of the node's cluster, or `None` if its context had no cluster.
     pub(super) cluster: Option<String>,
     pub(super) boot: Boot,
     pub(super) addresses: AddressList,
-    /// For people: the lock says whether it runs, never this number.
+    /// The process ID, for information only. The file lock alone shows whether the node is running.
     pub(super) process: u32,
 }
 
 impl Entry {
-    /// The greatest length in bytes: sixteen addresses of 320 bytes, and the rest.
+    /// The maximum size of an entry in bytes: 16 addresses of 320 bytes, plus the other fields.
     pub(super) const BYTES_MAX: u64 = 8 * 1_024;
 
     pub(super) fn new(cluster: Option<String>, who: &Announcement) -> Self {
@@ -36,20 +36,20 @@ impl Entry {
     }
 
     pub(super) fn to_text(&self) -> String {
-        let mut text = serde_json::to_string(self).expect("an entry has texts and numbers only");
+        let mut text = serde_json::to_string(self).expect("an entry contains only strings and numbers");
         text.push('\n');
         text
     }
 
-    /// Reads an entry; `None` where it is none, or of another version.
+    /// Parses an entry. Returns `None` if it is invalid or has another version.
     pub(super) fn from_text(text: &[u8]) -> Option<Self> {
         let entry: Self = serde_json::from_slice(text).ok()?;
         (entry.version == VERSION).then_some(entry)
     }
 }
 
-/// The name of an entry's file. No two are ever the same, so that a node that removes the file of a process that has
-/// died cannot meet that of the next one.
+/// The file name of a registry entry. Names are unique, so removing a dead process's file can never remove
+/// its successor's.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct EntryName {
     boot: Boot,
@@ -62,17 +62,17 @@ impl EntryName {
         Self { boot, nonce, finished: true }
     }
 
-    /// The name while the entry is being written.
+    /// Returns the temporary name that the file has while it is being written.
     pub(super) fn unfinished(&self) -> Self {
         Self { finished: false, ..self.clone() }
     }
 
-    /// Whether it is whole, and not one that was being written.
+    /// Returns whether this is the final name of an entry, rather than the temporary one.
     pub(super) fn is_finished(&self) -> bool {
         self.finished
     }
 
-    /// Whether a file of this name may hold this entry.
+    /// Returns whether this file name matches the boot in `entry`.
     pub(super) fn is_of(&self, entry: &Entry) -> bool {
         self.boot == entry.boot
     }
@@ -91,16 +91,17 @@ impl std::fmt::Display for EntryName {
     }
 }
 
-/// A name that is none of an entry: another program has made the file.
+/// The error for a file name that is not a registry entry's, so the file belongs to another program.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct ForeignName;
 
 impl FromStr for EntryName {
     type Err = ForeignName;
 
-    /// Takes exactly what [`EntryName`] prints: what is not ours is never touched.
+    /// Accepts only the exact format that [`EntryName`] displays, so that other programs' files are never
+    /// touched.
     fn from_str(text: &str) -> Result<Self, ForeignName> {
-        // A node's own name may begin with a dot, so the end decides.
+        // A node name may itself start with a dot, so check the suffix.
         let (inner, finished) = match text.strip_suffix(UNFINISHED_SUFFIX) {
             Some(inner) => (inner.strip_prefix('.').ok_or(ForeignName)?, false),
             None => (text, true),

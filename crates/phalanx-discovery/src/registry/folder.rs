@@ -1,60 +1,65 @@
-//! Where the entries are: which folder, and whether it may be trusted.
+//! Locates the registry directory and checks that it can be trusted.
 
 use std::ffi::OsString;
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
-/// Only its own user may enter a folder that a node makes. For nodes of several users the administrator makes the folder,
-/// with the sticky bit.
+/// The mode of a directory that a node creates: accessible only to its user. To share a registry between
+/// users, an administrator creates the directory with the sticky bit.
 const MODE: u32 = 0o700;
 const WORLD_WRITABLE: u32 = 0o002;
 const STICKY: u32 = 0o1000;
 const ROOT: u32 = 0;
 
-/// Why a folder is not used.
+/// The reason why a registry directory cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum FolderError {
     #[error(
-        "cannot use the folder {0}: {1}; name one that this user may write: phalanx:///path;discover=registry"
+        "cannot use the registry directory {0}: {1}; choose one that this user can write to with \
+         phalanx:///path;discover=registry"
     )]
     Io(PathBuf, #[source] io::Error),
     #[error(
-        "{0} is not a folder, or a link to one: remove it, or name another: phalanx:///path;discover=registry"
+        "{0} is a symbolic link or not a directory: remove it, or choose another registry directory \
+         with phalanx:///path;discover=registry"
     )]
     NotAFolder(PathBuf),
-    #[error("the folder {0} belongs to another user ({1}): name another: phalanx:///path;discover=registry")]
+    #[error(
+        "the registry directory {0} belongs to another user (uid {1}): choose another with \
+         phalanx:///path;discover=registry"
+    )]
     Foreign(PathBuf, u32),
-    #[error("every user may remove files from the folder {0}: chmod o-w or +t it")]
+    #[error("any user can delete files from the registry directory {0}: run chmod o-w or chmod +t on it")]
     Open(PathBuf),
 }
 
-/// The folders where nodes are looked for by default; a node is published in the first that can be written.
+/// Returns the default registry directories. A node is published in the first writable one.
 pub(super) fn defaults() -> Vec<PathBuf> {
     let user = rustix::process::geteuid().as_raw();
     defaults_of(std::env::var_os("XDG_RUNTIME_DIR"), &std::env::temp_dir(), user)
 }
 
 fn defaults_of(runtime: Option<OsString>, temporary: &Path, user: u32) -> Vec<PathBuf> {
-    // The specification of base directories has a path that is not absolute ignored.
+    // The XDG Base Directory Specification says to ignore a relative path.
     let runtime =
         runtime.map(PathBuf::from).filter(|path| path.is_absolute()).map(|path| path.join("phalanx"));
     let others = [PathBuf::from("/run/phalanx"), temporary.join(format!("phalanx-{user}"))];
     runtime.into_iter().chain(others).collect()
 }
 
-/// Makes the folder if it is not there, and checks it.
+/// Creates the registry directory if it is missing, and checks that it is safe.
 pub(super) fn make(folder: &Path) -> Result<(), FolderError> {
     let made = std::fs::DirBuilder::new().recursive(true).mode(MODE).create(folder);
-    // What stands there instead of a folder has an error of its own.
+    // Check first, because `check` has a more specific error for a path that is not a directory.
     match check(folder)? {
         true => Ok(()),
         false => made.map_err(|error| FolderError::Io(folder.to_owned(), error)),
     }
 }
 
-/// Whether the folder is there; an error where another user could put things into it, or take them away, that he does
-/// not own. In a folder that all may write, such as that for temporary files, any user may have been first.
+/// Returns whether the directory exists. Fails if another user could replace or delete this user's entries in
+/// it. Under a world-writable parent such as the temporary directory, any user may have created it first.
 pub(super) fn check(folder: &Path) -> Result<bool, FolderError> {
     let metadata = match std::fs::symlink_metadata(folder) {
         Ok(metadata) => metadata,
@@ -79,8 +84,8 @@ enum Judgement {
     Open,
 }
 
-/// Whether a folder of this mode and owner keeps other users from what is this user's. Its group may do what the owner lets
-/// it do.
+/// Decides whether a directory with this mode and owner protects `user`'s files from other users. Group
+/// permissions are left to the owner's discretion.
 fn judge(mode: u32, owner: u32, user: u32) -> Judgement {
     match (owner == user || owner == ROOT, mode & WORLD_WRITABLE != 0, mode & STICKY != 0) {
         (false, ..) => Judgement::Foreign,

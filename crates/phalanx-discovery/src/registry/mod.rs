@@ -1,7 +1,8 @@
-//! The nodes of one machine, without a daemon: a folder with a file for each.
+//! Discovery of the nodes on one machine without a daemon, through a directory with one file per node.
 //!
-//! As Erlang's epmd tells which nodes run on a host, but nothing has to be started before, and nothing is left when a
-//! process is killed: each node holds a lock on its file, which the kernel drops with the process.
+//! Like Erlang's epmd, this lists the nodes that run on a host. Unlike epmd, nothing has to be started first.
+//! A killed process leaves no live entry: each node holds a lock on its file, which the kernel releases when
+//! the process exits.
 
 mod entry;
 mod folder;
@@ -27,50 +28,53 @@ use folder::FolderError;
 use own::OwnEntry;
 use scan::{Scan, scan};
 
-/// How often [`Discover::changed`] looks at the folder: a cluster on one machine should form at once.
+/// How often [`Discover::changed`] polls the directory. It is short so that a cluster on one machine forms
+/// quickly.
 const LOOK_PAUSE: Duration = Duration::from_millis(500);
 
-/// How often a node that is published looks whether it still is.
+/// How often a published node checks that its entry still exists.
 const CHECK_PAUSE: Duration = Duration::from_secs(5);
 
-/// The control nodes of this machine, which publish themselves in a folder.
+/// A strategy in which the control nodes of one machine publish themselves in a shared directory.
 ///
-/// Each node has a file there and holds an exclusive lock on it for as long as it is published. The lock ends with the
-/// process, however that ends; the node that looks next takes the entry for dead, and removes it. Nothing is shared
-/// but the folder, so that there is no daemon to start.
+/// Each node has a file in the directory and holds an exclusive lock on it while it is published. The lock is
+/// released when the process exits for any reason, and the next lookup removes the stale entry. Nodes share
+/// only the directory, so there is no daemon to start.
 ///
-/// By default nodes are looked for in `$XDG_RUNTIME_DIR/phalanx`, `/run/phalanx` and `phalanx-<user id>` in the folder for
-/// temporary files, and published in the first of these that can be written. A folder that is missing is made for this user
-/// alone (mode 0700). To let the nodes of several users see each other, make it beforehand, for all to write and with the
-/// sticky bit (mode 1777). A folder that belongs to another user, is a link, or lets every user remove everything is
-/// refused.
+/// By default, lookups read `$XDG_RUNTIME_DIR/phalanx`, `/run/phalanx`, and `phalanx-<user id>` in the
+/// temporary directory. A node publishes itself in the first of these that is writable. A missing directory
+/// is created for the current user only (mode 0700). To let the nodes of several users find each other,
+/// create it in advance, world-writable and with the sticky bit (mode 1777). A directory is rejected if it
+/// belongs to another user, is a symbolic link, or lets every user delete any file.
 ///
-/// With a cluster in the context only its nodes are found, without one all are. Entries are not sealed: who may write to
-/// the folder may write anything, as may who can run a process of this user. The handshake finds out.
+/// If the context has a cluster, only its nodes are returned; otherwise all are. Entries are not signed, so
+/// anyone who can write to the directory or run a process as this user can forge one. The handshake detects
+/// that.
 ///
-/// As text: `phalanx://;discover=registry` or `phalanx:///path/of/folder;discover=registry`, with `refresh=` (default `5s`;
-/// besides, the folder is looked at each half second for nodes that have come or gone).
+/// Address syntax: `phalanx://;discover=registry` or `phalanx:///path/to/directory;discover=registry`,
+/// optionally with `refresh=` (default `5s`). The directory is also polled every half second for added or
+/// removed nodes.
 ///
 /// ```
 /// use phalanx_discovery::{Refresh, Registry};
 ///
-/// let of_this_user = Registry::new();
-/// let of_a_project = Registry::at("/tmp/my-project/nodes").refresh(Refresh::Once);
+/// let per_user = Registry::new();
+/// let per_project = Registry::at("/tmp/my-project/nodes").refresh(Refresh::Once);
 /// ```
 #[derive(Debug)]
 pub struct Registry {
-    /// Where to look; the first that can be written is where to publish.
+    /// The directories to search. A node is published in the first writable one.
     folders: Vec<Watched>,
     refresh: Refresh,
 }
 
-/// No folder could be used. Why, for each.
+/// The error when no registry directory is usable, with the reason for each.
 #[derive(Debug, thiserror::Error)]
 #[error("{}", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))]
 struct NoFolder(Vec<FolderError>);
 
 impl Registry {
-    /// The registry in the default folders.
+    /// Creates a registry that uses the default directories.
     #[must_use]
     pub fn new() -> Self {
         Self {
@@ -79,19 +83,20 @@ impl Registry {
         }
     }
 
-    /// The registry in this folder.
+    /// Creates a registry that uses the given directory.
     #[must_use]
     pub fn at(folder: impl Into<PathBuf>) -> Self {
         Self { folders: vec![Watched::new(folder.into())], refresh: Refresh::default() }
     }
 
-    /// How often to look while the cluster is not formed.
+    /// Sets how often the lookup is repeated until the cluster has formed.
     #[must_use]
     pub fn refresh(self, refresh: Refresh) -> Self {
         Self { refresh, ..self }
     }
 
-    /// Looks into one folder, and writes down what it saw.
+    /// Returns the live entries of the context's cluster in one directory, and records the attempt in the
+    /// journal.
     async fn look(&self, folder: &Watched, context: &DiscoverContext) -> Result<Vec<Entry>, FolderError> {
         let path = folder.path().to_owned();
         let looked = spawn_blocking(move || (Stamp::of(&path), look(&path))).await;
@@ -111,7 +116,7 @@ impl Registry {
         Ok(looked?.living.into_iter().filter(is_ours).collect())
     }
 
-    /// Publishes in the first folder that can be written.
+    /// Publishes `entry` in the first writable directory.
     async fn publish(&self, entry: &Entry, entropy: &Arc<dyn Entropy>) -> Result<OwnEntry, DiscoverError> {
         let folders: Vec<_> = self.folders.iter().map(|folder| folder.path().to_owned()).collect();
         let (entry, entropy) = (entry.clone(), entropy.clone());
@@ -140,7 +145,8 @@ fn publish(folder: &Path, entry: &Entry, entropy: &dyn Entropy) -> Result<OwnEnt
     OwnEntry::publish(folder, entry, entropy).map_err(|error| FolderError::Io(folder.to_owned(), error))
 }
 
-/// Nothing where there is no folder: then no node has published anything yet.
+/// Checks and scans a registry directory. A missing directory is treated as empty, because no node has
+/// published anything yet.
 fn look(folder: &Path) -> Result<Scan, FolderError> {
     match folder::check(folder)? {
         false => Ok(Scan::default()),
@@ -148,7 +154,7 @@ fn look(folder: &Path) -> Result<Scan, FolderError> {
     }
 }
 
-/// What was seen, for people to read.
+/// Formats the live and skipped entries of a scan as lines for the journal.
 fn lines(scan: &Scan, is_ours: impl Fn(&Entry) -> bool) -> Vec<String> {
     let living = scan.living.iter().map(|entry| {
         let stranger = if is_ours(entry) { "" } else { " (another cluster)" };
@@ -157,7 +163,8 @@ fn lines(scan: &Scan, is_ours: impl Fn(&Entry) -> bool) -> Vec<String> {
     living.chain(scan.passed_over.iter().cloned()).collect()
 }
 
-/// The addresses of the nodes, by their names. Where two boots of one node run, the later one has taken over.
+/// Returns the addresses of all entries, sorted by node name. If two boots of one node are running, only the
+/// later one counts.
 fn addresses(entries: Vec<Entry>) -> Vec<Address> {
     let mut nodes: BTreeMap<_, (Generation, Vec<Address>)> = BTreeMap::new();
     for entry in entries {
@@ -185,7 +192,7 @@ impl Discover for Registry {
         if refused.len() == self.folders.len() {
             return Err(DiscoverError::other(NoFolder(refused)));
         }
-        // Some are names, which are looked up as those of any peer.
+        // Addresses may contain host names, which `StaticPeers` resolves.
         let mut found = addresses(entries);
         found.truncate(StaticPeers::PEERS_MAX);
         StaticPeers::new(found).find(context).await
@@ -226,14 +233,15 @@ impl Discover for Registry {
     }
 }
 
-/// The strategy of an address.
+/// Builds a registry strategy from a strategy address.
 pub(crate) fn from_address(address: &mut StrategyAddress) -> Result<DynDiscover, StrategyError> {
     let registry = match (address.hosts(), address.path()) {
         ([], None | Some("/")) => Registry::new(),
         ([], Some(path)) => Registry::at(path),
         _ => {
             let example = "phalanx://;discover=registry or phalanx:///path;discover=registry";
-            return Err(address.wrong(format!("the registry is of this machine and has no host: {example}")));
+            return Err(address
+                .wrong(format!("the registry is local to this machine and takes no host: use {example}")));
         }
     };
     Ok(DynDiscover::new(registry.refresh(address.take_refresh()?)))

@@ -1,7 +1,7 @@
-//! This process's entry: a file under an exclusive lock for as long as the node is published.
+//! This process's registry entry: a file that is exclusively locked while the node is published.
 //!
-//! The kernel drops the lock with the process, however that ends. The file is written and locked under a name that
-//! no reader takes for an entry, and then renamed: a reader that finds the entry finds it whole and locked.
+//! The kernel releases the lock when the process exits for any reason. The file is locked and written under a
+//! temporary name and then renamed, so a reader only ever sees a complete, locked entry.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
@@ -12,14 +12,15 @@ use phalanx_base::Entropy;
 
 use super::entry::{Entry, EntryName};
 
-/// How often to begin anew where a cleaner was faster than the lock. It has to hit the moment between two system calls
-/// each time.
+/// The maximum number of attempts to publish an entry. An attempt fails if another process cleans up the file
+/// in the moment between its creation and its locking.
 const TRIES_MAX: usize = 8;
 
-/// For all to read, where they may enter the folder: an entry has no secret.
+/// The mode of an entry file. It contains no secrets, so anyone who can enter the directory may read it.
 const MODE: u32 = 0o644;
 
-/// A published entry. Once dropped it is dead, and the next who looks removes the file.
+/// This process's published registry entry. Dropping it releases the lock, and the next lookup removes the
+/// file.
 #[derive(Debug)]
 pub(super) struct OwnEntry {
     file: File,
@@ -27,14 +28,15 @@ pub(super) struct OwnEntry {
 }
 
 impl OwnEntry {
-    /// Publishes an entry in a folder that has been checked.
+    /// Publishes an entry in a directory that has already been checked.
     pub(super) fn publish(folder: &Path, entry: &Entry, entropy: &dyn Entropy) -> io::Result<Self> {
         let mut last = io::Error::from(io::ErrorKind::WouldBlock);
         for _ in 0..TRIES_MAX {
             let name = EntryName::new(entry.boot.clone(), entropy.bits64());
             match Self::try_publish(folder, &name, entry) {
                 Ok(own) => return Ok(own),
-                // The file vanished, or another node holds it to see whether it is dead, or the name is taken.
+                // The file was removed, another node locked it to check whether it is stale, or the name is
+                // taken.
                 Err(error) if is_race(&error) => last = error,
                 Err(error) => return Err(error),
             }
@@ -60,7 +62,8 @@ impl OwnEntry {
         }
     }
 
-    /// Whether the file is still there: cleaners of temporary files may take it, or a person.
+    /// Returns whether the entry's file still exists. A person or a cleaner of temporary files may have
+    /// deleted it.
     pub(super) fn is_there(&self) -> bool {
         let same = |there: std::fs::Metadata, own: std::fs::Metadata| {
             (there.dev(), there.ino()) == (own.dev(), own.ino())
@@ -71,7 +74,7 @@ impl OwnEntry {
         }
     }
 
-    /// Takes the entry back. No other entry has its name, so that this removes no other.
+    /// Deletes the entry's file. Its name is unique, so this cannot remove another entry.
     pub(super) fn remove(self) {
         let _ = std::fs::remove_file(&self.path);
     }

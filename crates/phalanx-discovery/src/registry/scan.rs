@@ -1,4 +1,4 @@
-//! Reads the entries of a folder, tells the living from the dead by their locks, and removes the dead.
+//! Reads the entries in a registry directory, uses their locks to detect stale ones, and removes those.
 
 use std::fs::{File, TryLockError};
 use std::io::{self, Read};
@@ -8,24 +8,24 @@ use rustix::fs::{Mode, OFlags};
 
 use super::entry::{Entry, EntryName};
 
-/// How many names of a folder are read: room for a folder that is used for other things too, and an end after a fraction
-/// of a second.
+/// The maximum number of file names to read. It allows for a directory that has other uses too, and still
+/// takes a fraction of a second.
 const NAMES_MAX: usize = 200_000;
 
-/// How many entries are opened: some thirty clusters of 128 control nodes on one machine. The dead are removed, so that
-/// they cannot hide the living for long.
+/// The maximum number of entries to open: about 30 clusters of 128 control nodes on one machine. Stale
+/// entries are removed, so they cannot hide live ones for long.
 const ENTRIES_MAX: usize = 4_096;
 
-/// What a folder holds.
+/// The result of scanning a registry directory.
 #[derive(Debug, Default)]
 pub(super) struct Scan {
-    /// The entries whose processes run, by name.
+    /// The entries whose processes are running, sorted by node name.
     pub(super) living: Vec<Entry>,
-    /// What else was there, for people to read.
+    /// A journal line for each entry that was skipped, with the reason.
     pub(super) passed_over: Vec<String>,
 }
 
-/// Reads a folder that has been checked.
+/// Scans a registry directory that has already been checked.
 pub(super) fn scan(folder: &Path) -> io::Result<Scan> {
     let mut names = Vec::new();
     let mut files = std::fs::read_dir(folder)?;
@@ -35,8 +35,8 @@ pub(super) fn scan(folder: &Path) -> io::Result<Scan> {
     }
     let mut scan = Scan::default();
     if files.next().is_some() || names.len() > ENTRIES_MAX {
-        tracing::warn!(folder = %folder.display(), "too many files: some nodes may not be found; clean the folder");
-        scan.passed_over.push("more files than are looked at: clean the folder".to_owned());
+        tracing::warn!(folder = %folder.display(), "the registry directory has too many files, so some nodes may not be found; clean it up");
+        scan.passed_over.push("too many files to scan: clean up the directory".to_owned());
     }
     for name in names.into_iter().take(ENTRIES_MAX) {
         match examine(&folder.join(name.to_string()), &name) {
@@ -44,18 +44,19 @@ pub(super) fn scan(folder: &Path) -> io::Result<Scan> {
             Err(why) => scan.passed_over.push(format!("{name}: {why}")),
         }
     }
-    // The order of a folder is no order.
+    // Directory order is arbitrary.
     scan.living.sort_by(|a, b| (&a.boot, a.process).cmp(&(&b.boot, b.process)));
     Ok(scan)
 }
 
-/// The entry of a process that runs, or why there is none.
+/// Reads an entry if its process is running, and otherwise returns the reason to skip it. Removes stale
+/// entries.
 fn examine(path: &Path, name: &EntryName) -> Result<Entry, &'static str> {
     let mut file = open(path).map_err(|_| "cannot be opened")?;
     if !file.metadata().is_ok_and(|metadata| metadata.is_file()) {
         return Err("is not a file");
     }
-    // A shared lock: two who look at the same time must not take each other for the owner.
+    // Take a shared lock, so that two concurrent readers do not mistake each other for the owner.
     let is_dead = match file.try_lock_shared() {
         Ok(()) => true,
         Err(TryLockError::WouldBlock) => false,
@@ -70,27 +71,27 @@ fn examine(path: &Path, name: &EntryName) -> Result<Entry, &'static str> {
     let mut text = Vec::new();
     file.by_ref().take(Entry::BYTES_MAX + 1).read_to_end(&mut text).map_err(|_| "cannot be read")?;
     if text.len() as u64 > Entry::BYTES_MAX {
-        return Err("is too long for an entry");
+        return Err("is too long to be an entry");
     }
     let entry = Entry::from_text(&text).filter(|entry| name.is_of(entry));
     match (entry, is_dead) {
-        (None, _) => Err("is no entry that this version can read"),
+        (None, _) => Err("is not an entry that this version can read"),
         (Some(entry), false) => Ok(entry),
         (Some(_), true) => Err(removed(path)),
     }
 }
 
-/// Opens without following a link and without waiting at a pipe.
+/// Opens a file without following a symbolic link or blocking on a FIFO.
 fn open(path: &Path) -> rustix::io::Result<File> {
     let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
     rustix::fs::open(path, flags, Mode::empty()).map(File::from)
 }
 
-/// Removes the file of a process that has ended.
+/// Removes the entry of a process that has exited, and returns the reason for the journal.
 fn removed(path: &Path) -> &'static str {
     match std::fs::remove_file(path) {
-        Ok(()) => "its process has ended: removed",
-        // In a folder of several users each removes its own.
-        Err(_) => "its process has ended",
+        Ok(()) => "its process has exited: removed",
+        // In a directory shared between users, each can remove only their own files.
+        Err(_) => "its process has exited",
     }
 }

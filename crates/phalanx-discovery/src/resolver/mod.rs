@@ -1,5 +1,4 @@
-//! The seam for names: the one way by which a host name becomes IP addresses, and by which a domain is asked for its
-//! service records.
+//! The resolver abstraction, through which all host names and service records are looked up.
 
 mod record_name;
 mod records;
@@ -14,100 +13,101 @@ use crate::Attempt;
 pub use record_name::{RecordName, RecordNameError};
 pub use records::{NaptrRecord, SrvRecord};
 
-/// A future in a box, as traits need it that are used as `dyn`.
+/// A boxed future, for traits that are used as trait objects.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
-/// Turns host names into IP addresses: the system's way in production, a table in a simulation.
+/// A DNS resolver: the system's in production, or a table in a simulation.
 ///
-/// Only [`resolve`](Self::resolve) must be there. A resolver that can ask a name server for other records says so by the
-/// other methods.
+/// Only [`resolve`](Self::resolve) is required. A resolver that can query other record types also implements
+/// the other methods.
 pub trait Resolver: Send + Sync + 'static {
-    /// The IP addresses of a name, best first; never none.
+    /// Returns the IP addresses of `name` in order of preference. The list is never empty.
     ///
-    /// Ends by itself within seconds, with an answer or an error. Cancellation safe: dropping the future ends
-    /// the look-up.
+    /// Must complete within seconds, with a result or an error. Must be cancellation safe: dropping the
+    /// future ends the lookup.
     ///
-    /// # Errors
-    /// [`ResolveError`] says whether the answer was *no* or there was none.
+    /// # Errors Returns a [`ResolveError`], which distinguishes a negative answer from a failed query.
     fn resolve<'a>(&'a self, name: &'a DnsName) -> BoxFuture<'a, Result<Vec<IpAddr>, ResolveError>>;
 
-    /// The same with what each family answered. Unless a resolver knows better it is [`resolve`](Self::resolve) taken apart,
-    /// with one failure for both families. Ends and is cancelled likewise.
+    /// Returns the IPv4 and IPv6 results for `name` separately. The default splits the result of
+    /// [`resolve`](Self::resolve), and reports a failure for both families. The same rules for timeouts and
+    /// cancellation apply.
     fn addresses<'a>(&'a self, name: &'a DnsName) -> BoxFuture<'a, IpAnswers> {
         Box::pin(async move { IpAnswers::split(self.resolve(name).await) })
     }
 
-    /// The SRV records of a name in the order of the answer; never none. Unless a resolver knows better there are no such
-    /// records. Ends and is cancelled as [`resolve`](Self::resolve).
+    /// Returns the SRV records of `owner` in the order of the answer. The list is never empty. The default
+    /// reports that there are no records. Timeouts and cancellation work as for [`resolve`](Self::resolve).
     ///
-    /// # Errors
-    /// [`ResolveError::NoRecords`] where the answer is *no*, [`ResolveError::NoAnswer`] where there is none.
+    /// # Errors Returns [`ResolveError::NoRecords`] for a negative answer, and [`ResolveError::NoAnswer`] if
+    /// the query fails.
     fn srv<'a>(&'a self, owner: &'a RecordName) -> BoxFuture<'a, Result<Vec<SrvRecord>, ResolveError>> {
         Box::pin(async move { Err(ResolveError::NoRecords { kind: "SRV", owner: owner.clone() }) })
     }
 
-    /// The NAPTR records of a name in the order of the answer; never none. Unless a resolver knows better there are no such
-    /// records. Ends and is cancelled as [`resolve`](Self::resolve).
+    /// Returns the NAPTR records of `owner` in the order of the answer. The list is never empty. The default
+    /// reports that there are no records. Timeouts and cancellation work as for [`resolve`](Self::resolve).
     ///
-    /// # Errors
-    /// [`ResolveError::NoRecords`] where the answer is *no*, [`ResolveError::NoAnswer`] where there is none.
+    /// # Errors Returns [`ResolveError::NoRecords`] for a negative answer, and [`ResolveError::NoAnswer`] if
+    /// the query fails.
     fn naptr<'a>(&'a self, owner: &'a RecordName) -> BoxFuture<'a, Result<Vec<NaptrRecord>, ResolveError>> {
         Box::pin(async move { Err(ResolveError::NoRecords { kind: "NAPTR", owner: owner.clone() }) })
     }
 
-    /// Whether this machine knows the name by itself, as by its hosts file. Such a name is a machine's, and no name server
-    /// is asked which services it has unless the user wants that.
+    /// Returns whether `name` is known locally, for example from the hosts file. Such a name refers to a
+    /// machine, so its SRV and NAPTR records are queried only if the user asks for that.
     fn is_local(&self, name: &DnsName) -> bool {
         let _ = name;
         false
     }
 }
 
-/// Why a name has no IP addresses or no records now.
+/// An error from looking up a name's IP addresses or DNS records.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ResolveError {
-    /// There is no such name, or it has no IP address.
+    /// The name does not exist or has no IP address.
     #[error("{name} has no IP address: check the name, or wait until it is registered")]
     NotFound {
-        /// The name.
+        /// The host name that was looked up.
         name: DnsName,
     },
-    /// There was no answer; the name may be right.
-    #[error("could not look up {name}: {reason}; check the name servers")]
+    /// The address lookup failed, so the name may still exist.
+    #[error("cannot resolve {name}: {reason}; check the name servers")]
     Failed {
-        /// The name.
+        /// The host name that was looked up.
         name: DnsName,
-        /// What went wrong, for people to read.
+        /// A description of why the lookup failed.
         reason: String,
     },
-    /// There is no such name, or it has no record of the kind.
+    /// The name does not exist or has no record of the requested type.
     #[error("{owner} has no {kind} record: check the name, or wait until it is registered")]
     NoRecords {
-        /// `SRV` or `NAPTR`.
+        /// The record type: `SRV` or `NAPTR`.
         kind: &'static str,
-        /// Whose records they would be.
+        /// The DNS name that was queried.
         owner: RecordName,
     },
-    /// There was no answer to a question for records; they may be there.
-    #[error("could not look up the {kind} records of {owner}: {reason}; check the name servers")]
+    /// An SRV or NAPTR query failed, so the records may still exist.
+    #[error("cannot look up the {kind} records of {owner}: {reason}; check the name servers")]
     NoAnswer {
-        /// `SRV` or `NAPTR`.
+        /// The record type: `SRV` or `NAPTR`.
         kind: &'static str,
-        /// Whose records they would be.
+        /// The DNS name that was queried.
         owner: RecordName,
-        /// What went wrong, for people to read.
+        /// A description of why the query failed.
         reason: String,
     },
 }
 
 impl ResolveError {
-    /// Whether this is an answer, and the answer is *no*.
+    /// Returns `true` for a negative answer (the name or record does not exist), and `false` for a failed
+    /// query.
     #[must_use]
     pub fn is_no(&self) -> bool {
         matches!(self, Self::NotFound { .. } | Self::NoRecords { .. })
     }
 
-    /// What stands beside the question where people read it.
+    /// Returns the short form of this error for the journal, where the query is shown next to it.
     pub(crate) fn outcome(&self) -> String {
         match self {
             Self::NotFound { .. } | Self::NoRecords { .. } => NO.to_owned(),
@@ -116,20 +116,21 @@ impl ResolveError {
     }
 }
 
-/// What stands for the answer *no* where people read it.
+/// The journal text for a negative DNS answer.
 const NO: &str = "no such record";
 
-/// What both families of IP addresses answered: the addresses, none where the answer is *no*, or why there was no answer.
+/// The results of the A and AAAA queries for one name. Each is a list of addresses, which is empty for a
+/// negative answer, or the error of a failed query.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct IpAnswers {
-    /// The answer to A.
+    /// The result of the A (IPv4) query.
     pub v4: Result<Vec<Ipv4Addr>, ResolveError>,
-    /// The answer to AAAA.
+    /// The result of the AAAA (IPv6) query.
     pub v6: Result<Vec<Ipv6Addr>, ResolveError>,
 }
 
 impl IpAnswers {
-    /// Takes addresses of both families apart; each keeps its order.
+    /// Splits a lookup result by address family, keeping the order within each family.
     #[must_use]
     pub fn split(answer: Result<Vec<IpAddr>, ResolveError>) -> Self {
         let ips = match answer {
@@ -147,16 +148,16 @@ impl IpAnswers {
         Self { v4: Ok(v4), v6: Ok(v6) }
     }
 
-    /// Both questions, A first, for people to read.
+    /// Returns the journal entries for the A and AAAA queries, in that order.
     pub(crate) fn attempts(&self, name: &DnsName) -> [Attempt; 2] {
         let attempt = |kind, outcome| Attempt { kind, name: name.to_string(), outcome };
         [attempt("A", lines(&self.v4)), attempt("AAAA", lines(&self.v6))]
     }
 
-    /// All addresses of this name, IPv4 first; never none.
+    /// Merges both families into one non-empty list, with IPv4 first.
     ///
-    /// # Errors
-    /// [`ResolveError::NotFound`] where both families answered *no*; where neither has addresses and one failed, its failure.
+    /// # Errors If neither family has an address, returns the error of a failed query, or
+    /// [`ResolveError::NotFound`] if both answers were negative.
     pub fn joined(self, name: &DnsName) -> Result<Vec<IpAddr>, ResolveError> {
         let (v4, v4_failure) = taken(self.v4);
         let (v6, v6_failure) = taken(self.v6);

@@ -1,31 +1,31 @@
-//! The name that records stand at, which need not be a host's name: `_phx._udp.example.org`.
+//! The owner name of a DNS record. Unlike a host name, it can look like `_phx._udp.example.org`.
 
 use std::fmt;
 use std::str::FromStr;
 
 use phalanx_base::DnsName;
 
-/// The name of a DNS record: labels of letters, digits, hyphens and underscores with dots between them, in lower case.
+/// The lowercase name of a DNS record: dot-separated labels of letters, digits, hyphens and underscores.
 ///
-/// Each [`DnsName`] is one. A final dot, which keeps a resolver from trying its search list, is allowed and kept.
+/// Every [`DnsName`] is a valid record name. A trailing dot, which stops a resolver from using its search
+/// list, is allowed and preserved.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RecordName(String);
 
-/// Why a text is no [`RecordName`].
+/// An error from parsing a [`RecordName`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "{0:?} is no name of a record: parts of 1 to {label_max} letters, digits, hyphens and underscores with dots between \
-     them, up to {length_max} bytes",
+    "invalid DNS record name {0:?}: expected dot-separated labels of 1 to {label_max} letters, digits, \
+     hyphens and underscores, and at most {length_max} bytes in total",
     label_max = DnsName::LABEL_LENGTH_MAX,
     length_max = DnsName::LENGTH_MAX
 )]
 pub struct RecordNameError(String);
 
 impl RecordName {
-    /// Checks a name and takes it in lower case.
+    /// Validates a record name and converts it to lowercase.
     ///
-    /// # Errors
-    /// [`RecordNameError`] quotes the beginning of a text that is none.
+    /// # Errors Returns [`RecordNameError`], which quotes the start of `name`, if the name is invalid.
     pub fn new(name: &str) -> Result<Self, RecordNameError> {
         let relative = name.strip_suffix('.').unwrap_or(name);
         let allowed = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_';
@@ -41,15 +41,14 @@ impl RecordName {
         }
     }
 
-    /// The name below `domain` that has this prefix: `_phx._udp` and `example.org` give `_phx._udp.example.org`.
+    /// Joins `prefix` and `domain`. For example, `_phx._udp` and `example.org` give `_phx._udp.example.org`.
     ///
-    /// # Errors
-    /// [`RecordNameError`], since the whole may be too long.
+    /// # Errors Returns [`RecordNameError`] if the result is invalid, for example because it is too long.
     pub fn below(prefix: &str, domain: &DnsName) -> Result<Self, RecordNameError> {
         Self::new(&format!("{prefix}.{domain}"))
     }
 
-    /// The name, in lower case.
+    /// Returns the record name, in lowercase.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0

@@ -1,23 +1,25 @@
-//! What a domain says of its services. Names are kept as texts, as a zone file has them: what is wrong with them is for who
-//! uses a record to find out, and for people to read.
+//! SRV and NAPTR records. Names are kept as unvalidated strings, as in a zone file, so that invalid ones can
+//! still be displayed. The code that uses a record validates them.
 
 use std::fmt;
 
-/// Where a service is (RFC 2782). It is printed as in a zone file: `10 50 7001 node-1.example.org.`.
+/// A DNS SRV record, which gives the host and port of a service (RFC 2782). It is displayed as in a zone
+/// file: `10 50 7001 node-1.example.org.`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SrvRecord {
-    /// The lowest is dialled first.
+    /// The record's priority. Targets with lower values are dialed first.
     pub priority: u16,
-    /// The share of the calls among records of one priority.
+    /// The record's relative share of connections among records of equal priority.
     pub weight: u16,
     /// The port of the service.
     pub port: u16,
-    /// The machine; `.` says that the service is decidedly not there.
+    /// The server's host name. `.` declares that the service is unavailable.
     pub target: String,
 }
 
 impl SrvRecord {
-    /// Whether this says that the service is decidedly not there.
+    /// Returns whether the record declares that the service is unavailable, which it does with the target
+    /// `.`.
     #[must_use]
     pub fn is_denial(&self) -> bool {
         self.target == "."
@@ -30,21 +32,21 @@ impl fmt::Display for SrvRecord {
     }
 }
 
-/// Where to look for a service (RFC 3403). It is printed as in a zone file:
-/// `10 50 "s" "phx+d2q" "" _phx._udp.example.org.`.
+/// A DNS NAPTR record, which points to the next name to query for a service (RFC 3403). It is displayed as in
+/// a zone file: `10 50 "s" "phx+d2q" "" _phx._udp.example.org.`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NaptrRecord {
-    /// The lowest is used first.
+    /// The record's processing order. Lower values are used first.
     pub order: u16,
-    /// The lowest of one order is used first.
+    /// The record's rank among records with the same `order`. Lower values are used first.
     pub preference: u16,
-    /// What comes next: `s` for SRV, `a` for addresses.
+    /// The type of the next query: `s` for SRV, `a` for A and AAAA.
     pub flags: String,
-    /// Which service, over what.
+    /// The service and its transport, such as `phx+d2q` for Phalanx over QUIC.
     pub services: String,
-    /// A rewriting rule; it stands instead of the replacement.
+    /// A rewrite rule that is used instead of `replacement`, or an empty string.
     pub regexp: String,
-    /// The next name to ask; `.` where there is a rule.
+    /// The next name to query, or `.` if `regexp` is set.
     pub replacement: String,
 }
 

@@ -1,4 +1,4 @@
-//! The hosts file, as the C library reads it: what it cannot use costs no other name.
+//! Parses the hosts file as the C library does: an invalid line does not affect other names.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -9,10 +9,10 @@ use phalanx_base::DnsName;
 
 use crate::odd_lines::OddLine;
 
-/// How much of the file is read: ten times what long lists of blocked advertisers have.
+/// The maximum number of bytes to read from the hosts file: ten times the size of a long ad-blocking list.
 const BYTES_MAX: u64 = 64 << 20;
 
-/// Where this system has it.
+/// Returns the path of the hosts file on this platform.
 pub(super) fn path() -> PathBuf {
     if cfg!(windows) {
         let root = std::env::var_os("SystemRoot").unwrap_or_else(|| "C:\\Windows".into());
@@ -22,14 +22,15 @@ pub(super) fn path() -> PathBuf {
     }
 }
 
-/// The bytes of a file of this machine. It is small and local, so reading it holds up no other task.
+/// Reads a system configuration file. It is small and local, so the blocking read does not delay other tasks.
 pub(super) fn read(path: &Path) -> io::Result<Vec<u8>> {
     let mut text = Vec::new();
     File::open(path)?.take(BYTES_MAX).read_to_end(&mut text)?;
     Ok(text)
 }
 
-/// The addresses of a name in the order of their lines, and the lines that begin with no address.
+/// Returns the addresses that a hosts file lists for `name`, in order, and the lines that do not start with
+/// an IP address.
 pub(super) fn addresses(text: &[u8], name: &DnsName) -> (Vec<IpAddr>, Vec<OddLine>) {
     let name = without_dot(name.as_str().as_bytes());
     let (mut found, mut odd) = (Vec::new(), Vec::new());
@@ -41,15 +42,15 @@ pub(super) fn addresses(text: &[u8], name: &DnsName) -> (Vec<IpAddr>, Vec<OddLin
         match std::str::from_utf8(first).ok().and_then(|first| first.parse().ok()) {
             Some(ip) if words.any(|word| without_dot(word).eq_ignore_ascii_case(name)) => found.push(ip),
             Some(_) => {}
-            // macOS has `fe80::1%lo0 localhost`, which is right, and of no use to a peer.
+            // macOS has `fe80::1%lo0 localhost`, which is valid but useless for reaching a peer.
             None if has_zone(first) => {}
-            None => odd.push(OddLine::new(number, said, &"it begins with no IP address")),
+            None => odd.push(OddLine::new(number, said, &"the line does not start with an IP address")),
         }
     }
     (found, odd)
 }
 
-/// Whether this is an IPv6 address of one interface only.
+/// Returns whether `field` is an IPv6 address with a zone, such as `fe80::1%lo0`.
 pub(super) fn has_zone(word: &[u8]) -> bool {
     let text = std::str::from_utf8(word).unwrap_or_default();
     text.split_once('%').is_some_and(|(ip, _)| ip.parse::<Ipv6Addr>().is_ok())
@@ -64,10 +65,11 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// As people's machines have them: byte order mark, Latin-1, a typing error, a zone, a comment, another's line end.
+    /// A hosts file with real-world defects: a byte order mark, Latin-1, a typo, a zone, a comment and a CRLF
+    /// line ending.
     const ODD: &[u8] =
         b"\xef\xbb\xbf127.0.0.1 localhost\r\n10.0.0.256 typo nas\n# B\xfcro\n10.0.0.7 b\xfcro nas #b\n\
-        fe80::1%lo0 nas\n<<<<<<< HEAD\n\t10.0.0.8\tMedia-1.Example. media_1\nfd00::8 media_1\n10.0.0.9";
+         fe80::1%lo0 nas\n<<<<<<< HEAD\n\t10.0.0.8\tMedia-1.Example. media_1\nfd00::8 media_1\n10.0.0.9";
 
     #[test]
     fn an_odd_line_costs_itself_only() {

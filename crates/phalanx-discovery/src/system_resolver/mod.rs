@@ -1,8 +1,7 @@
-//! The resolver of the operating system's configuration, over hickory.
+//! A resolver that uses hickory with the operating system's DNS configuration.
 //!
-//! It follows what `files dns` means to the C library: a name that the hosts file knows is not asked of a name
-//! server at all. That matters where no name server answers, which must not hold up a cluster on one machine or
-//! in one rack.
+//! It follows the C library's `files dns` order: a name in the hosts file is never sent to a name server. So
+//! an unreachable name server does not delay a cluster on one machine or in one rack.
 
 mod hosts;
 #[cfg(all(unix, not(any(target_os = "android", target_vendor = "apple"))))]
@@ -30,46 +29,51 @@ use crate::odd_lines::OddLines;
 use crate::{BoxFuture, IpAnswers, NaptrRecord, RecordName, ResolveError, Resolver, SrvRecord};
 use servers::Servers;
 
-/// The longest that one look-up takes: as long as a strategy waits before it looks again.
+/// The timeout for one DNS lookup, equal to a strategy's default refresh interval.
 const LOOKUP_TIME_MAX: Duration = Duration::from_secs(5);
 
-/// How much longer to wait for one family of addresses after the other one is there: some name servers never
-/// answer for IPv6. Longer than the 50 ms of RFC 8305, since no user waits for a page here.
+/// How long to wait for the second address family after the first has answered. Some name servers never
+/// answer AAAA queries. This is longer than the 50 ms of RFC 8305, because no user is waiting for a page to
+/// load.
 const SECOND_FAMILY_GRACE: Duration = Duration::from_millis(500);
 
-/// The longest that the answer "no such name" is remembered: while a cluster forms, names come into being.
+/// The maximum time to cache a negative answer. It is short because names appear while a cluster forms.
 const NEGATIVE_TTL_MAX: Duration = Duration::from_secs(1);
 
-/// How many answers are remembered for as long as their name servers allow.
+/// The number of DNS answers to cache, each for its TTL.
 const CACHE_SIZE: u64 = 1024;
 
-/// How many records of one answer are used: an answer has up to 64 KiB, and twice what any node dials is enough.
+/// The maximum number of records to use from one answer, which can be up to 64 KiB. It is twice the number of
+/// candidates that a node dials.
 const ANSWERS_MAX: usize = 1024;
 
-/// How many questions one name server is asked at the same time: eight names of each of eight places, both families.
+/// The maximum number of concurrent queries per name server: eight hosts with eight names each, for both
+/// address families.
 const QUESTIONS_MAX: usize = 128;
 
-/// How many aliases of SRV records are followed, as hickory follows those of others.
+/// The maximum length of a CNAME chain to follow for SRV records. Hickory follows CNAMEs for other record
+/// types itself.
 const ALIASES_MAX: usize = 8;
 
-/// Resolves names as the operating system is set up to: its hosts file first, which is read each time, then its
-/// name servers and search list. IPv4 and IPv6 are asked for at the same time, and IPv4 addresses come first. All name
-/// servers are asked: that one does not know a name, or fails, hides nothing that another one knows.
+/// A resolver that follows the operating system's configuration: first the hosts file, which is read at each
+/// lookup, then the name servers and search list. It queries A and AAAA concurrently and returns IPv4
+/// addresses first. All name servers are queried, so a negative answer or failure from one does not hide
+/// another's records.
 ///
-/// Answers are remembered for as long as their records say, the answer *no* for a second at most. The set-up is read at
-/// the first look-up and again after one that failed, so that it may change while the node runs. A line of its files that
-/// cannot be read is left out, with one warning that names it. Must be used within a tokio runtime.
+/// Answers are cached for their TTL, and negative answers for at most a second. The configuration is read at
+/// the first lookup and again after a failed one, so it may change while the node runs. An invalid line in a
+/// configuration file is ignored with one warning. Must be used within a tokio runtime.
 pub struct SystemResolver {
-    /// The name servers to ask instead of the system's.
+    /// The name servers to query instead of the system's.
     servers: Option<Vec<SocketAddr>>,
     hosts: MachineFile,
-    #[cfg_attr(not(target_os = "linux"), allow(dead_code, reason = "some systems have no such file"))]
+    #[cfg_attr(not(target_os = "linux"), allow(dead_code, reason = "some platforms have no resolv.conf"))]
     resolv_conf: MachineFile,
-    /// Made when it is first needed: a node that knows only IP addresses needs no name server.
+    /// The name server clients, created on first use. A node that uses only IP addresses needs none.
     dns: Mutex<Option<Servers>>,
 }
 
-/// A file of this machine's set-up, and what was told of it.
+/// A system configuration file, and its invalid lines that have already been logged.
 struct MachineFile {
     path: PathBuf,
     odd: OddLines,
@@ -93,20 +97,21 @@ impl Default for SystemResolver {
 }
 
 impl SystemResolver {
-    /// A resolver that has read nothing yet.
+    /// Creates a resolver. The system's configuration is not read until the first lookup.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// A resolver that asks this name server only, by UDP, and by TCP where an answer is too large for that. The hosts file
-    /// and the search list of this machine mean nothing to it.
+    /// Creates a resolver that queries only `server`, over UDP, or over TCP if an answer is too large. It
+    /// ignores this machine's hosts file and search list.
     #[must_use]
     pub fn with_server(server: SocketAddr) -> Self {
         Self::with_servers([server])
     }
 
-    /// The same for several name servers, of which some may know names that others do not.
+    /// Creates a resolver that queries only `servers`, which may each know different names. See
+    /// [`with_server`](Self::with_server).
     #[must_use]
     pub fn with_servers(servers: impl IntoIterator<Item = SocketAddr>) -> Self {
         Self { servers: Some(servers.into_iter().collect()), ..Self::default() }
@@ -121,7 +126,7 @@ impl SystemResolver {
             None => self.set_up()?,
             Some(servers) => (only(servers), ResolverOpts::default()),
         };
-        // It is read here, anew at each look-up.
+        // `hosts_file` reads the hosts file instead, at each lookup.
         options.use_hosts_file = ResolveHosts::Never;
         options.negative_max_ttl = Some(NEGATIVE_TTL_MAX);
         options.cache_size = CACHE_SIZE;
@@ -129,13 +134,13 @@ impl SystemResolver {
         Ok(dns.insert(Servers::new(&config, &options)?).clone())
     }
 
-    /// The name servers and the search list of this machine.
+    /// Reads this machine's name servers and search list from `resolv.conf`.
     #[cfg(all(unix, not(any(target_os = "android", target_vendor = "apple"))))]
     fn set_up(&self) -> Result<(ResolverConfig, ResolverOpts), NetError> {
         let MachineFile { path, odd } = &self.resolv_conf;
-        // The C library takes a file that is missing for an empty one.
+        // The C library treats a missing file as empty.
         let text = hosts::read(path).unwrap_or_else(|error| {
-            tracing::debug!(file = %path.display(), %error, "no set-up of name servers can be read");
+            tracing::debug!(file = %path.display(), %error, "cannot read the name server configuration");
             Vec::new()
         });
         let (usable, lines) = resolv_conf::usable(&text);
@@ -143,20 +148,20 @@ impl SystemResolver {
         hickory_resolver::system_conf::parse_resolv_conf(usable)
     }
 
-    /// The name servers and the search list of this machine.
+    /// Reads this machine's name servers and search list from the platform's settings.
     #[cfg(not(all(unix, not(any(target_os = "android", target_vendor = "apple")))))]
-    fn set_up(&self) -> Result<(ResolverConfig, ResolverOpts), NetError> {
+    fn system_config(&self) -> Result<(ResolverConfig, ResolverOpts), NetError> {
         hickory_resolver::system_conf::read_system_conf()
     }
 
-    /// Lets the next look-up read the system's set-up again.
+    /// Makes the next lookup read the system's DNS configuration again.
     fn forget_dns(&self) {
         if self.servers.is_none() {
             *self.dns.lock().unwrap_or_else(PoisonError::into_inner) = None;
         }
     }
 
-    /// What the hosts file says.
+    /// Returns the addresses that the hosts file lists for `name`, or none if custom name servers are used.
     fn hosts_file(&self, name: &DnsName) -> Vec<IpAddr> {
         if self.servers.is_some() {
             return Vec::new();
@@ -193,7 +198,7 @@ impl SystemResolver {
         answers
     }
 
-    /// The records of a kind that a name has.
+    /// Queries the records of one type for `owner`, and converts them with `read`.
     async fn records<T>(
         &self,
         owner: &RecordName,
@@ -272,7 +277,7 @@ impl std::fmt::Debug for SystemResolver {
     }
 }
 
-/// The set-up of a resolver that knows these name servers.
+/// Returns a resolver configuration that has only these name servers.
 fn only(servers: &[SocketAddr]) -> ResolverConfig {
     let server = |server: &SocketAddr| {
         let connections = [ConnectionConfig::udp(), ConnectionConfig::tcp()].map(|mut connection| {
@@ -284,8 +289,8 @@ fn only(servers: &[SocketAddr]) -> ResolverConfig {
     ResolverConfig::from_parts(None, Vec::new(), servers.iter().map(server).collect())
 }
 
-/// The data of an answer. Hickory takes the target of an SRV record for an alias, and so finds none behind a true alias;
-/// those are followed here.
+/// Returns the record data of a query's answer. Hickory treats an SRV target as an alias and so finds no SRV
+/// records behind a real CNAME; this function follows those CNAMEs itself.
 async fn rdata(dns: &Servers, mut name: Name, record_type: RecordType) -> Result<Vec<RData>, NetError> {
     for _ in 0..ALIASES_MAX {
         let data = |lookup: Lookup| lookup.answers().iter().map(|record| record.data.clone()).collect();
@@ -300,7 +305,7 @@ async fn rdata(dns: &Servers, mut name: Name, record_type: RecordType) -> Result
         });
         name = alias.ok_or(none)?;
     }
-    Err(NetError::Message("too many aliases"))
+    Err(NetError::Message("too many CNAME aliases"))
 }
 
 fn ipv4(ip: IpAddr) -> Option<std::net::Ipv4Addr> {
@@ -323,7 +328,8 @@ fn addresses(lookup: &Lookup) -> impl Iterator<Item = IpAddr> {
     lookup.answers().iter().filter_map(|record| record.data.ip_addr())
 }
 
-/// What one family says: addresses, none where the answer is *no*, or why there was no answer.
+/// Awaits the query for one address family. Returns its addresses, an empty list for a negative answer, or
+/// the reason for a failure.
 async fn one_family(lookup: impl Future<Output = Result<Lookup, NetError>>) -> Result<Vec<IpAddr>, String> {
     match timeout(LOOKUP_TIME_MAX, lookup).await {
         Ok(Ok(lookup)) => Ok(addresses(&lookup).take(ANSWERS_MAX).collect()),
@@ -333,10 +339,11 @@ async fn one_family(lookup: impl Future<Output = Result<Lookup, NetError>>) -> R
     }
 }
 
-/// What IPv4 and IPv6 say.
+/// The results of the A and AAAA queries, in that order.
 type Families = (Result<Vec<IpAddr>, String>, Result<Vec<IpAddr>, String>);
 
-/// Asks for both families at once. The second one to answer is not waited for long where the first has addresses.
+/// Queries A and AAAA concurrently. Once one family has addresses, waits only `SECOND_FAMILY_GRACE` for the
+/// other.
 async fn both_families<F>(lookup: impl Fn(RecordType) -> F) -> Families
 where
     F: Future<Output = Result<Lookup, NetError>>,

@@ -1,4 +1,4 @@
-//! `resolv.conf`: only what can be used of it is given to hickory, which refuses the whole file for one odd word.
+//! Filters `resolv.conf` for hickory, which rejects the whole file if one entry is invalid.
 
 use std::net::IpAddr;
 
@@ -7,14 +7,14 @@ use phalanx_base::DnsName;
 use super::hosts::has_zone;
 use crate::odd_lines::OddLine;
 
-/// What the C library asks where the file names no name server.
+/// The name server that the C library uses if `resolv.conf` lists none.
 const LOCAL_SERVER: &str = "nameserver 127.0.0.1\n";
 
-/// The numbers that mean something to hickory, with the least and the greatest that the C library takes. A time of zero
-/// would end each look-up before it begins.
+/// The numeric options that hickory supports, with the minimum and maximum that the C library accepts. A
+/// timeout of zero would fail every lookup immediately.
 const NUMBERS: [(&str, u32, u32); 3] = [("ndots", 0, 15), ("timeout", 1, 30), ("attempts", 1, 5)];
 
-/// The same set-up without what cannot be used, and the lines of that.
+/// Returns the valid part of a `resolv.conf`, and the lines that had invalid entries.
 pub(super) fn usable(text: &[u8]) -> (String, Vec<OddLine>) {
     let (mut usable, mut odd, mut has_server) = (String::new(), Vec::new(), false);
     for (number, line) in (1..).zip(text.split(|byte| *byte == b'\n')) {
@@ -29,16 +29,16 @@ pub(super) fn usable(text: &[u8]) -> (String, Vec<OddLine>) {
                     usable += &format!("nameserver {server}\n");
                 }
                 Some(server) if has_zone(server.as_bytes()) => {
-                    left_out("a name server of one interface cannot be asked")
+                    left_out("a name server address with an interface zone is not supported")
                 }
-                _ => left_out("no IP address of a name server stands there"),
+                _ => left_out("the name server has no valid IP address"),
             },
             Some(keyword @ ("domain" | "search")) => {
-                // The two words stand for "none".
+                // Both `.` and `--` mean "no domain".
                 let named = words.filter(|word| !matches!(*word, "." | "--"));
                 let (good, bad): (Vec<_>, Vec<_>) = named.partition(|word| DnsName::new(word).is_ok());
                 if let Some(word) = bad.first() {
-                    left_out(&format!("{word:?} is no domain; the others are used"));
+                    left_out(&format!("{word:?} is not a valid domain; the other domains are used"));
                 }
                 if !good.is_empty() || bad.is_empty() {
                     usable += &format!("{keyword} {}\n", good.join(" "));
@@ -49,13 +49,15 @@ pub(super) fn usable(text: &[u8]) -> (String, Vec<OddLine>) {
                     match number_of(option) {
                         Ok(Some(option)) => usable += &format!("options {option}\n"),
                         Ok(None) => {}
-                        Err(()) => left_out(&format!("{option:?} has no number; the others are used")),
+                        Err(()) => {
+                            left_out(&format!("{option:?} has no valid number; the other options are used"))
+                        }
                     }
                 }
             }
-            // For others than a resolver, or for another system's.
+            // Empty lines, and keywords that are irrelevant here or belong to other platforms.
             None | Some("sortlist" | "lookup" | "family") => {}
-            Some(_) => left_out("nothing of a resolver's set-up begins so"),
+            Some(_) => left_out("unknown keyword"),
         }
     }
     if !has_server {
@@ -64,7 +66,8 @@ pub(super) fn usable(text: &[u8]) -> (String, Vec<OddLine>) {
     (usable, odd)
 }
 
-/// An option as hickory takes it; `None` where it means nothing to hickory, an error where its number is none.
+/// Normalizes an option for hickory. Returns `None` if hickory does not support it, and an error if its
+/// number is invalid.
 fn number_of(option: &str) -> Result<Option<String>, ()> {
     let (name, number) = option.split_once(':').unwrap_or((option, ""));
     if name == "edns0" {
@@ -102,7 +105,7 @@ mod tests {
     #[test]
     fn what_the_c_library_takes_for_granted_is_so_here() {
         assert_eq!(usable(b""), (LOCAL_SERVER.to_owned(), vec![]));
-        // What systemd writes where there is no domain.
+        // systemd writes `search .` if there is no domain.
         assert_eq!(usable(b"search .\nnameserver 1.1.1.1").0, "search \nnameserver 1.1.1.1\n");
     }
 

@@ -1,7 +1,8 @@
-//! Several name servers that know different names, as in a company's network beside the provider's.
+//! Queries several name servers that may know different names, such as a company's and an internet
+//! provider's.
 //!
-//! Hickory asks two at once, and takes the first *no* or failure for the answer of both. So each server has a resolver of its
-//! own here, with the same search list, and all are asked.
+//! Hickory queries two servers at once and treats the first negative answer or failure as final. So each
+//! server gets its own resolver here, with the same search list, and all of them are queried.
 
 use std::future::Future;
 use std::pin::pin;
@@ -18,14 +19,14 @@ use hickory_resolver::net::runtime::TokioRuntimeProvider;
 use hickory_resolver::proto::rr::{Name, RecordType};
 use tokio::time::{Instant, sleep_until};
 
-/// How many servers are asked: more than the three of the C library.
+/// The maximum number of name servers to query. The C library uses at most three.
 const SERVERS_MAX: usize = 8;
 
-/// How much longer to wait for the other servers once one has said *no*: a server that looks a name up at others mostly has
-/// it by then, and one that is down must not hold up a cluster.
+/// How long to wait for the other name servers after a negative answer. A recursive server has usually
+/// answered by then, and one that is down must not delay a cluster.
 const NO_GRACE: Duration = Duration::from_secs(2);
 
-/// All name servers of a set-up. Cheap to clone.
+/// One resolver for each configured name server. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct Servers(Arc<[TokioResolver]>);
 
@@ -41,13 +42,13 @@ impl Servers {
         config.name_servers().iter().take(SERVERS_MAX).cloned().map(one).collect::<Result<_, _>>().map(Self)
     }
 
-    /// What the servers have of a kind for a name.
+    /// Queries all name servers for the records of one type, and returns the best answer.
     pub(super) async fn lookup(&self, name: Name, record_type: RecordType) -> Result<Lookup, NetError> {
         best(self.0.iter().map(|server| server.lookup(name.clone(), record_type))).await
     }
 }
 
-/// The first answer that has records. Where there is none *no* counts more than a failure.
+/// Returns the first answer that has records. If there is none, prefers a negative answer to a failure.
 async fn best<F>(asked: impl Iterator<Item = F>) -> Result<Lookup, NetError>
 where
     F: Future<Output = Result<Lookup, NetError>>,
@@ -79,7 +80,7 @@ mod tests {
     use hickory_resolver::net::{DnsError, NoRecords};
     use hickory_resolver::proto::op::{Query, ResponseCode};
 
-    /// What a server says after so many milliseconds.
+    /// Simulates a name server that gives `answer` after `after_ms` milliseconds.
     async fn say(after_ms: u64, answer: &str) -> Result<Lookup, NetError> {
         tokio::time::sleep(Duration::from_millis(after_ms)).await;
         match answer {

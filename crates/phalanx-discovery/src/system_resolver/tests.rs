@@ -1,4 +1,5 @@
-//! Both families against answers that are timed, and the whole way against a name server on a real socket.
+//! Tests of concurrent A and AAAA queries with simulated delays, and of the whole resolver against a name
+//! server on a real socket.
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 
@@ -16,7 +17,8 @@ fn answer(ip: Option<IpAddr>) -> Result<Lookup, NetError> {
     Ok(Lookup::new_with_max_ttl(Query::new(), records))
 }
 
-/// Asks with answers that each family gives after so many milliseconds.
+/// Queries both address families, given each one's delay in milliseconds and its answer. Also returns the
+/// elapsed time.
 async fn ask(
     v4: (u64, Result<Lookup, NetError>),
     v6: (u64, Result<Lookup, NetError>),
@@ -63,7 +65,7 @@ async fn a_family_that_is_silent_or_broken_holds_up_the_other_one_briefly() {
 async fn no_answer_is_an_error_within_its_time() {
     let (silent, time) = ask((60_000, answer(None)), (60_000, answer(None))).await;
     assert_eq!((silent, time), (Err("no answer within 5 s".to_owned()), LOOKUP_TIME_MAX));
-    // No IPv6 address, and no answer for IPv4: that is not "no such name".
+    // A negative AAAA answer together with a failed A query is a failure, not "no such name".
     let (half, _) = ask((20, Err(NetError::Busy)), (10, answer(None))).await;
     assert_eq!(half, Err("resource too busy".to_owned()));
 }
@@ -74,14 +76,14 @@ async fn localhost_is_known_without_a_name_server() {
     assert!(found.iter().all(IpAddr::is_loopback) && !found.is_empty(), "{found:?}");
 }
 
-/// Answers to queries for some names under `test.`, as a name server would.
+/// Answers queries for a few names under `test.`, like a name server.
 fn respond(query: &[u8]) -> Option<Vec<u8>> {
     let mut message = Message::from_vec(query).ok()?.into_response();
     let query = message.queries.first()?.clone();
     let answer = match (query.name().to_ascii().as_str(), query.query_type()) {
         ("both.test.", RecordType::A) | ("half.test.", RecordType::A) => Some(RData::from(V4)),
         ("both.test.", RecordType::AAAA) => Some(RData::from(V6)),
-        // Of this name the answer for IPv6 is lost.
+        // Drop the AAAA response for this name.
         ("half.test.", _) => return None,
         ("broken.test.", _) => {
             message.metadata.response_code = ResponseCode::ServFail;
@@ -99,7 +101,7 @@ fn respond(query: &[u8]) -> Option<Vec<u8>> {
     message.to_vec().ok()
 }
 
-/// A resolver whose one name server is a task of this test, as if the system were set up so.
+/// Returns a system resolver whose only name server is a task of this test.
 async fn resolver_with_name_server() -> SystemResolver {
     let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let server = socket.local_addr().unwrap();
@@ -126,7 +128,7 @@ async fn a_name_server_is_asked_and_its_answers_are_told_apart() {
         assert_eq!(resolver.resolve(&name(missing)).await, Err(not_found));
     }
     assert!(resolver.dns.lock().unwrap().is_some());
-    // A server that fails has not said no; and the set-up is read again at the next look-up.
+    // A server failure is not a negative answer, and makes the next lookup read the configuration again.
     let failed = resolver.resolve(&name("broken.test.")).await;
     assert!(matches!(failed, Err(ResolveError::Failed { .. })), "{failed:?}");
     assert!(resolver.dns.lock().unwrap().is_none());

@@ -1,4 +1,4 @@
-//! What the tests of multicast share: clusters whose seals are real signatures, and nodes of them.
+//! Shared fixtures for the multicast and registry tests: clusters that use real signatures, and their nodes.
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use std::sync::Arc;
@@ -8,10 +8,10 @@ use phalanx_base::{Boot, ClusterSeal, Generation, SEAL_BYTES};
 use phalanx_discovery::{Announcement, ClusterScope, DiscoverContext, DynDiscover, StrategyAddress};
 use ring::signature::{ED25519, Ed25519KeyPair, KeyPair, UnparsedPublicKey};
 
-/// How long a test waits for what must come.
+/// How long a test waits for an expected event.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
 
-/// The key of a cluster, as a control node or a worker holds it.
+/// A cluster's signing key. A worker has only the public half.
 struct Seal {
     pair: Option<Ed25519KeyPair>,
     public: Vec<u8>,
@@ -28,18 +28,18 @@ impl ClusterSeal for Seal {
     }
 }
 
-/// A cluster by its id and the seed of its key.
+/// A test cluster, defined by its ID and the seed of its key.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Cluster {
     pub(crate) id: &'static str,
     pub(crate) seed: u8,
 }
 
-/// The cluster that most tests are about.
+/// The cluster that most tests use.
 pub(crate) const OURS: Cluster = Cluster { id: "ours", seed: 1 };
 
 impl Cluster {
-    /// The context of a node with this cluster's secret, or with a worker's credential only.
+    /// Returns the discovery context of a node that has this cluster's secret, or only a worker's credential.
     pub(crate) fn context(self, is_worker: bool) -> DiscoverContext {
         let pair = Ed25519KeyPair::from_seed_unchecked(&[self.seed; 32]).expect("any 32 bytes are a seed");
         let public = pair.public_key().as_ref().to_vec();
@@ -49,13 +49,13 @@ impl Cluster {
     }
 }
 
-/// What a node says.
+/// Returns the announcement of generation 1 of `node`.
 pub(crate) fn announcement(node: &str, addresses: &str) -> Announcement {
     let boot = Boot { node: node.parse().unwrap(), generation: Generation::from_u64(1) };
     Announcement { boot, addresses: addresses.parse().unwrap() }
 }
 
-/// A strategy from its text.
+/// Builds a strategy from its address.
 pub(crate) fn strategy(text: &str) -> DynDiscover {
     text.parse::<StrategyAddress>().and_then(StrategyAddress::strategy).expect(text)
 }

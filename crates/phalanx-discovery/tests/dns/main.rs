@@ -1,4 +1,5 @@
-//! Strategies of DNS against real name servers: what is found, in which order, and what a failure hides.
+//! Tests the DNS strategies against real name servers: the candidates, their order, and the effect of
+//! failures.
 
 mod server;
 mod zone;
@@ -17,7 +18,7 @@ use phalanx_discovery::{
 use server::{NameServer, free_address};
 use tokio::time::{Instant, sleep};
 
-/// SplitMix64 (Steele, Lea and Flood, 2014): the same numbers in each run.
+/// A deterministic pseudorandom generator: SplitMix64 (Steele, Lea and Flood, 2014).
 struct Seeded(AtomicU64);
 
 impl Entropy for Seeded {
@@ -31,7 +32,7 @@ impl Entropy for Seeded {
     }
 }
 
-/// A context whose names one server knows, and what is written down in it.
+/// Returns a context that resolves names through `server`, and its journal.
 fn context(server: std::net::SocketAddr) -> (DiscoverContext, Journal) {
     let journal = Journal::default();
     let resolver = Arc::new(SystemResolver::with_server(server));
@@ -40,11 +41,11 @@ fn context(server: std::net::SocketAddr) -> (DiscoverContext, Journal) {
 }
 
 async fn find(text: &str, context: &DiscoverContext) -> Result<Candidates, DiscoverError> {
-    let address: StrategyAddress = text.parse().expect("tests give good addresses");
-    address.strategy().expect("tests give good addresses").find(context).await
+    let address: StrategyAddress = text.parse().expect("the test address is valid");
+    address.strategy().expect("the test address is valid").find(context).await
 }
 
-/// `{transport, ip, port}` of each candidate.
+/// Formats each candidate as its transport and socket address.
 fn printed(found: &Candidates) -> Vec<String> {
     let line = |candidate: &phalanx_discovery::Candidate| {
         let transport = candidate.address.transport().map_or("any", |transport| transport.as_str());
@@ -53,7 +54,7 @@ fn printed(found: &Candidates) -> Vec<String> {
     found.iter().map(line).collect()
 }
 
-/// Kind and name of each attempt.
+/// Returns the record type and name of each query in the journal.
 fn asked(journal: &Journal) -> Vec<String> {
     journal.attempts().iter().map(|attempt| format!("{} {}", attempt.kind, attempt.name)).collect()
 }
@@ -138,7 +139,7 @@ async fn without_naptr_services_are_asked_for_and_then_addresses() {
     assert_eq!(asked(&journal)[..2], ["NAPTR direct.example.test", "SRV _phx._udp.direct.example.test"]);
     let found = find("plain.example.test", &context).await.unwrap();
     assert_eq!(printed(&found), ["any 10.1.0.7:7000", "any [2001:db8::7]:7000"]);
-    // A port or a transport says that the name is a machine's.
+    // With a port or a transport, the name is treated as a host name.
     let before = journal.attempts().len();
     let found = find("plain.example.test;transport=wss", &context).await.unwrap();
     assert_eq!(printed(&found), ["wss 10.1.0.7:7000", "wss [2001:db8::7]:7000"]);
@@ -202,7 +203,7 @@ async fn of_several_name_servers_each_may_know_names_that_others_do_not() {
     let lines = "local=/test/\nhost-record=nas.corp.test,10.3.0.7\nhost-record=nas.example.test,10.3.0.8\n\
                  host-record=nas.broken.test,10.3.0.9";
     let of_company = NameServer::dnsmasq(lines, "", "nas.corp.test").await;
-    // The first to answer, whichever that is, does not know the name, or refuses to look it up, or fails.
+    // Whichever server responds first may not know the name, refuse the query, or fail.
     for servers in [[public.address, of_company.address], [of_company.address, public.address]] {
         let resolver = SystemResolver::with_servers(servers);
         for (name, ip) in [
@@ -259,7 +260,7 @@ async fn orders_spread_the_load_as_the_records_say() {
         assert!(ports.len() == 4 && ports[3] == 4, "{ports:?}");
         *firsts.entry(ports[0]).or_insert(0) += 1;
     }
-    // 90, 10 and 1 (the number 0) of 101.
+    // The expected shares are 90, 10 and 1 (for the random number 0) out of 101.
     assert!((850..930).contains(&firsts[&1]) && (60..140).contains(&firsts[&2]), "{firsts:?}");
     assert!(firsts.get(&3).is_none_or(|count| *count < 30), "{firsts:?}");
     let mut first_addresses = BTreeSet::new();
@@ -305,7 +306,7 @@ async fn a_change_is_seen_after_its_time_to_live_and_not_before() {
     assert_eq!(journal.attempts()[0].outcome, Ok(vec!["10 50 7001 moving.mesh.test.".to_owned()]));
     server.set_hosts("10.3.0.2 moving.mesh.test\n10.3.0.3 changed.mesh.test");
     while !server.answers("changed.mesh.test").await {
-        assert!(begin.elapsed() < Duration::from_secs(20), "dnsmasq does not read its hosts again");
+        assert!(begin.elapsed() < Duration::from_secs(20), "dnsmasq did not reload its hosts file");
     }
     let mut looks = 0;
     loop {
@@ -315,17 +316,17 @@ async fn a_change_is_seen_after_its_time_to_live_and_not_before() {
         }
         looks += 1;
         assert_eq!(found, ["quic 10.3.0.1:7001"]);
-        assert!(begin.elapsed() < Duration::from_secs(20), "the change is never seen");
+        assert!(begin.elapsed() < Duration::from_secs(20), "the change was never seen");
         sleep(Duration::from_millis(50)).await;
     }
-    assert!(begin.elapsed() >= TTL, "seen after {:?}, {looks} looks", begin.elapsed());
-    // What was not there is looked for again after a second at most, whatever the server says.
+    assert!(begin.elapsed() >= TTL, "seen after {:?}; lookups: {looks}", begin.elapsed());
+    // A negative answer is cached for at most a second, whatever its TTL.
     let late = "late.mesh.test;discover=dns";
     assert!(find(late, &context).await.is_err());
     server.set_hosts("10.3.0.4 late.mesh.test");
     let begin = Instant::now();
     while find(late, &context).await.is_err() {
-        assert!(begin.elapsed() < Duration::from_secs(20), "the name is never seen");
+        assert!(begin.elapsed() < Duration::from_secs(20), "the new name was never resolved");
         sleep(Duration::from_millis(50)).await;
     }
 }

@@ -1,4 +1,4 @@
-//! Real name servers: knotd for zones with every record, dnsmasq for what changes.
+//! Real name servers for tests: knotd for zones with all record types, and dnsmasq for records that change.
 
 use std::fs::{File, read_to_string, write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
@@ -11,13 +11,13 @@ use phalanx_discovery::{Resolver, SystemResolver};
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep, timeout};
 
-/// How long a server may take to start: longer than it does on a machine that is busy with other tests.
+/// The startup timeout of a name server, with a margin for a machine that is busy with other tests.
 const START_TIME_MAX: Duration = Duration::from_secs(20);
 
-/// How often to try another port: between finding it free and using it somebody else may take it.
+/// The number of ports to try. Another process may take a free port before the server binds it.
 const PORTS_MAX: usize = 5;
 
-/// A name server of this test. It ends with the value.
+/// A name server process, which is killed on drop.
 pub(crate) struct NameServer {
     child: Child,
     folder: TempDir,
@@ -25,7 +25,7 @@ pub(crate) struct NameServer {
 }
 
 impl NameServer {
-    /// Starts knotd with these zones; a zone without a text has no file, and its server fails to answer (SERVFAIL).
+    /// Starts knotd with these zones. A zone without text has no file, so queries for it fail with SERVFAIL.
     pub(crate) async fn knot(zones: &[(&str, Option<&str>)], ready: &str) -> Self {
         Self::start(ready, |folder, port| {
             let path = folder.display();
@@ -35,12 +35,12 @@ impl NameServer {
             );
             for (domain, zone) in zones {
                 if let Some(zone) = zone {
-                    write(folder.join(domain), zone).expect("the folder is ours");
+                    write(folder.join(domain), zone).expect("the temporary directory is writable");
                 }
                 text += &format!("  - domain: {domain}\n    storage: {path}\n    file: {domain}\n");
             }
             let configuration = folder.join("knot.conf");
-            write(&configuration, text).expect("the folder is ours");
+            write(&configuration, text).expect("the temporary directory is writable");
             let mut command = Command::new("knotd");
             command.arg("-c").arg(configuration);
             (command, "knot")
@@ -48,16 +48,16 @@ impl NameServer {
         .await
     }
 
-    /// Starts dnsmasq with these lines of configuration. `HOSTS` in them is the path of the file that
-    /// [`set_hosts`](Self::set_hosts) writes.
+    /// Starts dnsmasq with these configuration lines. `HOSTS` in them is replaced with the path of the file
+    /// that [`set_hosts`](Self::set_hosts) writes.
     pub(crate) async fn dnsmasq(lines: &str, hosts: &str, ready: &str) -> Self {
         Self::start(ready, |folder, port| {
             let path = folder.join("hosts");
-            write(&path, hosts).expect("the folder is ours");
+            write(&path, hosts).expect("the temporary directory is writable");
             let configuration = folder.join("dnsmasq.conf");
             let fixed = "no-resolv\nno-hosts\nno-daemon\nbind-interfaces\nlisten-address=127.0.0.1\npid-file=\nuser=\n";
-            let lines = lines.replace("HOSTS", path.to_str().expect("a temporary folder has a plain name"));
-            write(&configuration, format!("port={port}\n{fixed}{lines}\n")).expect("the folder is ours");
+            let lines = lines.replace("HOSTS", path.to_str().expect("the temporary directory's path is valid UTF-8"));
+            write(&configuration, format!("port={port}\n{fixed}{lines}\n")).expect("the temporary directory is writable");
             let mut command = Command::new("dnsmasq");
             command.arg("-C").arg(configuration);
             (command, "dnsmasq-base")
@@ -69,10 +69,10 @@ impl NameServer {
         let deadline = Instant::now() + START_TIME_MAX;
         let mut said = String::new();
         for _ in 0..PORTS_MAX {
-            let folder = tempfile::tempdir().expect("a temporary folder can be made");
+            let folder = tempfile::tempdir().expect("a temporary directory can be created");
             let address = free_address();
             let (mut command, package) = command(folder.path().into(), address.port());
-            let log = File::create(folder.path().join("log")).expect("the folder is ours");
+            let log = File::create(folder.path().join("log")).expect("the temporary directory is writable");
             let child = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).spawn();
             let child = child.unwrap_or_else(|error| {
                 panic!(
@@ -84,46 +84,47 @@ impl NameServer {
                 if server.answers(ready).await {
                     return server;
                 }
-                if server.child.try_wait().expect("it is our child").is_some() {
+                if server.child.try_wait().expect("the child process can be polled").is_some() {
                     break;
                 }
                 sleep(Duration::from_millis(20)).await;
             }
-            said += &read_to_string(server.folder.path().join("log")).expect("it was made above");
+            said +=
+                &read_to_string(server.folder.path().join("log")).expect("the log file was created above");
         }
-        panic!("no name server has started within {START_TIME_MAX:?}: {said}");
+        panic!("no name server started within {START_TIME_MAX:?}: {said}");
     }
 
-    /// Whether it knows a name; asked without anything remembered.
+    /// Returns whether the server resolves `name`, bypassing any cache.
     pub(crate) async fn answers(&self, name: &str) -> bool {
-        let name = DnsName::new(name).expect("tests ask for good names");
+        let name = DnsName::new(name).expect("the test name is valid");
         let resolver = SystemResolver::with_server(self.address);
         let answer = timeout(Duration::from_secs(1), resolver.resolve(&name)).await;
         matches!(answer, Ok(Ok(_)))
     }
 
-    /// Lets dnsmasq read other hosts.
+    /// Replaces dnsmasq's hosts file and makes it reload.
     pub(crate) fn set_hosts(&self, hosts: &str) {
-        write(self.folder.path().join("hosts"), hosts).expect("the folder is ours");
+        write(self.folder.path().join("hosts"), hosts).expect("the temporary directory is writable");
         let id = self.child.id().to_string();
-        let done = Command::new("kill").args(["-HUP", &id]).status().expect("kill is there");
+        let done = Command::new("kill").args(["-HUP", &id]).status().expect("the kill command is installed");
         assert!(done.success());
     }
 }
 
 impl Drop for NameServer {
     fn drop(&mut self) {
-        // Both fail only where it has ended already.
+        // Both calls fail only if the process has already exited.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 }
 
-/// An address at which nobody listens, by UDP or TCP.
+/// Returns a loopback address whose port is free for both UDP and TCP.
 pub(crate) fn free_address() -> SocketAddr {
     loop {
         let udp = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).expect("there are free ports");
-        let address = udp.local_addr().expect("it is bound");
+        let address = udp.local_addr().expect("the socket is bound");
         if TcpListener::bind(address).is_ok() {
             return address;
         }

@@ -1,8 +1,8 @@
-//! What the tests' domains say.
+//! The DNS zones that the tests use.
 
 use std::fmt::Write;
 
-/// Services of every kind, good and bad.
+/// Valid and invalid service records of every type.
 const SERVICES: &str = r#"
 $TTL 60
 @ SOA ns hostmaster 1 60 60 60 1
@@ -59,7 +59,7 @@ _phx._udp.weights SRV 1 0 3 node-2
 _phx._udp.weights SRV 2 65535 4 node-2
 "#;
 
-/// Pods of Kubernetes, as its DNS names them.
+/// The zone `cluster.local`, with records as Kubernetes DNS publishes them for pods.
 pub(crate) const CLUSTER: &str = r#"
 $TTL 5
 @ SOA ns.dns hostmaster 1 60 60 60 1
@@ -74,17 +74,19 @@ _phalanx._udp.control.media.svc SRV 0 50 7001 10-1-0-2.control.media.svc
 bare.media.svc A 10.1.0.3
 "#;
 
-/// How many addresses and how many services the large names have: more than a datagram holds, and than we take.
+/// The number of A and SRV records of the `large` names: more than fit into a datagram, and more than the
+/// candidate limit.
 pub(crate) const LARGE: usize = 600;
 
-/// The zone `example.test`.
+/// Returns the zone file for `example.test`.
 pub(crate) fn services() -> String {
     let mut zone = SERVICES.to_owned();
     for number in 0..LARGE {
         let (high, low) = (number / 250, number % 250 + 1);
-        writeln!(zone, "large A 10.2.{high}.{low}").expect("a text takes all");
-        writeln!(zone, "_phx._udp.large SRV 1 1 7001 large-{number}").expect("a text takes all");
-        writeln!(zone, "large-{number} A 10.2.{high}.{low}").expect("a text takes all");
+        writeln!(zone, "large A 10.2.{high}.{low}").expect("writing to a String cannot fail");
+        writeln!(zone, "_phx._udp.large SRV 1 1 7001 large-{number}")
+            .expect("writing to a String cannot fail");
+        writeln!(zone, "large-{number} A 10.2.{high}.{low}").expect("writing to a String cannot fail");
     }
     zone
 }

@@ -1,6 +1,6 @@
-//! A fake of the Kubernetes API server, since a real one does not fit into a test: HTTPS with a CA of its own, bearer
-//! tokens, lists with label selectors and pages, watches with resource versions and bookmarks, and `Status` objects for
-//! everything that is refused, in the shape of the API reference. It can be told to misbehave.
+//! A fake Kubernetes API server, because a real one is too heavy for a test. It follows the API reference:
+//! HTTPS with its own CA, bearer tokens, lists with label selectors and pagination, watches with resource
+//! versions and bookmarks, and `Status` objects for errors. Tests can inject faults.
 
 mod serving;
 mod store;
@@ -20,37 +20,37 @@ use crate::certificates::Authority;
 
 pub(crate) use store::Store;
 
-/// What a request is for.
+/// The type of a request to the fake API server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Verb {
-    /// A page of a list.
+    /// A request for one page of a list.
     List,
-    /// A watch.
+    /// A request to start a watch.
     Watch,
 }
 
-/// How a request goes wrong.
+/// A fault to inject into the handling of one request.
 #[derive(Debug, Clone)]
 pub(crate) enum Fault {
-    /// A `Status` object, with seconds to wait.
+    /// Respond with a `Status` object for this code, and an optional `Retry-After` in seconds.
     Status(u16, Option<u64>),
-    /// A status with a page of a proxy's.
+    /// Respond with this status and a proxy's HTML error page.
     ProxyPage(u16),
-    /// It is read, and never answered.
+    /// Read the request but never respond.
     BlackHole,
-    /// The connection ends without an answer.
+    /// Close the connection without responding.
     Cut,
-    /// The head comes, and a part of the body, and the end.
+    /// Send the headers and part of the body, and then close the connection.
     HalfBody,
-    /// A good head, and this body.
+    /// Respond with status 200 and this body.
     Body(String),
-    /// A good head, and letters without an end.
+    /// Respond with status 200 and a line that never ends.
     EndlessLine,
-    /// A watch that begins with an event of type ERROR with this code.
+    /// Start a watch with an `ERROR` event that has this code.
     ErrorEvent(u16),
 }
 
-/// A request that came.
+/// A request that the fake API server received.
 #[derive(Debug, Clone)]
 pub(crate) struct Request {
     pub(crate) verb: Verb,
@@ -59,32 +59,32 @@ pub(crate) struct Request {
     pub(crate) token: String,
 }
 
-/// What the tasks of the fake share with the test.
+/// The state shared between the fake server's tasks and the test.
 pub(crate) struct Shared {
     state: Mutex<State>,
-    /// Counts changes of the objects.
+    /// A counter of object changes, which wakes the watches.
     changes: watch::Sender<u64>,
-    /// Counts how often all watches were cut.
+    /// A counter of forced disconnects, which ends all watches.
     cuts: watch::Sender<u64>,
-    /// How many bytes of endless lines were taken by clients.
+    /// The number of bytes sent to clients for `Fault::EndlessLine`.
     endless_bytes: watch::Sender<u64>,
 }
 
-/// What the fake knows.
+/// The fake server's objects, settings and request log.
 pub(crate) struct State {
     pub(crate) store: Store,
     pub(crate) tokens: BTreeSet<String>,
     pub(crate) faults: VecDeque<(Verb, Fault)>,
     pub(crate) requests: Vec<Request>,
-    /// How many sessions of TLS were set up.
+    /// The number of TLS sessions that were established.
     pub(crate) sessions: usize,
-    /// The namespace of the objects; there are none elsewhere.
+    /// The namespace of all objects. Other namespaces are empty.
     pub(crate) namespace: String,
-    /// A watch from a version that was forgotten: refused by HTTP, or by an event.
+    /// Whether a watch from an expired version fails with an `ERROR` event instead of an HTTP 410.
     pub(crate) gone_as_event: bool,
 }
 
-/// A running fake. It ends when it is dropped.
+/// A running fake Kubernetes API server, which stops on drop.
 pub(crate) struct FakeKubernetes {
     pub(crate) port: u16,
     folder: TempDir,
@@ -100,12 +100,12 @@ impl Drop for FakeKubernetes {
 
 impl Shared {
     pub(crate) fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("no test panics with the lock")
+        self.state.lock().expect("the lock is not poisoned")
     }
 }
 
 impl FakeKubernetes {
-    /// Starts one on a free port, with the token `first`.
+    /// Starts a fake server on a free port that accepts the token `first`.
     pub(crate) async fn start() -> Self {
         let authority = Authority::new();
         let folder = TempDir::new().unwrap();
@@ -129,27 +129,27 @@ impl FakeKubernetes {
         fake
     }
 
-    /// The file of the CA.
+    /// Returns the path of the CA certificate file.
     pub(crate) fn ca_file(&self) -> PathBuf {
         self.folder.path().join("ca.crt")
     }
 
-    /// The file of the token.
+    /// Returns the path of the client's token file.
     pub(crate) fn token_file(&self) -> PathBuf {
         self.folder.path().join("token")
     }
 
-    /// Rotates the token that the client has.
+    /// Replaces the token in the client's token file.
     pub(crate) fn write_token(&self, token: &str) {
         std::fs::write(self.token_file(), format!("{token}\n")).unwrap();
     }
 
-    /// Rotates the tokens that the server knows.
+    /// Makes the server accept only this token.
     pub(crate) fn accept_only(&self, token: &str) {
         self.state().tokens = BTreeSet::from([token.to_owned()]);
     }
 
-    /// The strategy for it, in namespace `prod`.
+    /// Configures `strategy` to use this server and the namespace `prod`.
     pub(crate) fn reach(&self, strategy: Kubernetes) -> Kubernetes {
         strategy
             .server(&format!("https://127.0.0.1:{}", self.port))
@@ -165,45 +165,45 @@ impl FakeKubernetes {
         self.shared.state()
     }
 
-    /// Creates or replaces an object of `endpointslices` or `pods`.
+    /// Creates or replaces an object of the resource `plural`: `endpointslices` or `pods`.
     pub(crate) fn put(&self, plural: &str, object: Value) {
         self.state().store.put(plural, object);
         self.shared.changes.send_modify(|count| *count += 1);
     }
 
-    /// Deletes an object.
+    /// Deletes an object and wakes the watches.
     pub(crate) fn delete(&self, plural: &str, name: &str) {
         self.state().store.delete(plural, name);
         self.shared.changes.send_modify(|count| *count += 1);
     }
 
-    /// Moves the version on without a change of these objects, so that watches get a bookmark.
+    /// Advances the resource version without changing an object, so that watches receive a bookmark.
     pub(crate) fn bookmark(&self) {
         self.state().store.advance();
         self.shared.changes.send_modify(|count| *count += 1);
     }
 
-    /// The next request of this kind goes wrong.
+    /// Injects `fault` into the next request of type `verb`.
     pub(crate) fn fail(&self, verb: Verb, fault: Fault) {
         self.state().faults.push_back((verb, fault));
     }
 
-    /// Cuts all watches that are under way.
+    /// Disconnects all active watches.
     pub(crate) fn cut_watches(&self) {
         self.shared.cuts.send_modify(|count| *count += 1);
     }
 
-    /// How many bytes of endless lines were taken by clients.
+    /// Returns the number of bytes sent to clients for `Fault::EndlessLine`.
     pub(crate) fn endless_bytes(&self) -> u64 {
         *self.shared.endless_bytes.borrow()
     }
 
-    /// The requests that came, of one kind.
+    /// Returns the received requests of type `verb`.
     pub(crate) fn requests(&self, verb: Verb) -> Vec<Request> {
         self.state().requests.iter().filter(|request| request.verb == verb).cloned().collect()
     }
 
-    /// Waits until so many requests of a kind have come.
+    /// Waits until the server has received `count` requests of type `verb`.
     pub(crate) async fn wait_for(&self, verb: Verb, count: usize) {
         let waiting = async {
             while self.requests(verb).len() < count {
@@ -211,6 +211,8 @@ impl FakeKubernetes {
             }
         };
         let came = tokio::time::timeout(Duration::from_secs(20), waiting).await;
-        came.unwrap_or_else(|_| panic!("there are not {count} of {verb:?}: {:?}", self.requests(verb)));
+        came.unwrap_or_else(|_| {
+            panic!("expected {count} {verb:?} requests, but got {:?}", self.requests(verb))
+        });
     }
 }

@@ -1,4 +1,4 @@
-//! Connections, requests, and what is answered.
+//! Connection and request handling of the fake Kubernetes API server.
 
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ use crate::certificates::Authority;
 
 type Stream = TlsStream<TcpStream>;
 
-/// Starts to serve on a free port.
+/// Starts serving on a free port, and returns the port and the server task.
 pub(crate) async fn start(shared: Arc<Shared>, authority: &Authority) -> (u16, JoinHandle<()>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();
@@ -29,7 +29,7 @@ pub(crate) async fn start(shared: Arc<Shared>, authority: &Authority) -> (u16, J
         while let Ok((tcp, _)) = listener.accept().await {
             let (acceptor, shared) = (acceptor.clone(), shared.clone());
             connections.spawn(async move {
-                // A client that does not trust the certificate ends here.
+                // The handshake fails if the client does not trust the certificate.
                 let Ok(mut stream) = acceptor.accept(tcp).await else { return };
                 shared.state().sessions += 1;
                 while serve(&mut stream, &shared).await.is_some() {}
@@ -52,7 +52,7 @@ fn tls(authority: &Authority) -> ServerConfig {
         .unwrap()
 }
 
-/// Serves one request; `None` where the connection is to end.
+/// Serves one request. Returns `None` if the connection should be closed.
 async fn serve(stream: &mut Stream, shared: &Shared) -> Option<()> {
     let request = read_request(stream).await?;
     let fault = {
@@ -109,7 +109,7 @@ fn refusal(state: &State, request: &Request) -> Option<(u16, String)> {
     None
 }
 
-/// Which objects a path stands for, and in which namespace.
+/// Parses a request path into its namespace and resource name.
 fn plural(path: &str) -> Option<(&str, &str)> {
     let slices = path.strip_prefix("/apis/discovery.k8s.io/v1/namespaces/");
     let pods = path.strip_prefix("/api/v1/namespaces/");
@@ -120,13 +120,17 @@ fn plural(path: &str) -> Option<(&str, &str)> {
     }
 }
 
-/// A page. The mark of the next one is the version, and the name before it.
+/// Returns one page of a list. The continue token is the resource version and the last name on the page.
 fn list(state: &State, request: &Request) -> (u16, Value) {
-    let (namespace, plural) = plural(&request.path).expect("it was checked before");
+    let (namespace, plural) = plural(&request.path).expect("the path was validated earlier");
     let limit = request.query.get("limit").and_then(|limit| limit.parse().ok()).unwrap_or(usize::MAX);
-    let mark = request.query.get("continue").map(|mark| mark.split_once('|').expect("the fake made it"));
-    let version =
-        mark.map_or(state.store.version(), |(version, _)| version.parse().expect("the fake made it"));
+    let mark = request
+        .query
+        .get("continue")
+        .map(|mark| mark.split_once('|').expect("the continue token came from this server"));
+    let version = mark.map_or(state.store.version(), |(version, _)| {
+        version.parse().expect("the continue token came from this server")
+    });
     if state.store.is_gone(version) {
         let message = "The provided continue parameter is too old to display a consistent list result.";
         return (410, status_object(410, message));
@@ -153,7 +157,7 @@ fn list(state: &State, request: &Request) -> (u16, Value) {
     (200, json!({"kind": kind, "apiVersion": api, "metadata": metadata, "items": items}))
 }
 
-/// Tells changes for as long as client and test want.
+/// Streams change events until the client disconnects or the test cuts the watch.
 async fn watch(stream: &mut Stream, shared: &Shared, request: &Request) -> Option<()> {
     let (mut changes, mut cuts) = (shared.changes.subscribe(), shared.cuts.subscribe());
     let mut version: u64 = request.query.get("resourceVersion")?.parse().ok()?;
@@ -196,7 +200,7 @@ async fn watch(stream: &mut Stream, shared: &Shared, request: &Request) -> Optio
             biased;
             _ = cuts.changed() => return None,
             changed = changes.changed() => changed.ok()?,
-            // The client has gone.
+            // The client has disconnected.
             _ = stream.read(&mut byte) => return None,
         }
     }
@@ -205,7 +209,7 @@ async fn watch(stream: &mut Stream, shared: &Shared, request: &Request) -> Optio
 async fn misbehave(stream: &mut Stream, shared: &Shared, fault: Fault) -> Option<()> {
     match fault {
         Fault::Status(status, wait) => {
-            let body = status_object(status, "told to say so").to_string();
+            let body = status_object(status, "injected fault").to_string();
             answer(stream, status, wait, &body).await
         }
         Fault::ProxyPage(status) => answer(stream, status, None, "<html>a proxy's page</html>").await,
@@ -231,7 +235,7 @@ async fn misbehave(stream: &mut Stream, shared: &Shared, fault: Fault) -> Option
         }
         Fault::ErrorEvent(code) => {
             begin(stream).await?;
-            let event = json!({"type": "ERROR", "object": status_object(code, "told to say so")});
+            let event = json!({"type": "ERROR", "object": status_object(code, "injected fault")});
             chunk(stream, &format!("{event}\n")).await?;
             end(stream).await
         }

@@ -1,40 +1,40 @@
-//! Objects with resource versions, as etcd keeps them behind a real API server: every change has a version, the past can be
-//! read until it is forgotten.
+//! A versioned object store, like etcd behind a real API server. Every change has a resource version, and old
+//! versions stay readable until they are compacted.
 
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
-/// A change: its version, `ADDED`, `MODIFIED` or `DELETED`, the kind of objects, and the object.
+/// One change: its version, its type (`ADDED`, `MODIFIED` or `DELETED`), the resource name, and the object.
 pub(crate) type Change = (u64, &'static str, String, Value);
 
-/// All objects and how they came about.
+/// The change history of all objects in the fake API server.
 #[derive(Default)]
 pub(crate) struct Store {
     version: u64,
-    /// Versions below this one are forgotten.
+    /// The oldest version that has not been compacted.
     floor: u64,
     history: Vec<Change>,
 }
 
 impl Store {
-    /// The version now.
+    /// Returns the current resource version.
     pub(crate) fn version(&self) -> u64 {
         self.version
     }
 
-    /// The next version.
+    /// Increments the resource version and returns it.
     pub(crate) fn advance(&mut self) -> u64 {
         self.version += 1;
         self.version
     }
 
-    /// Forgets the past.
+    /// Expires all versions before the current one.
     pub(crate) fn compact(&mut self) {
         self.floor = self.version;
     }
 
-    /// Whether a version is forgotten.
+    /// Returns whether `version` has been compacted.
     pub(crate) fn is_gone(&self, version: u64) -> bool {
         version < self.floor
     }
@@ -50,16 +50,15 @@ impl Store {
         self.history.push((version, kind, plural.to_owned(), object));
     }
 
-    /// Deletes an object.
+    /// Deletes an object, which must exist.
     pub(crate) fn delete(&mut self, plural: &str, name: &str) {
-        let mut object =
-            self.at(plural, self.version).remove(name).expect("only what is there can be deleted");
+        let mut object = self.at(plural, self.version).remove(name).expect("the object to delete exists");
         let version = self.advance();
         object["metadata"]["resourceVersion"] = json!(version.to_string());
         self.history.push((version, "DELETED", plural.to_owned(), object));
     }
 
-    /// The objects of a version, by name.
+    /// Returns the objects of the resource `plural` as of `version`, by name.
     pub(crate) fn at(&self, plural: &str, version: u64) -> BTreeMap<String, Value> {
         let mut objects = BTreeMap::new();
         for (at, kind, of, object) in &self.history {
@@ -75,17 +74,17 @@ impl Store {
         objects
     }
 
-    /// What has changed after a version.
+    /// Iterates over the changes to the resource `plural` after `version`.
     pub(crate) fn after<'a>(&'a self, plural: &'a str, version: u64) -> impl Iterator<Item = &'a Change> {
         self.history.iter().filter(move |(at, _, of, _)| *at > version && of == plural)
     }
 }
 
-/// Whether an object has the labels of a selector of `name=value` parts.
+/// Returns whether an object's labels match a selector of `name=value` terms.
 pub(crate) fn is_selected(object: &Value, selector: &str) -> bool {
     let labels = &object["metadata"]["labels"];
     selector.split(',').filter(|part| !part.is_empty()).all(|part| {
-        let (name, value) = part.split_once('=').expect("the fake knows name=value only");
+        let (name, value) = part.split_once('=').expect("the fake supports only name=value selectors");
         labels[name].as_str() == Some(value)
     })
 }

@@ -1,4 +1,4 @@
-//! A real etcd as a child of the test: on free ports, in a folder of its own, and ended with the test.
+//! Runs a real etcd as a child process of a test, on free ports and in a temporary directory.
 
 use std::fs::File;
 use std::net::TcpListener;
@@ -14,10 +14,10 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
-/// How long a member may take until it serves: elections on a busy machine included.
+/// The startup timeout of an etcd member, including leader election on a busy machine.
 const START_TIME_MAX: Duration = Duration::from_secs(30);
 
-/// One member.
+/// One etcd member process, which is killed on drop.
 pub(crate) struct RealEtcd {
     pub(crate) port: u16,
     pub(crate) folder: TempDir,
@@ -31,32 +31,32 @@ impl Drop for RealEtcd {
     }
 }
 
-/// A port that was free a moment ago.
+/// Returns a TCP port that was free a moment ago.
 pub(crate) fn free_port() -> u16 {
     TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port()
 }
 
 impl RealEtcd {
-    /// A cluster of one member.
+    /// Starts a single-member cluster and waits until it serves requests.
     pub(crate) async fn start() -> Self {
         let mut one = Self::spawn("http", &[(free_port(), free_port())], 0, &[]);
         one.wait().await;
         one
     }
 
-    /// A cluster of one member that serves HTTPS with these flags, once it listens.
+    /// Starts a single-member HTTPS cluster with these flags, and waits until it listens.
     pub(crate) async fn start_https(flags: &[String]) -> Self {
         Self::start_with("https", flags).await
     }
 
-    /// A cluster of one member with these flags, once it listens.
+    /// Starts a single-member cluster with this URL scheme and these flags, and waits until it listens.
     pub(crate) async fn start_with(scheme: &str, flags: &[String]) -> Self {
         let one = Self::spawn(scheme, &[(free_port(), free_port())], 0, flags);
         one.listens().await;
         one
     }
 
-    /// Starts it again with its data, over HTTPS with these flags, once it listens.
+    /// Restarts the member over HTTPS with its data and these flags, and waits until it listens.
     pub(crate) async fn restart_https(&mut self, flags: &[String]) {
         let client = format!("//127.0.0.1:{}", self.port);
         for argument in self.arguments.iter_mut().filter(|argument| argument.ends_with(&client)) {
@@ -74,10 +74,10 @@ impl RealEtcd {
             }
         };
         let listening = timeout(START_TIME_MAX, listens).await;
-        listening.unwrap_or_else(|_| panic!("etcd does not listen: {}", self.log()));
+        listening.unwrap_or_else(|_| panic!("etcd did not start listening: {}", self.log()));
     }
 
-    /// What it counts under this name.
+    /// Returns the value of the etcd metric `name`.
     pub(crate) async fn count(&self, name: &str) -> u64 {
         let mut stream = TcpStream::connect(("127.0.0.1", self.port)).await.unwrap();
         stream.write_all(b"GET /metrics HTTP/1.0\r\nHost: etcd\r\n\r\n").await.unwrap();
@@ -87,7 +87,7 @@ impl RealEtcd {
         line.and_then(|count| count.trim().parse().ok()).unwrap_or_else(|| panic!("no {name} in {answer}"))
     }
 
-    /// A cluster of three members.
+    /// Starts a three-member cluster and waits until every member serves requests.
     pub(crate) async fn start_three() -> Vec<Self> {
         let ports: Vec<_> = (0..3).map(|_| (free_port(), free_port())).collect();
         let mut members: Vec<_> = (0..3).map(|at| Self::spawn("http", &ports, at, &[])).collect();
@@ -134,7 +134,10 @@ impl RealEtcd {
             .stderr(log)
             .spawn();
         self.child = Some(child.unwrap_or_else(|error| {
-            panic!("no etcd ({error}): install Debian's package etcd-server, as `cargo xtask test` does")
+            panic!(
+                "cannot run etcd ({error}): install the Debian package etcd-server, as `cargo xtask \
+                 test` does"
+            )
         }));
     }
 
@@ -146,7 +149,7 @@ impl RealEtcd {
         std::fs::read_to_string(self.log_path()).unwrap_or_default()
     }
 
-    /// Waits until it can read and write.
+    /// Waits until the member serves requests.
     pub(crate) async fn wait(&mut self) {
         let serves = async {
             while !matches!(
@@ -157,10 +160,10 @@ impl RealEtcd {
             }
         };
         let served = timeout(START_TIME_MAX, serves).await;
-        served.unwrap_or_else(|_| panic!("etcd does not serve: {}", self.log()));
+        served.unwrap_or_else(|_| panic!("etcd did not start serving: {}", self.log()));
     }
 
-    /// Ends it as a crash does.
+    /// Kills the member to simulate a crash.
     pub(crate) fn kill(&mut self) {
         if let Some(mut child) = self.child.take() {
             let _ = child.kill();
@@ -168,25 +171,25 @@ impl RealEtcd {
         }
     }
 
-    /// Starts it again after [`Self::kill`], with its data.
+    /// Restarts the member with its data after [`Self::kill`].
     pub(crate) async fn restart(&mut self) {
         self.run();
         self.wait().await;
     }
 
-    /// The strategy for it.
+    /// Returns an etcd strategy that uses only this member.
     pub(crate) fn strategy(&self) -> Etcd {
         strategy(&[self.port])
     }
 
-    /// Asks its gateway without a user; must be answered well.
+    /// Sends an unauthenticated request to the member's gateway, and panics unless the status is 200.
     pub(crate) async fn post(&self, path: &str, body: &Value) -> Value {
-        let (status, answer) = self.try_post(path, &body.to_string()).await.expect("etcd answers");
+        let (status, answer) = self.try_post(path, &body.to_string()).await.expect("etcd responds");
         assert_eq!(status, 200, "{path}: {answer}");
         answer
     }
 
-    /// An answer in one piece, since the connection ends after it.
+    /// Sends an HTTP/1.0 request, so that the response is not chunked, and returns its status and JSON body.
     async fn try_post(&self, path: &str, body: &str) -> Option<(u16, Value)> {
         let mut stream = TcpStream::connect(("127.0.0.1", self.port)).await.ok()?;
         let length = body.len();
@@ -202,7 +205,7 @@ impl RealEtcd {
     }
 }
 
-/// The strategy for members on these ports of this machine.
+/// Returns an etcd strategy for members on these loopback ports.
 pub(crate) fn strategy(ports: &[u16]) -> Etcd {
     let host: Host = "127.0.0.1".parse().unwrap();
     Etcd::new(ports.iter().map(|port| (host.clone(), *port))).unwrap()

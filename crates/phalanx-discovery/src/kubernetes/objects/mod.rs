@@ -1,7 +1,8 @@
-//! The objects of the Kubernetes API, as far as they matter here: `discovery.k8s.io/v1` EndpointSlices and `v1` Pods.
+//! The parts of the Kubernetes API objects that discovery needs: `discovery.k8s.io/v1` EndpointSlices and
+//! `v1` Pods.
 //!
-//! Lists that are empty come as `null` or not at all, and every condition may be missing: then it is unknown, which the API
-//! reference says to take for the better.
+//! An empty list may be `null` or absent. Any condition may be absent too, which means unknown; the API
+//! reference says to assume the favorable value.
 
 use std::net::IpAddr;
 
@@ -10,40 +11,40 @@ use serde::de::DeserializeOwned;
 
 use super::endpoint::{Choice, Endpoint, Rank};
 
-/// Which kind of objects is asked for.
+/// The kind of Kubernetes object to list and watch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Resource {
     EndpointSlices,
     Pods,
 }
 
-/// One object: its name, and the endpoints that are wanted of it.
+/// A Kubernetes object's name, and its endpoints that pass the filter.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Item {
     pub(super) name: String,
     pub(super) endpoints: Vec<Endpoint>,
 }
 
-/// A page of a list.
+/// One page of a Kubernetes list response.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Page {
     pub(super) items: Vec<Item>,
-    /// The version of the whole list, from which a watch goes on.
+    /// The resource version of the whole list, from which a watch continues.
     pub(super) version: String,
-    /// Where the next page begins, if there is one.
+    /// The continue token for the next page, if there is one.
     pub(super) next: Option<String>,
 }
 
-/// What a line of a watch says.
+/// One event in a Kubernetes watch stream.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum WatchEvent {
-    /// An object is there, with the version of this change.
+    /// An object was added or modified. Holds the object and the new resource version.
     Present(Item, String),
-    /// It is gone.
+    /// An object was deleted. Holds its name and the new resource version.
     Absent(String, String),
-    /// Nothing but the version.
+    /// The resource version advanced without a relevant change.
     Bookmark(String),
-    /// The watch has failed, with a status of HTTP and what the server says.
+    /// The watch failed. Holds the HTTP status and the server's message.
     Failed(u16, String),
 }
 
@@ -77,7 +78,7 @@ struct Bare {
     metadata: Meta,
 }
 
-/// The object that says what failed.
+/// The Kubernetes `Status` object, which describes a failure.
 #[derive(Deserialize)]
 pub(super) struct Status {
     #[serde(default)]
@@ -173,7 +174,7 @@ struct PodCondition {
     status: String,
 }
 
-/// What both kinds of objects have in common.
+/// The operations that EndpointSlices and Pods have in common.
 trait Object: DeserializeOwned {
     fn meta(&mut self) -> &mut Meta;
     fn endpoints(&self, choice: &Choice) -> Vec<Endpoint>;
@@ -192,7 +193,7 @@ impl Object for EndpointSlice {
     }
 
     fn endpoints(&self, choice: &Choice) -> Vec<Endpoint> {
-        // The third kind, FQDN, has names that no controller makes.
+        // Skip the third address type, FQDN, which no controller creates.
         if !matches!(self.address_type.as_str(), "IPv4" | "IPv6") {
             return Vec::new();
         }
@@ -209,7 +210,8 @@ impl Object for EndpointSlice {
 }
 
 impl Conditions {
-    /// `serving` comes before `ready`, which a Service with `publishNotReadyAddresses` sets for every Pod.
+    /// Returns the endpoint's readiness. Prefers `serving` to `ready`, which is true for every Pod if the
+    /// Service sets `publishNotReadyAddresses`.
     fn rank(&self) -> Rank {
         match (self.terminating.unwrap_or(false), self.serving.or(self.ready).unwrap_or(true)) {
             (true, _) => Rank::Terminating,
@@ -226,7 +228,7 @@ impl Object for Pod {
 
     fn endpoints(&self, choice: &Choice) -> Vec<Endpoint> {
         let Some(status) = &self.status else { return Vec::new() };
-        // It has ended for good, and its address may be another Pod's.
+        // The Pod has finished, and its address may now belong to another Pod.
         if matches!(status.phase.as_str(), "Succeeded" | "Failed") {
             return Vec::new();
         }
@@ -250,7 +252,7 @@ impl PodStatus {
         self.conditions.iter().flatten().any(|known| known.kind == "Ready" && known.status == "True")
     }
 
-    /// `podIPs` where it is there, else `podIP`, which is the first of them.
+    /// Returns the addresses in `podIPs`, falling back to `podIP`, which is the first of them.
     fn ips(&self) -> impl Iterator<Item = &str> {
         let many = self.pod_ips.iter().flatten().map(|ip| ip.ip.as_str());
         let one = if self.pod_ips.as_ref().is_none_or(Vec::is_empty) { self.pod_ip.as_deref() } else { None };
@@ -259,7 +261,7 @@ impl PodStatus {
 }
 
 impl Resource {
-    /// Reads a page of a list.
+    /// Parses one page of a list response.
     pub(super) fn page(self, json: &[u8], choice: &Choice) -> Result<Page, serde_json::Error> {
         match self {
             Self::EndpointSlices => page::<EndpointSlice>(json, choice),
@@ -267,7 +269,7 @@ impl Resource {
         }
     }
 
-    /// Reads a line of a watch.
+    /// Parses one line of a watch stream.
     pub(super) fn event(self, json: &[u8], choice: &Choice) -> Result<WatchEvent, serde_json::Error> {
         match self {
             Self::EndpointSlices => event::<EndpointSlice>(json, choice),
@@ -298,7 +300,7 @@ fn event<T: Object>(json: &[u8], choice: &Choice) -> Result<WatchEvent, serde_js
             let Bare { metadata } = serde_json::from_slice::<EventOf<Bare>>(json)?.object;
             WatchEvent::Absent(metadata.name, metadata.resource_version)
         }
-        // A bookmark; and whatever else there may be one day has a version too.
+        // A bookmark, or a future event type, which also has a resource version.
         _ => WatchEvent::Bookmark(
             serde_json::from_slice::<EventOf<Bare>>(json)?.object.metadata.resource_version,
         ),

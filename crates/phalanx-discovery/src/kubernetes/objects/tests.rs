@@ -1,4 +1,4 @@
-//! Objects in the shape of the API reference, with everything missing that may be missing.
+//! Tests with objects in the format of the Kubernetes API reference, including absent optional fields.
 
 use proptest::prelude::*;
 use serde_json::json;
@@ -23,7 +23,7 @@ fn a_slice_gives_its_addresses_by_their_conditions() {
         "ports": [{"name": "http", "port": 80, "protocol": "TCP"}, {"name": "phalanx", "port": 7100, "protocol": "UDP"}],
         "endpoints": [
             {"addresses": ["10.0.0.1"], "conditions": {"ready": true, "serving": true, "terminating": false}},
-            // publishNotReadyAddresses makes every endpoint ready; serving tells the truth.
+            // `publishNotReadyAddresses` marks every endpoint as ready; `serving` has the real state.
             {"addresses": ["10.0.0.2"], "conditions": {"ready": true, "serving": false, "terminating": false}},
             {"addresses": ["10.0.0.3"], "conditions": {"ready": true, "serving": true, "terminating": true}},
             {"addresses": ["10.0.0.4"], "conditions": {"ready": false}},
@@ -53,7 +53,7 @@ fn what_has_no_address_of_its_own_gives_none() {
             "endpoints": [{"addresses": ["10.0.0.1", "a.example"]}]})
     };
     assert!(items(Resource::EndpointSlices, &slice("FQDN", json!([])))[0].endpoints.is_empty());
-    // No ports stand for all ports.
+    // A slice without ports stands for all ports.
     assert_eq!(
         sockets(&items(Resource::EndpointSlices, &slice("IPv4", json!(null)))[0]),
         ["10.0.0.1:7000 ready"]
