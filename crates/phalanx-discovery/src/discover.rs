@@ -88,7 +88,7 @@ pub enum DiscoverError {
     Unresolved {
         /// The first name resolution error.
         first: ResolveError,
-        /// The number of names that could not be resolved.
+        /// The number of DNS lookups that failed or had a negative answer. One name can account for several.
         failed: usize,
     },
     /// The strategy's source, such as a file or an API server, failed.
