@@ -1,4 +1,5 @@
-//! What other nodes are told of the routes of this one: the changes since they last heard, or all of them.
+//! Tracks which of this node's routes each peer has received. A peer is sent either the changes since its
+//! last update or a full snapshot.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -6,17 +7,17 @@ use std::sync::Arc;
 use crate::fingerprint::Fingerprint;
 use crate::subscriptions::{Changes, Subscriptions};
 
-/// How many routes one question has.
+/// The maximum number of routes in one request.
 pub(crate) const ROUTES_MAX: usize = 64 << 10;
 
-/// How many changes are remembered. A node that has missed more is told all routes anew.
+/// The maximum number of changes in the log. A peer that has missed more is sent a full snapshot.
 const CHANGES_MAX: usize = 256 << 10;
 
-/// The changes of this node's routes, in their order.
+/// The additions and removals of this node's routes, oldest first.
 #[derive(Debug, Default)]
 pub(crate) struct RouteLog {
     changes: VecDeque<(Fingerprint, bool)>,
-    /// How many came before the first of them.
+    /// The number of changes that were dropped from the front of the log.
     before: u64,
 }
 
@@ -30,20 +31,20 @@ impl RouteLog {
         }
     }
 
-    /// How many changes there were.
+    /// Returns the position after the last change, which is the total number of changes so far.
     pub(crate) fn end(&self) -> u64 {
         self.before + self.changes.len() as u64
     }
 
-    /// Drops what all nodes know.
+    /// Drops the changes before position `until`, which all peers have received.
     pub(crate) fn forget(&mut self, until: u64) {
         while self.before < until && self.changes.pop_front().is_some() {
             self.before += 1;
         }
     }
 
-    /// What has changed in the end since then, and up to where: a route that has come and gone is not among it. `None` where
-    /// too much has happened.
+    /// Returns the net changes since position `known`, and the position that they reach. A route that was
+    /// added and removed again is omitted. Returns `None` if the log no longer goes back that far.
     fn since(&self, known: u64) -> Option<(Changes, u64)> {
         let from = usize::try_from(known.checked_sub(self.before)?).ok()?;
         let mut last = BTreeMap::new();
@@ -51,7 +52,7 @@ impl RouteLog {
         let mut until = known;
         for (route, is_there) in changes {
             until += 1;
-            // Each change of a route undoes the one before.
+            // Additions and removals of a route alternate, so two changes cancel out.
             if last.remove(route).is_none() {
                 last.insert(*route, *is_there);
             }
@@ -64,32 +65,32 @@ impl RouteLog {
     }
 }
 
-/// How much one node knows of this node's routes.
+/// How much of this node's routes one peer has received.
 #[derive(Debug, Clone, Default)]
 pub(crate) enum Known {
-    /// Nothing, or something wrong.
+    /// The peer has no routes, or its routes do not match the checksum.
     #[default]
     Nothing,
-    /// A part of those that there were, and then the changes since.
+    /// The peer has the first `sent` routes of a snapshot that was taken at log position `since`.
     Part { all: Arc<[Fingerprint]>, told: usize, since: u64 },
-    /// All until then.
+    /// The peer has every change up to this log position.
     Until(u64),
 }
 
-/// A piece of what a node is told.
+/// The route changes to send to a peer in one request.
 #[derive(Debug)]
 pub(crate) struct Piece {
-    /// Whether all that it has heard before counts no more.
+    /// Whether the peer must first discard the routes that it has received before.
     pub(crate) begins: bool,
-    /// Whether it knows only a part afterwards.
+    /// Whether more chunks of the snapshot follow.
     pub(crate) is_part: bool,
     pub(crate) changes: Changes,
-    /// What it knows once it has taken this.
+    /// The peer's sync state once it has applied this chunk.
     pub(crate) then: Known,
 }
 
 impl Known {
-    /// Up to which change the node knows all; `None` where it does not know all that there were before.
+    /// Returns the log position up to which the peer is in sync, or `None` if it lacks a complete snapshot.
     pub(crate) fn until(&self) -> Option<u64> {
         match self {
             Known::Until(until) => Some(*until),
@@ -97,7 +98,7 @@ impl Known {
         }
     }
 
-    /// What to tell next. Nothing is missing where the piece is empty.
+    /// Returns the next chunk to send. The chunk is empty if the peer is in sync.
     pub(crate) fn next(&self, log: &RouteLog, subscriptions: &Subscriptions) -> Piece {
         match self {
             Known::Part { all, told, since } => part(all, *told, *since),

@@ -1,4 +1,4 @@
-//! A filter names topics: `+` stands for any one level, and `#` for all that follow.
+//! Topic filters: `+` matches any single level, and `#` matches all remaining levels.
 
 use std::borrow::Borrow;
 use std::fmt;
@@ -9,15 +9,16 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::topic::{Checked, TopicError, TopicName, check};
 
-/// The topics that a subscriber wants. Cheap to clone.
+/// An MQTT topic filter, such as `plant/+/heat`. Cheap to clone.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Filter(Arc<str>);
 
 impl Filter {
-    /// A filter of this text.
+    /// Parses a topic filter.
     ///
     /// # Errors
-    /// [`TopicError`] says what is wrong with it.
+    ///
+    /// Returns [`TopicError`] if `text` is not a valid topic filter.
     pub fn new(text: &str) -> Result<Self, TopicError> {
         check(text)?;
         let mut levels = text.split('/').peekable();
@@ -31,18 +32,18 @@ impl Filter {
         Ok(Self(text.into()))
     }
 
-    /// Its text.
+    /// Returns the filter as a string.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
     }
 
-    /// Whether a topic is among those that it names. `plant/#` also names `plant`. A filter that begins with a wildcard names no topic
-    /// that begins with `$`.
+    /// Returns whether the filter matches `topic`. `plant/#` also matches `plant`. A filter that begins with
+    /// a wildcard does not match topics that begin with `$`.
     #[must_use]
     pub fn matches(&self, topic: &TopicName) -> bool {
         if *self.0 == *topic.as_str() {
-            // Most filters name one topic.
+            // Fast path: most filters have no wildcard.
             return true;
         }
         if topic.is_reserved() && self.begins_with_wildcard() {
@@ -60,7 +61,7 @@ impl Filter {
         levels.next().is_none()
     }
 
-    /// Whether each topic of the other filter is among those that this one names.
+    /// Returns whether this filter matches every topic that `other` matches.
     #[must_use]
     pub fn covers(&self, other: &Filter) -> bool {
         if self.begins_with_wildcard() && other.0.starts_with('$') {
@@ -79,7 +80,8 @@ impl Filter {
         theirs.next().is_none()
     }
 
-    /// The topics of a subscription that several clients share: `plant/#` for `$share/workers/plant/#`. `None` where it is no such one.
+    /// Returns the topic filter of a shared subscription, such as `plant/#` for `$share/workers/plant/#`.
+    /// Returns `None` if this is not a valid shared subscription.
     #[must_use]
     pub fn shared(&self) -> Option<Self> {
         let (group, topics) = self.0.strip_prefix("$share/")?.split_once('/')?;
@@ -87,7 +89,7 @@ impl Filter {
         if is_name { Self::new(topics).ok() } else { None }
     }
 
-    /// Whether its first level is a wildcard.
+    /// Returns whether the filter's first level is a wildcard.
     #[must_use]
     pub fn begins_with_wildcard(&self) -> bool {
         self.0.starts_with(['+', '#'])
@@ -95,7 +97,7 @@ impl Filter {
 }
 
 impl From<&TopicName> for Filter {
-    /// Names this topic alone.
+    /// Creates a filter that matches only `topic`.
     fn from(topic: &TopicName) -> Self {
         Self(topic.as_str().into())
     }

@@ -1,8 +1,9 @@
-//! Fingerprints of filters: numbers that control nodes tell each other in place of texts.
+//! Filter fingerprints: 64-bit hashes that control nodes exchange instead of filter strings.
 //!
-//! Each level of a filter has a number, which follows from its text, its place and the cluster's key. The fingerprint is their sum. So a
-//! topic is hashed once, and the fingerprint of each filter that may match it follows: without the levels that a `+` stands for, and
-//! with the numbers of the wildcards. Without the key no client can make two filters that collide.
+//! Each level of a filter is hashed with its position and the cluster's key, and the fingerprint is the sum
+//! of these hashes. A topic therefore needs to be hashed only once. The fingerprint of any filter that could
+//! match it is derived by subtracting the levels that wildcards cover and adding the wildcards' hashes. A
+//! client cannot craft colliding filters without the key.
 
 use std::fmt;
 use std::hash::BuildHasherDefault;
@@ -14,46 +15,46 @@ use siphasher::sip::SipHasher13;
 use crate::filter::Filter;
 use crate::topic::{LEVELS_MAX, TopicName};
 
-/// A filter that is made wider may have a `#` behind the last level that there can be.
+/// The number of level positions. A widened filter can have a `#` after the deepest level allowed.
 const PLACES: usize = LEVELS_MAX + 1;
 
-/// What nodes know of another node's filter. Two filters have the same one by chance alone.
+/// The keyed hash that identifies a filter to other nodes. Different filters collide only by chance.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub(crate) struct Fingerprint(pub(crate) u64);
 
-/// Makes fingerprints, the same at all nodes that have the key. Cheap to clone.
+/// Computes fingerprints. Nodes with the same key get the same results. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Hasher(Arc<[(u64, u64); PLACES]>);
 
-/// Where a filter has wildcards, and how many levels it has.
+/// A filter's number of levels and the positions of its wildcards.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "(u8, u32, bool)", into = "(u8, u32, bool)")]
 pub(crate) struct Shape {
-    /// The places of `+`, the first level's as the lowest bit.
+    /// A bit mask of the levels that are `+`. The lowest bit is the first level.
     plus: u32,
-    /// How many levels there are, without a `#`.
+    /// The number of levels, not counting a trailing `#`.
     levels: u8,
-    /// Whether a `#` follows.
+    /// Whether the filter ends with `#`.
     is_open: bool,
 }
 
-/// Why numbers are no [`Shape`].
+/// The error for a received [`Shape`] that no valid filter could have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("no filter has this shape: the node that sent it is faulty or hostile")]
+#[error("invalid filter shape: the node that sent it is faulty or hostile")]
 pub(crate) struct ShapeError;
 
-/// A shape, ready to be tried for topics.
+/// A shape with its wildcard hashes precomputed for topic lookups.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Probe {
     pub(crate) shape: Shape,
-    /// The numbers of its wildcards.
+    /// The sum of the hashes of the shape's wildcards.
     wildcards: u64,
 }
 
-/// The numbers of a topic's levels.
+/// The hashed levels of a topic.
 #[derive(Debug)]
 pub(crate) struct Levels {
-    /// The sum of as many levels, from the first one on.
+    /// Prefix sums: `sums[n]` is the sum of the hashes of the first `n` levels.
     sums: [u64; PLACES],
     count: usize,
     is_reserved: bool,
@@ -68,7 +69,7 @@ impl Hasher {
         })))
     }
 
-    /// A hasher that does not tell places apart, so that filters collide: `a/b` and `b/a`.
+    /// Creates a hasher that ignores level positions, so that filters such as `a/b` and `b/a` collide.
     #[cfg(test)]
     pub(crate) fn weak() -> Self {
         Self(Arc::new([(1, 2); PLACES]))
@@ -78,7 +79,7 @@ impl Hasher {
         self.sum(filter.as_str().split('/'))
     }
 
-    /// The fingerprint of the filter of a [`Shape::wide`].
+    /// Returns the fingerprint of the widened form of `filter`; see [`Shape::wide`].
     pub(crate) fn wide(&self, filter: &Filter) -> Fingerprint {
         self.sum(beginning(filter).chain(["#"]))
     }
@@ -112,7 +113,7 @@ impl Hasher {
 }
 
 impl fmt::Debug for Hasher {
-    /// Without the key.
+    /// Omits the key, which is secret.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Hasher")
     }
@@ -133,17 +134,17 @@ impl Shape {
         shape
     }
 
-    /// The shape of a wider filter: what a filter begins with before its first wildcard, and `#`.
+    /// Returns the shape of the widened filter: the levels before the first wildcard, followed by `#`.
     pub(crate) fn wide(filter: &Filter) -> Self {
         Self { plus: 0, levels: beginning(filter).count() as u8, is_open: true }
     }
 
-    /// Whether no wider filter would have another shape.
+    /// Returns whether the shape is already widened: it ends with `#` and has no `+`.
     pub(crate) fn is_wide(self) -> bool {
         self.is_open && self.plus == 0
     }
 
-    /// Whether it has a `+`. Without one there are two shapes for each number of levels.
+    /// Returns whether the shape contains a `+`. Without `+` there are only two shapes per number of levels.
     pub(crate) fn has_plus(self) -> bool {
         self.plus != 0
     }
@@ -170,7 +171,8 @@ impl TryFrom<(u8, u32, bool)> for Shape {
 }
 
 impl Levels {
-    /// The fingerprint of the filter of this shape that names the topic; `None` where no such filter does.
+    /// Returns the fingerprint of the filter that has the probe's shape and matches this topic, or `None` if
+    /// no filter of that shape can match.
     #[inline]
     pub(crate) fn at(&self, probe: &Probe) -> Option<Fingerprint> {
         let shape = probe.shape;
@@ -185,12 +187,12 @@ impl Levels {
     }
 }
 
-/// What a filter begins with before its first wildcard.
+/// Returns the levels of `filter` before its first wildcard.
 fn beginning(filter: &Filter) -> impl Iterator<Item = &str> {
     filter.as_str().split('/').take_while(|level| !matches!(*level, "+" | "#"))
 }
 
-/// The places of the bits that are set.
+/// Returns the positions of the set bits, lowest first.
 fn places(mut bits: u32) -> impl Iterator<Item = usize> {
     std::iter::from_fn(move || {
         let place = bits.trailing_zeros() as usize;
@@ -200,14 +202,11 @@ fn places(mut bits: u32) -> impl Iterator<Item = usize> {
     })
 }
 
-/// A table by fingerprints, or parts of them. They are random already, so that none is hashed again.
-#[expect(
-    clippy::disallowed_types,
-    reason = "its hasher has no seed: the same changes give the same order in each run"
-)]
+/// A hash map keyed by fingerprints. Fingerprints are already random, so they are not hashed again.
+#[expect(clippy::disallowed_types, reason = "the hasher is unseeded, so iteration order is deterministic")]
 pub(crate) type FingerprintMap<K, V> = std::collections::HashMap<K, V, BuildHasherDefault<AsItIs>>;
 
-/// Takes a number for its own hash.
+/// A hasher that uses a `u64` as its own hash.
 #[derive(Debug, Default)]
 pub(crate) struct AsItIs(u64);
 
@@ -235,7 +234,7 @@ mod tests {
         Filter::new(text).unwrap()
     }
 
-    /// Nodes of all versions have to agree.
+    /// Nodes of every version must compute the same fingerprints.
     #[test]
     fn fingerprints_are_those_that_were_released() {
         let hasher = Hasher::new(*b"0123456789abcdef");

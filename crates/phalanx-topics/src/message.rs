@@ -1,4 +1,4 @@
-//! A message, and where it goes.
+//! Messages, subscription options and deliveries.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -8,33 +8,34 @@ use serde::{Deserialize, Serialize};
 
 use crate::topic::TopicName;
 
-/// The largest message in bytes, with its topic and properties: what one call between nodes holds.
+/// The maximum size of a message in bytes, including its topic and properties. A message must fit in one call
+/// between nodes.
 pub const MESSAGE_BYTES_MAX: usize = (1 << 20) - (4 << 10);
 
-/// How hard the cluster tries to deliver a message.
+/// The MQTT quality of service (QoS): the delivery guarantee of a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub enum Qos {
-    /// Once, or not at all.
+    /// QoS 0: the message is delivered once or not at all.
     #[default]
     AtMostOnce,
-    /// At least once: the publisher hears when it has arrived.
+    /// QoS 1: the message is delivered at least once, and the publisher gets an acknowledgement.
     AtLeastOnce,
-    /// Exactly once.
+    /// QoS 2: the message is delivered exactly once.
     ExactlyOnce,
 }
 
-/// What a publisher says beside the payload, as MQTT 5 has it. The cluster passes it on unread.
+/// The MQTT 5 properties of a message. The cluster forwards them unchanged.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Properties {
-    /// Whether the payload is text in UTF-8.
+    /// The Payload Format Indicator: whether the payload is UTF-8 text.
     pub is_text: Option<bool>,
-    /// What the payload is, for example `application/json`.
+    /// The Content Type of the payload, for example `application/json`.
     pub content_type: Option<String>,
-    /// Where an answer is wanted.
+    /// The Response Topic, to which the receiver should publish its response.
     pub response_topic: Option<TopicName>,
-    /// What the answer has to name.
+    /// The Correlation Data, which a response echoes to identify its request.
     pub correlation: Option<Bytes>,
-    /// More names and values.
+    /// The User Properties, as name-value pairs.
     pub user: Vec<(String, String)>,
 }
 
@@ -49,77 +50,79 @@ impl Properties {
     }
 }
 
-/// A message on its way.
+/// A published application message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Message {
-    /// Where it was published.
+    /// The topic that the message was published to.
     pub topic: TopicName,
-    /// What it says.
+    /// The application data.
     pub payload: Bytes,
-    /// How hard the cluster tries.
+    /// The QoS that the message was published with.
     pub qos: Qos,
-    /// Whether it is the topic's last word, for subscribers that come later.
+    /// Whether the message is stored as the topic's retained message, for future subscribers.
     pub retain: bool,
-    /// When it is of no use any more.
+    /// When the message expires, if it has an expiry interval.
     pub expires_at: Option<Instant>,
-    /// What else the publisher says.
+    /// The MQTT 5 properties, if the publisher set any.
     pub properties: Option<Arc<Properties>>,
 }
 
 impl Message {
-    /// A message that is sent once, and not retained.
+    /// Creates a QoS 0 message that is not retained.
     pub fn new(topic: TopicName, payload: impl Into<Bytes>) -> Self {
         let (qos, payload) = (Qos::AtMostOnce, payload.into());
         Self { topic, payload, qos, retain: false, expires_at: None, properties: None }
     }
 
-    /// How large it is for [`MESSAGE_BYTES_MAX`]: its topic, its payload and its properties.
+    /// Returns the size that counts towards [`MESSAGE_BYTES_MAX`]: the topic, the payload and the properties.
     #[must_use]
     pub fn size(&self) -> usize {
         let properties = self.properties.as_deref().map_or(0, Properties::size);
         self.topic.as_str().len() + self.payload.len() + properties
     }
 
-    /// About how much memory it takes.
+    /// Returns the approximate memory usage of the message in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.size() + size_of::<Self>() + self.properties.as_ref().map_or(0, |_| size_of::<Properties>())
     }
 }
 
-/// A subscriber at this node, as its owner has numbered it.
+/// Identifies a subscriber on this node. The user of the exchange assigns the IDs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SubscriberId(pub u64);
 
 impl SubscriberId {
-    /// No subscriber: whom the marks are for that [`Exchange::mark`](crate::Exchange::mark) puts between messages.
+    /// The reserved ID to which the marks of [`Exchange::mark`](crate::Exchange::mark) are delivered. No real
+    /// subscriber has it.
     pub const MARKS: Self = Self(u64::MAX - 1);
 }
 
-/// How a subscriber wants the messages of a filter.
+/// The options of a subscription.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Subscription {
-    /// At most so.
+    /// The maximum QoS at which messages are delivered.
     pub qos: Qos,
-    /// The number by which the subscriber knows this filter.
+    /// The Subscription Identifier, which is included in each matching delivery.
     pub id: Option<u32>,
-    /// Whether it does without what it has published itself.
+    /// The No Local option: whether the subscriber's own messages are withheld from it.
     pub no_local: bool,
-    /// Whether messages keep their mark that they are retained.
+    /// The Retain As Published option: whether forwarded messages keep their retain flag.
     pub retain_as_published: bool,
 }
 
-/// A message for one subscriber, whichever of its filters match.
+/// A message for one subscriber. A subscriber gets a single delivery even if several of its filters match.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Delivery {
-    /// Whom it is for.
+    /// The subscriber that receives the message.
     pub to: SubscriberId,
-    /// What.
+    /// The message to deliver.
     pub message: Arc<Message>,
-    /// The lower one of the message's and the greatest of the matching filters.
+    /// The QoS of the delivery: the message's QoS, capped by the highest QoS among the matching
+    /// subscriptions.
     pub qos: Qos,
-    /// The numbers of the matching filters.
+    /// The Subscription Identifiers of the matching subscriptions.
     pub ids: Vec<u32>,
-    /// Whether it is marked as retained.
+    /// Whether to set the retain flag on the delivered message.
     pub retain: bool,
 }

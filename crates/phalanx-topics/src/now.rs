@@ -1,28 +1,28 @@
-//! The time, as the driver reads it.
+//! The current time, as supplied by the I/O driver.
 
 use std::time::{Duration, Instant};
 
-/// Now, by both clocks. Neither is read here.
+/// The current monotonic and wall-clock time. This crate never reads a clock itself.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Now {
-    /// For durations. It never goes back.
+    /// The monotonic time, for measuring durations.
     pub at: Instant,
-    /// Milliseconds since the Unix epoch, for what outlives the process.
+    /// Milliseconds since the Unix epoch, for times that must survive a restart.
     pub unix_ms: u64,
 }
 
 impl Now {
-    /// The time of day at a moment that is yet to come.
+    /// Converts a future instant to Unix milliseconds.
     pub(crate) fn unix_ms_at(&self, at: Instant) -> u64 {
         self.unix_ms
             + u64::try_from(at.saturating_duration_since(self.at).as_millis()).unwrap_or(u64::MAX / 2)
     }
 
-    /// The moment of a time of day, or now where that has passed.
+    /// Converts Unix milliseconds to an instant. A time in the past becomes the current instant.
     pub(crate) fn moment_of(&self, unix_ms: u64) -> Instant {
         self.at + Duration::from_millis(unix_ms.saturating_sub(self.unix_ms).min(FAR_MS))
     }
 }
 
-/// Further than any message is kept: ten years.
+/// Ten years, which is longer than any message is kept. Caps conversions to `Instant`.
 const FAR_MS: u64 = 10 * 365 * 24 * 60 * 60 * 1_000;

@@ -1,4 +1,5 @@
-//! What waits for one control node: messages with numbers, kept until it has taken them.
+//! The outbound queue for one control node. Messages have sequence numbers and stay queued until the node
+//! acknowledges them.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -6,17 +7,18 @@ use std::sync::Arc;
 use crate::exchange::Receipt;
 use crate::message::{Message, Qos};
 
-/// How many bytes wait for one node. What comes then is refused, or pushes out the oldest where the node is away.
+/// The maximum number of bytes queued for one node. At the limit, new messages are rejected, or evict the
+/// oldest ones if the node is unreachable.
 pub(crate) const OUTBOX_BYTES_MAX: usize = 64 << 20;
 
-/// How many messages one question has at most.
+/// The maximum number of messages in one request.
 const MESSAGES_MAX: usize = 4_096;
 
-/// The messages for one boot of a node.
+/// The unacknowledged messages for one boot of a node.
 #[derive(Debug)]
 pub(crate) struct Outbox {
     waiting: VecDeque<Waiting>,
-    /// The number of the first one that waits; they count from 1.
+    /// The sequence number of the oldest queued message. Numbers start at 1.
     first: u64,
     bytes: usize,
     lost: u64,
@@ -25,7 +27,7 @@ pub(crate) struct Outbox {
 #[derive(Debug)]
 struct Waiting {
     message: Arc<Message>,
-    /// What the publisher waits for.
+    /// The publisher's receipt, if the publisher waits for the acknowledgement.
     receipt: Option<Receipt>,
 }
 
@@ -53,12 +55,13 @@ impl Outbox {
         self.bytes
     }
 
-    /// How many messages of an acknowledged kind were lost here.
+    /// Returns the number of QoS 1 and 2 messages that this outbox has dropped.
     pub(crate) fn lost(&self) -> u64 {
         self.lost
     }
 
-    /// The first ones that wait, as many as fit, and the number of the first. `at_least_one`: however large it is.
+    /// Returns the first sequence number and the oldest messages that fit in `bytes_max`. With
+    /// `at_least_one`, the first message is included whatever its size.
     pub(crate) fn first(
         &self,
         bytes_max: usize,
@@ -74,7 +77,8 @@ impl Outbox {
         (self.first, messages)
     }
 
-    /// The node has taken all up to a number. Says who waited for that.
+    /// Removes the messages up to and including sequence number `up_to`, and passes their receipts to
+    /// `settle`.
     pub(crate) fn taken(&mut self, up_to: u64, mut tell: impl FnMut(Receipt)) {
         while self.first <= up_to {
             let Some(Waiting { message, receipt }) = self.waiting.pop_front() else { break };
@@ -84,12 +88,13 @@ impl Outbox {
         }
     }
 
-    /// The node is away: the publishers wait no more, and the messages go on waiting.
+    /// Passes all receipts to `settle`, so that publishers do not wait for an unreachable node. The messages
+    /// stay queued.
     pub(crate) fn let_go(&mut self, tell: impl FnMut(Receipt)) {
         self.waiting.iter_mut().filter_map(|waiting| waiting.receipt.take()).for_each(tell);
     }
 
-    /// Makes room for what comes while the node is away.
+    /// Drops the oldest messages until the outbox is below its limit. Used while the node is unreachable.
     pub(crate) fn drop_oldest(&mut self) {
         while self.is_full() {
             let Some(Waiting { message, .. }) = self.waiting.pop_front() else { return };
@@ -99,12 +104,13 @@ impl Outbox {
         }
     }
 
-    /// The boot that they were for is gone, and with it all of its subscribers.
+    /// Drops all messages and passes their receipts to `settle`. Used when the destination boot, and with it
+    /// its subscribers, is gone.
     pub(crate) fn clear(&mut self, tell: impl FnMut(Receipt)) {
         self.let_go(tell);
         let acknowledged =
             self.waiting.iter().filter(|waiting| waiting.message.qos > Qos::AtMostOnce).count();
-        // Numbers go on: the node may have heard of some.
+        // Do not reuse sequence numbers: the node may have received some of them.
         let first = self.first + self.waiting.len() as u64;
         *self = Self { first, lost: self.lost + acknowledged as u64, ..Self::default() };
     }
@@ -148,6 +154,6 @@ mod tests {
         assert_eq!(outbox.first(1 << 10, true).1.count(), 1);
         assert_eq!(outbox.first(1 << 10, false).1.count(), 0);
         assert!(outbox.bytes() < OUTBOX_BYTES_MAX + (2 << 20) && outbox.lost() > 5);
-        assert_eq!(outbox.first(1, true).0, outbox.lost() + 1, "numbers go on");
+        assert_eq!(outbox.first(1, true).0, outbox.lost() + 1, "sequence numbers are not reused");
     }
 }

@@ -1,4 +1,4 @@
-//! One other control node: what it is to be told, and what it has told.
+//! The sync state for one other control node: what remains to be sent, and what has been received.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -14,59 +14,61 @@ use crate::routes::PeerIndex;
 use crate::subscriptions::Subscriptions;
 use crate::wire::{self, RoutesTold, Sent, Telling};
 
-/// How many bytes one question has, unless a single message is larger: a call holds a megabyte.
+/// The maximum size of a request in bytes, unless a single message is larger. A call holds one megabyte.
 const QUESTION_BYTES_MAX: usize = 960 << 10;
 
-/// How many pieces of what is retained wait for a node. What finds no room is asked for later.
+/// The maximum number of retained-message updates queued for a peer. The peer requests dropped updates again
+/// later.
 const RETAINED_MAX: usize = 8;
 
-/// How long a node that does not answer is left alone.
+/// The delay before retrying after a failed request.
 const REST: Duration = Duration::from_millis(250);
 
-/// How often a node that was told routes is asked whether it has them right.
+/// How often the route checksum is verified with a peer that has been sent routes.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
 pub(crate) struct Peer {
     pub(crate) boot: Boot,
     pub(crate) index: PeerIndex,
-    /// The how many-th node it was that this one has met.
+    /// The epoch of this node's requests to the peer. A peer that is added again gets a higher one.
     meeting: u64,
     pub(crate) is_live: bool,
-    /// Whether it knows what topics are: no node before 0.1.4 does.
+    /// Whether the peer supports topics. Versions before 0.1.4 do not.
     pub(crate) is_able: bool,
     pub(crate) outbox: Outbox,
     retained: VecDeque<Bytes>,
     known: Known,
     under_way: Option<UnderWay>,
-    /// Whether messages wait since the last question, which had no room for them.
+    /// Whether the last request had no space for a queued message. If so, the next request carries only
+    /// messages.
     was_crowded: bool,
     rests_until: Option<Instant>,
-    /// When its routes are compared next; `None` where it was never told any.
+    /// When the route checksum is next verified, or `None` if the peer has never been sent routes.
     check_at: Option<Instant>,
-    /// How many questions it was asked.
+    /// The number of requests sent to the peer.
     questions: u64,
     pub(crate) heard: Heard,
 }
 
-/// What has come from a node.
+/// The latest sequence numbers received from a peer, used to discard duplicates.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Heard {
-    /// Its last meeting with this node: its numbers begin anew then.
+    /// The peer's latest epoch. Its sequence numbers restart with each epoch.
     meeting: u64,
     question: u64,
-    /// The number of its last message.
+    /// The sequence number of the last message received from the peer.
     message: u64,
 }
 
-/// A question that has no answer yet.
+/// A request that is awaiting its response.
 #[derive(Debug)]
 struct UnderWay {
-    /// What the node knows once it has answered.
+    /// The peer's sync state once it has acknowledged the request.
     then: Known,
-    /// Whether it was told routes.
+    /// Whether the request carries a route update.
     has_routes: bool,
-    /// How many pieces of what is retained it was told.
+    /// The number of retained-message updates in the request.
     retained: usize,
 }
 
@@ -90,22 +92,23 @@ impl Peer {
         }
     }
 
-    /// Whether it is there to take something.
+    /// Returns whether the peer is alive and supports topics.
     pub(crate) fn takes(&self) -> bool {
         self.is_live && self.is_able
     }
 
-    /// Whether it has ever said anything: one that has not has no subscribers that are known.
+    /// Returns whether the peer has ever sent a request. If not, it has no known subscribers.
     pub(crate) fn has_spoken(&self) -> bool {
         self.heard.meeting > 0
     }
 
-    /// Up to which change it knows this node's routes.
+    /// Returns the position in this node's route log up to which the peer is in sync.
     pub(crate) fn knows_until(&self) -> Option<u64> {
         self.known.until()
     }
 
-    /// Whether a question of it is later than all that came before.
+    /// Records a request's epoch and sequence number. Returns whether it is newer than all previous requests
+    /// from the peer.
     pub(crate) fn hears(&mut self, meeting: u64, question: u64) -> bool {
         if meeting > self.heard.meeting {
             self.heard = Heard { meeting, ..Heard::default() };
@@ -115,26 +118,27 @@ impl Peer {
         is_later
     }
 
-    /// Whether its message of this number comes for the first time.
+    /// Records a message's sequence number. Returns `false` for a duplicate.
     pub(crate) fn takes_number(&mut self, number: u64) -> bool {
         let is_new = number > self.heard.message || planted!("repeats-unknown");
         self.heard.message = self.heard.message.max(number);
         is_new
     }
 
-    /// The number of the last message that came from it.
+    /// Returns the sequence number of the last message received from the peer.
     pub(crate) fn taken(&self) -> u64 {
         self.heard.message
     }
 
-    /// What all nodes know of retained messages, for this one. It is fine to lose it.
+    /// Queues a retained-message update for the peer, or drops it if the queue is full. The replication
+    /// protocol tolerates the loss.
     pub(crate) fn push_retained(&mut self, message: Bytes) {
         if self.retained.len() < RETAINED_MAX {
             self.retained.push_back(message);
         }
     }
 
-    /// Whether there is anything to tell it, and it can be told now.
+    /// Returns whether there is something to send to the peer and a request can be sent now.
     fn is_due(&self, now: Now, log: &RouteLog) -> bool {
         self.takes()
             && self.under_way.is_none()
@@ -145,14 +149,14 @@ impl Peer {
                 || self.check_at.is_some_and(|at| at <= now.at))
     }
 
-    /// A node that has never had a route has none to tell of, except to one that has asked something: that sends everything here until
-    /// it knows.
+    /// Returns whether the peer needs a route update. A node that has never had a route announces that only
+    /// to peers that have contacted it, because they forward every message until they know.
     fn lacks_routes(&self, log: &RouteLog) -> bool {
         let has_use = log.end() > 0 || self.check_at.is_some() || self.heard.meeting > 0;
         has_use && self.known.until() != Some(log.end())
     }
 
-    /// The next question to it.
+    /// Encodes the next request to the peer, if one is due.
     pub(crate) fn next(
         &mut self,
         now: Now,
@@ -160,7 +164,7 @@ impl Peer {
         log: &RouteLog,
         subscriptions: &Subscriptions,
     ) -> Option<Bytes> {
-        // A rest that is over would be a time to wait for that never comes.
+        // Clear an expired backoff, or `poll_timeout` would keep returning a time in the past.
         self.rests_until = self.rests_until.filter(|until| *until > now.at);
         if !self.is_due(now, log) {
             return None;
@@ -176,7 +180,8 @@ impl Peer {
             Some(message.as_ref())
         });
         let retained: Vec<&[u8]> = if self.was_crowded { Vec::new() } else { retained.collect() };
-        // One message always goes, however large it is, but for what goes with it.
+        // The first message is sent whatever its size, unless the request also carries routes or retained
+        // updates.
         let is_shared = room < QUESTION_BYTES_MAX;
         let (first, messages) = self.outbox.first(room, !is_shared);
         let messages: Vec<Sent<'_>> = messages.map(|message| Sent::new(now, message)).collect();
@@ -195,7 +200,8 @@ impl Peer {
         }))
     }
 
-    /// What it has answered. Says which publishers waited for that.
+    /// Handles the outcome of the in-flight request, and passes the receipts of acknowledged messages to
+    /// `settle`.
     pub(crate) fn handle_answer(&mut self, now: Now, answer: &Answer, tell: impl FnMut(Receipt)) {
         let Some(UnderWay { then, has_routes, retained }) = self.under_way.take() else { return };
         let heard = match answer {
@@ -206,7 +212,7 @@ impl Peer {
             Answer::Reply(bytes) => wire::decode::<wire::Heard>(bytes),
             Answer::Failed => None,
         };
-        // Another boot has taken nothing, and membership tells of it soon.
+        // A different boot of the node has processed nothing. A membership update will report it soon.
         let Some(heard) = heard.filter(|heard| heard.is_known && heard.boot == self.boot.generation) else {
             self.rests_until = Some(now.at + REST);
             return;
@@ -220,7 +226,7 @@ impl Peer {
         self.outbox.taken(heard.taken, tell);
     }
 
-    /// When it has to be told something, if nothing else happens.
+    /// Returns when the next retry or route check is due.
     pub(crate) fn poll_timeout(&self) -> Option<Instant> {
         if !self.takes() || self.under_way.is_some() {
             return None;

@@ -1,4 +1,4 @@
-//! The name of a topic: levels with slashes between them, such as `plant/7/heat`.
+//! Topic names: levels separated by slashes, such as `plant/7/heat`.
 
 use std::fmt;
 use std::str::FromStr;
@@ -6,51 +6,52 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// The longest topic or filter in bytes.
+/// The maximum length of a topic name or filter in bytes.
 pub const TOPIC_BYTES_MAX: usize = 1 << 10;
 
-/// The most levels of a topic or filter.
+/// The maximum number of levels in a topic name or filter.
 pub const LEVELS_MAX: usize = 32;
 
-/// Why a text is no topic, or no filter.
+/// The reason why a string is not a valid topic name or filter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum TopicError {
-    /// It has no character.
-    #[error("it is empty: give it at least one character")]
+    /// The topic or filter is empty.
+    #[error("a topic or filter must not be empty")]
     Empty,
-    /// It is longer than [`TOPIC_BYTES_MAX`].
-    #[error("it has {bytes} bytes, more than {TOPIC_BYTES_MAX}: shorten it")]
+    /// The topic or filter is longer than [`TOPIC_BYTES_MAX`].
+    #[error("a topic or filter can have at most {TOPIC_BYTES_MAX} bytes, but this one has {bytes}")]
     TooLong {
-        /// How long it is.
+        /// The length of the topic or filter in bytes.
         bytes: usize,
     },
-    /// It has more than [`LEVELS_MAX`] levels.
-    #[error("it has more than {LEVELS_MAX} levels: join some of them")]
+    /// The topic or filter has more than [`LEVELS_MAX`] levels.
+    #[error("a topic or filter can have at most {LEVELS_MAX} levels")]
     TooDeep,
-    /// A character that MQTT forbids.
-    #[error("it has a NUL character: leave it out")]
+    /// The topic or filter contains a NUL character, which MQTT forbids.
+    #[error("a topic or filter must not contain a NUL character")]
     Nul,
-    /// A topic has a wildcard, which only filters have.
-    #[error("it has a wildcard (+ or #), which only a filter may have: name one topic")]
+    /// A topic name contains a wildcard, which only filters may have.
+    #[error("a topic name must not contain a wildcard (+ or #); only filters can")]
     Wildcard,
-    /// A filter has `+` or `#` beside other characters of a level, or `#` before the last one.
-    #[error("a + must be a whole level, and a # the whole last one, as in plant/+/heat and plant/#")]
+    /// A filter has `+` or `#` next to other characters in a level, or `#` before its last level.
+    #[error("+ must be an entire level and # the entire last level, as in plant/+/heat and plant/#")]
     Misplaced,
-    /// A program wants to share a subscription with others.
-    #[error("only MQTT clients share subscriptions: leave out $share/ and the name of the group")]
+    /// A subscriber that is not an MQTT client tried to use a shared subscription.
+    #[error("only MQTT clients can use shared subscriptions: remove $share/ and the share name")]
     Shared,
 }
 
-/// The name of one topic. Cheap to clone.
+/// An MQTT topic name, such as `plant/7/heat`. Cheap to clone.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TopicName(Arc<str>);
 
 impl TopicName {
-    /// A topic of this name.
+    /// Parses a topic name.
     ///
     /// # Errors
-    /// [`TopicError`] says what is wrong with it.
+    ///
+    /// Returns [`TopicError`] if `text` is not a valid topic name.
     pub fn new(text: &str) -> Result<Self, TopicError> {
         check(text)?;
         if text.bytes().any(|byte| matches!(byte, b'+' | b'#')) {
@@ -59,20 +60,21 @@ impl TopicName {
         Ok(Self(text.into()))
     }
 
-    /// Its text.
+    /// Returns the topic name as a string.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
     }
 
-    /// Whether it begins with `$`: such topics belong to the cluster, and no filter that begins with a wildcard matches them.
+    /// Returns whether the topic begins with `$`. Such topics are reserved for the cluster, and filters that
+    /// begin with a wildcard do not match them.
     #[must_use]
     pub fn is_reserved(&self) -> bool {
         self.0.starts_with('$')
     }
 }
 
-/// What holds for topics and filters alike.
+/// Checks the rules that apply to both topic names and filters.
 pub(crate) fn check(text: &str) -> Result<(), TopicError> {
     if text.is_empty() {
         return Err(TopicError::Empty);
@@ -123,7 +125,7 @@ impl<'de> Deserialize<'de> for TopicName {
     }
 }
 
-/// Reads a text from any format, borrowed or not, and makes a topic or filter of it.
+/// A serde visitor that parses a borrowed or owned string into a topic name or filter.
 pub(crate) struct Checked<T>(pub(crate) fn(&str) -> Result<T, TopicError>);
 
 impl<T> serde::de::Visitor<'_> for Checked<T> {

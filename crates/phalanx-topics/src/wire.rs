@@ -1,4 +1,5 @@
-//! What control nodes ask each other, as bytes. A released form never changes: the first byte says which one it is.
+//! The wire format of requests and responses between control nodes. The first byte is the format version, and
+//! a released format never changes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,75 +14,77 @@ use crate::now::Now;
 use crate::subscriptions::Sum;
 use crate::topic::TopicName;
 
-/// The form of this version.
+/// The format version that this release writes and reads.
 const FORM: u8 = 1;
 
-/// From which size on the payload of a message shares the memory of the question that it came in. A smaller one is copied: it would
-/// keep all the others there.
+/// The size from which a payload shares the buffer of the request that carried it. Smaller payloads are
+/// copied so that they do not keep the entire request in memory.
 const SHARED_BYTES_MIN: usize = 256 << 10;
 
-/// One question: everything that there is to tell a node, in order.
+/// A request to a peer, with the pending route changes, retained-message updates and messages.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Telling<'a> {
-    /// Who tells.
+    /// The boot of the sending node.
     pub(crate) from: Boot,
-    /// The boot of the node that it is for.
+    /// The generation of the receiving node that the request is meant for.
     pub(crate) to: Generation,
-    /// How many nodes the sender had met when it met this one last: numbers begin anew then.
+    /// The epoch that the sender assigned when it added the receiver as a peer. Sequence numbers restart with
+    /// each epoch.
     pub(crate) meeting: u64,
-    /// The number of this question since then: one that comes late is of no use any more.
+    /// The request's sequence number within the epoch. The receiver ignores a request that arrives after a
+    /// newer one.
     pub(crate) question: u64,
-    /// What has changed of the sender's routes.
+    /// Changes to the sender's routes, if any.
     pub(crate) routes: Option<RoutesTold>,
-    /// What the sender knows of retained messages.
+    /// Encoded replication messages for the table of retained messages.
     #[serde(borrow)]
     pub(crate) retained: Vec<&'a [u8]>,
-    /// The number of the first message.
+    /// The sequence number of the first entry in `messages`.
     pub(crate) first: u64,
-    /// Messages for the subscribers there.
+    /// Published messages for the receiver's subscribers.
     #[serde(borrow)]
     pub(crate) messages: Vec<Sent<'a>>,
 }
 
-/// What a node is told of another one's routes.
+/// An update to the receiver's copy of the sender's routes.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct RoutesTold {
-    /// Whether nothing counts that was told before.
+    /// Whether the receiver must first discard all routes from the sender.
     pub(crate) begins: bool,
-    /// Whether more has to follow before they are whole.
+    /// Whether more updates must follow before the receiver's copy is complete.
     pub(crate) is_part: bool,
-    /// Eight bytes each.
+    /// The fingerprints of the added routes, eight bytes each.
     pub(crate) added: Bytes,
-    /// Eight bytes each.
+    /// The fingerprints of the removed routes, eight bytes each.
     pub(crate) removed: Bytes,
-    /// The shapes of all of them.
+    /// The shapes of all of the sender's routes.
     pub(crate) shapes: Vec<Shape>,
-    /// What they come to, unless more follows.
+    /// The checksum of all of the sender's routes. Not compared if `is_partial` is set.
     pub(crate) sum: Sum,
 }
 
-/// A message on its way to another node.
+/// A published message as it is serialized between nodes.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Sent<'a> {
     topic: &'a str,
     payload: &'a [u8],
     qos: Qos,
     retain: bool,
-    /// How long it is still of use.
+    /// The time in milliseconds until the message expires.
     expires_in_ms: Option<u64>,
     properties: Option<Arc<Properties>>,
 }
 
-/// The answer to a [`Telling`].
+/// The response to a [`SyncRequest`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Heard {
-    /// The boot that answers. It has taken nothing that was for another one.
+    /// The generation of the responding node. It ignores requests meant for another generation.
     pub(crate) boot: Generation,
-    /// Whether it knows the node that tells; if not it has taken nothing.
+    /// Whether the responder recognized the sender and accepted the request. If not, it processed nothing.
     pub(crate) is_known: bool,
-    /// Whether the routes that it knows come to the sum.
+    /// `false` if the responder's copy of the routes did not match the checksum in the request.
     pub(crate) are_routes_right: bool,
-    /// The number of the last message that is with all its subscribers there.
+    /// The sequence number of the last message that the responder has delivered to its subscribers.
     pub(crate) taken: u64,
 }
 
@@ -98,13 +101,14 @@ impl<'a> Sent<'a> {
         }
     }
 
-    /// The message, unless its topic is none.
+    /// Converts to a [`Message`], or returns `None` if the topic is invalid. `body` is the buffer that `self`
+    /// borrows from.
     pub(crate) fn message(self, now: Now, body: &Bytes) -> Option<Message> {
         let is_shared = self.payload.len() >= SHARED_BYTES_MIN;
         let payload =
             if is_shared { body.slice_ref(self.payload) } else { Bytes::copy_from_slice(self.payload) };
         let expires_at = match self.expires_in_ms {
-            // What is further away than the clock reaches never expires.
+            // An expiry time that overflows the clock means that the message never expires.
             Some(left) => now.at.checked_add(Duration::from_millis(left)),
             None => None,
         };
@@ -120,20 +124,21 @@ impl<'a> Sent<'a> {
 }
 
 impl Message {
-    /// The message as bytes for another control node: when it expires is told as the time that is left.
+    /// Serializes the message for another control node. The expiry is encoded as the time remaining at `now`.
     #[must_use]
     pub fn to_bytes(&self, now: Now) -> Bytes {
         encode(&Sent::new(now, self))
     }
 
-    /// What [`to_bytes`](Self::to_bytes) has made. `None` where it is of a later version, or nonsense.
+    /// Deserializes the output of [`to_bytes`](Self::to_bytes). Returns `None` if it is malformed or in a
+    /// newer format.
     #[must_use]
     pub fn from_bytes(now: Now, bytes: &Bytes) -> Option<Self> {
         decode::<Sent<'_>>(bytes)?.message(now, bytes)
     }
 }
 
-/// Routes as bytes: a number of seven bits a byte would be longer.
+/// Packs fingerprints into eight bytes each. A varint encoding of random numbers would be longer.
 pub(crate) fn pack(routes: &[Fingerprint]) -> Bytes {
     routes.iter().flat_map(|route| route.0.to_le_bytes()).collect::<Vec<u8>>().into()
 }
@@ -145,10 +150,10 @@ pub(crate) fn unpack(bytes: &[u8]) -> Vec<Fingerprint> {
 
 pub(crate) fn encode(message: &impl Serialize) -> Bytes {
     let bytes = postcard::to_extend(message, vec![FORM]);
-    bytes.expect("numbers, bytes and texts always encode").into()
+    bytes.expect("integers, bytes and strings always serialize").into()
 }
 
-/// What was encoded. `None` where it is of a later form, or nonsense.
+/// Decodes the output of [`encode`]. Returns `None` if it is malformed or in a newer format.
 pub(crate) fn decode<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Option<T> {
     match bytes.split_first()? {
         (&FORM, body) => postcard::from_bytes(body).ok(),
@@ -162,7 +167,7 @@ mod tests {
 
     use super::*;
 
-    /// A released form never changes: these are the bytes of version 0.1.4.
+    /// A released format never changes. These are the bytes of version 0.1.4.
     #[test]
     fn the_bytes_are_those_that_were_released() {
         let now = crate::samples::now();

@@ -1,9 +1,9 @@
-//! The exchanges of a few nodes, joined by hand.
+//! Tests of several exchanges, with requests and responses passed between them directly.
 
 #![allow(
     clippy::unwrap_used,
     clippy::disallowed_methods,
-    reason = "a test fails by panicking, and has no driver"
+    reason = "tests fail by panicking and have no I/O driver"
 )]
 
 use std::collections::BTreeMap;
@@ -17,7 +17,7 @@ use phalanx_topics::{
 };
 use proptest::prelude::*;
 
-/// Who subscribes in these tests, at each node.
+/// The subscriber that the tests use on each node.
 const ANNA: SubscriberId = SubscriberId(2);
 
 struct Node {
@@ -30,9 +30,9 @@ struct Node {
 struct Cluster {
     now: Now,
     nodes: Vec<Node>,
-    /// Which nodes do not reach each other.
+    /// For each node, whether it is partitioned from all others.
     is_cut: Vec<bool>,
-    /// Which of them the others count no more.
+    /// For each node, whether the others have removed it from their membership.
     is_given_up: Vec<bool>,
 }
 
@@ -78,7 +78,8 @@ impl Cluster {
         self.tell_who_lives();
     }
 
-    /// What membership says: a node that is cut off sees itself alone, and gives up no other one.
+    /// Reports the membership to each node. A partitioned node sees only itself as alive, but evicts no other
+    /// node.
     fn tell_who_lives(&mut self) {
         let boots: Vec<Boot> = self.nodes.iter().map(|node| node.boot.clone()).collect();
         for at in 0..self.nodes.len() {
@@ -100,7 +101,8 @@ impl Cluster {
         }
     }
 
-    /// Carries one question of each node; `loses` says what is lost of each: the question, or the answer.
+    /// Delivers at most one request from each node, and returns whether there was any. `loses` decides for
+    /// each whether the request or its response is lost.
     fn carry(&mut self, mut loses: impl FnMut() -> (bool, bool)) -> bool {
         let mut has_carried = false;
         for at in 0..self.nodes.len() {
@@ -115,7 +117,7 @@ impl Cluster {
             let heard = (!question && !is_cut).then(|| {
                 node.exchange
                     .handle_question(self.now, &body, &mut node.deliveries)
-                    .expect("it is understood")
+                    .expect("the request is valid")
             });
             let answer = heard.filter(|_| !answer).map_or(Answer::Failed, Answer::Reply);
             self.nodes[at].exchange.handle_answer(self.now, &to, &answer);
@@ -126,7 +128,7 @@ impl Cluster {
         has_carried
     }
 
-    /// Carries all there is, and lets three seconds pass.
+    /// Advances time by three seconds while delivering all requests.
     fn settle(&mut self) {
         for _ in 0..60 {
             self.pass(Duration::from_millis(50));
@@ -153,11 +155,12 @@ impl Cluster {
 #[test]
 fn a_message_goes_to_the_nodes_that_want_it_and_is_settled_when_they_have_it() {
     let mut cluster = Cluster::new(3);
-    let known = cluster.subscribe(1, "plant/+/heat").expect("others have to know it");
+    let known = cluster.subscribe(1, "plant/+/heat").expect("the route must propagate to the peers");
     while cluster.carry(|| (false, false)) {}
-    assert_eq!(cluster.nodes[1].settled, [known], "without waiting for time to pass");
-    assert_eq!(cluster.publish(0, message("plant/7/cold", "no")), None, "no node wants it");
-    let receipt = cluster.publish(0, message("plant/7/heat", "21")).expect("another node wants it");
+    assert_eq!(cluster.nodes[1].settled, [known], "the receipt settles without a timeout");
+    assert_eq!(cluster.publish(0, message("plant/7/cold", "no")), None, "no node has a matching route");
+    let receipt =
+        cluster.publish(0, message("plant/7/heat", "21")).expect("another node has a matching route");
     assert!(cluster.nodes[0].settled.is_empty());
     while cluster.carry(|| (false, false)) {}
     assert_eq!(cluster.nodes[0].settled, [receipt]);
@@ -165,17 +168,17 @@ fn a_message_goes_to_the_nodes_that_want_it_and_is_settled_when_they_have_it() {
     assert_eq!(cluster.nodes[0].exchange.status().forwarded, 1);
 }
 
-/// An acknowledged message must not be lost because two nodes have only just met.
+/// An acknowledged message must not be lost because two nodes have only just connected.
 #[test]
 fn a_node_gets_everything_until_it_is_known_what_it_wants() {
     let mut cluster = Cluster::new(3);
     cluster.subscribe(1, "a");
     cluster.settle();
     cluster.restart(0);
-    cluster.publish(0, message("a", "at once")).expect("it may have a subscriber");
+    cluster.publish(0, message("a", "at once")).expect("a peer with unknown routes may have a subscriber");
     cluster.settle();
     assert_eq!(cluster.payloads(1), ["at once"]);
-    assert_eq!(cluster.publish(0, message("b", "")), None, "by now it is known");
+    assert_eq!(cluster.publish(0, message("b", "")), None, "the peers' routes are known by now");
 }
 
 #[test]
@@ -198,7 +201,9 @@ fn a_node_that_restarts_has_no_subscribers_and_learns_those_of_others() {
     cluster.restart(1);
     cluster.settle();
     assert_eq!(cluster.nodes[0].exchange.status().routes_of_others, 1);
-    cluster.publish(1, message("a/b", "from the new boot")).expect("it knows the other's subscriber");
+    cluster
+        .publish(1, message("a/b", "from the new boot"))
+        .expect("the restarted node knows the peer's route");
     cluster.settle();
     assert_eq!(cluster.payloads(2), ["from the new boot"]);
 }
@@ -211,7 +216,7 @@ fn nobody_waits_for_a_node_that_is_away_and_it_gets_what_came_meanwhile() {
     let waits = cluster.publish(0, message("a", "1")).unwrap();
     cluster.is_cut[1] = true;
     cluster.carry(|| (false, false));
-    assert!(cluster.nodes[0].settled.is_empty(), "it is taken for alive");
+    assert!(cluster.nodes[0].settled.is_empty(), "the peer is still considered alive");
     cluster.tell_who_lives();
     cluster.carry(|| (false, false));
     assert_eq!(cluster.nodes[0].settled, [waits]);
@@ -237,7 +242,7 @@ fn a_node_that_was_given_up_and_comes_back_does_not_say_anything_twice() {
     cluster.is_cut[0] = false;
     cluster.tell_who_lives();
     cluster.settle();
-    assert_eq!(cluster.payloads(1), ["1", "2"], "it has not heard that the first one has come");
+    assert_eq!(cluster.payloads(1), ["1", "2"], "the resent first message is discarded as a duplicate");
 }
 
 #[test]
@@ -294,8 +299,8 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 60, ..ProptestConfig::default() })]
 
-    /// Questions and answers are lost, and nodes are cut off for a while. A message never comes twice, those of one publisher come in
-    /// order, and afterwards all nodes agree on who wants what.
+    /// Loses requests and responses, and partitions nodes temporarily. No message may be delivered twice,
+    /// each publisher's messages must stay in order, and all nodes must end up with the same routes.
     #[test]
     fn nothing_comes_twice_or_out_of_order_and_routes_agree_in_the_end(steps in steps()) {
         let mut cluster = Cluster::new(3);
@@ -351,14 +356,14 @@ proptest! {
     }
 }
 
-/// The driver calls again at that time. One that has passed, and at which nothing is to do, would keep it busy.
+/// The I/O driver calls again at the timeout. A timeout that stays in the past would make it spin.
 #[test]
 fn there_is_no_time_to_wait_for_that_has_passed() {
     let mut cluster = Cluster::new(2);
     cluster.subscribe(1, "a");
     cluster.settle();
     cluster.publish(0, message("a", "1"));
-    // It has no answer, so that the other node is left alone for a moment; it is gone when that is over.
+    // The lost request starts a retry backoff, and the peer is unreachable by the time that it ends.
     cluster.carry(|| (true, false));
     cluster.is_cut[1] = true;
     cluster.tell_who_lives();

@@ -1,15 +1,16 @@
-//! Filters against `topic_matches_sub` of Eclipse Paho's client for Python, which is older than this project and used everywhere.
+//! Compares filter matching with `topic_matches_sub` of Eclipse Paho's Python client, an independent and
+//! widely used implementation.
 //!
-//! Needs Debian's python3-paho-mqtt.
+//! Requires Debian's python3-paho-mqtt package.
 
-#![allow(clippy::unwrap_used, reason = "a comparison that cannot go on has failed")]
+#![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use std::io::{BufRead, BufReader, BufWriter, Write};
 use std::process::{Command, Stdio};
 
 use phalanx_topics::{Filter, TopicName};
 
-/// Says of each line, which has a filter, a tab and a topic, whether they match.
+/// A Python script that reads lines of a filter, a tab and a topic, and prints 1 for a match or 0 otherwise.
 const ORACLE: &str = "
 import sys
 from paho.mqtt.client import topic_matches_sub
@@ -20,11 +21,11 @@ for line in sys.stdin:
 
 const LEVELS: &[&str] = &["a", "b", "ab", "", "$", "$SYS", "ä", " ", "a b", "0"];
 
-/// Numbers that differ in each call, and are the same in each run.
+/// A deterministic pseudorandom number generator.
 struct Random(u64);
 
 impl Random {
-    /// By SplitMix64 (Steele, Lea and Flood, 2014).
+    /// Returns a number below `bound`, using SplitMix64 (Steele, Lea and Flood, 2014).
     fn below(&mut self, bound: usize) -> usize {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -36,7 +37,7 @@ impl Random {
         LEVELS[self.below(LEVELS.len())]
     }
 
-    /// A topic, and a filter that was made of it with a few changes: else hardly any would match.
+    /// Generates a topic, and a filter by mutating it slightly. Independent pairs would almost never match.
     fn pair(&mut self) -> (Filter, TopicName) {
         loop {
             let topic: Vec<&str> = (0..=self.below(5)).map(|_| self.level()).collect();
@@ -66,7 +67,7 @@ impl Random {
     }
 }
 
-/// Compares so many pairs, all in one process of Python.
+/// Compares `count` pairs, using a single Python process.
 fn compare(count: usize, seed: u64) {
     let mut oracle = Command::new("/usr/bin/python3");
     let oracle = oracle.args(["-c", ORACLE]).env("PYTHONIOENCODING", "utf-8");
@@ -97,7 +98,7 @@ fn filters_match_as_those_of_paho_do() {
 }
 
 #[test]
-#[ignore = "it compares a million pairs, for half a minute"]
+#[ignore = "compares a million pairs, which takes half a minute"]
 fn a_million_filters_match_as_those_of_paho_do() {
     compare(1_000_000, 2);
 }

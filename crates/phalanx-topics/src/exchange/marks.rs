@@ -1,6 +1,8 @@
-//! Marks between the messages of one node for others: what came before a mark was published before it.
+//! Ordering marks in the message stream from one node to others. Every message that arrives before a mark was
+//! published before it.
 //!
-//! Two nodes that get the same mark can share the messages of its sender between them, and neither lack one nor have it twice.
+//! Two nodes that receive the same mark can split the sender's messages at that point without gaps or
+//! duplicates.
 
 use std::sync::Arc;
 
@@ -11,12 +13,13 @@ use super::Exchange;
 use crate::message::{Delivery, Message, SubscriberId};
 use crate::topic::TopicName;
 
-/// The topic of marks. No filter of a subscriber matters for them.
+/// The topic that identifies marks. Marks are not matched against subscribers' filters.
 const TOPIC: &str = "$phalanx/mark";
 
 impl Exchange {
-    /// Puts a mark behind all that was published here, for some control nodes. Where this node is among them, it is put at the end of
-    /// `deliveries`. Says whether it is on its way to all: one that is away gets none.
+    /// Queues a mark for `nodes`, behind every message published here so far. If this node is among them, its
+    /// mark is appended to `deliveries`. Returns `false` and queues nothing if any of the nodes is
+    /// unreachable.
     pub fn mark(&mut self, mark: Bytes, nodes: &[NodeId], deliveries: &mut Vec<Delivery>) -> bool {
         let Ok(topic) = TopicName::new(TOPIC) else { return false };
         let message = Arc::new(Message::new(topic, mark));
@@ -35,7 +38,8 @@ impl Exchange {
         true
     }
 
-    /// Which node has sent what the last [`handle_question`](Self::handle_question) has delivered.
+    /// Returns the node that sent the messages delivered by the last
+    /// [`handle_question`](Self::handle_question).
     #[must_use]
     pub fn last_sender(&self) -> Option<&NodeId> {
         self.last_sender.as_ref()

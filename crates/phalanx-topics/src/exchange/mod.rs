@@ -1,4 +1,5 @@
-//! The exchange of one control node: who wants which messages, here and at other control nodes, and what is on its way to them.
+//! The message router of one control node: local subscriptions, the routes of other control nodes, and the
+//! messages queued for them.
 
 mod marks;
 mod peers;
@@ -26,64 +27,71 @@ use crate::topic::TopicName;
 
 pub use status::ExchangeStatus;
 
-/// For how long a subscriber waits at most until other nodes know of it.
+/// The longest that a new subscription waits for other nodes to learn of it.
 const KNOWN_DEADLINE: Duration = Duration::from_secs(2);
 
-/// Something that other nodes have still to take: a message, or a subscription that they have to know.
+/// A handle for a message or subscription that other nodes have yet to acknowledge.
+/// [`Exchange::poll_settled`] returns it when the wait is over.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Receipt(pub u64);
 
-/// What has become of a subscription.
+/// The result of [`Exchange::subscribe`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Subscribed {
-    /// Whether the subscriber did not have this filter before.
+    /// Whether the subscriber had no subscription to this filter before.
     pub is_new: bool,
-    /// Settled once all control nodes that live know it, or after two seconds: what is published from then on comes.
+    /// A receipt that is settled once all live control nodes know of the subscription, or after two seconds.
+    /// Messages published after that reach the subscriber. `None` if there is nothing to wait for.
     pub waiting: Option<Receipt>,
 }
 
-/// Why a message was not published. No subscriber gets it.
+/// The reason why a message was not published. No subscriber receives the message.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum PublishError {
-    /// It is larger than [`MESSAGE_BYTES_MAX`].
-    #[error("a message of {bytes} bytes: send at most {MESSAGE_BYTES_MAX}, and what is larger as a transfer")]
+    /// The message is larger than [`MESSAGE_BYTES_MAX`].
+    #[error(
+        "the message has {bytes} bytes, but the limit is {MESSAGE_BYTES_MAX}: send larger data as a transfer"
+    )]
     TooLarge {
-        /// Its size.
+        /// The size of the message, including its topic and properties.
         bytes: usize,
     },
-    /// A control node with subscribers does not keep up.
-    #[error("64 MiB of messages wait for the control node {node}: publish again in a moment")]
+    /// The outbound queue to a control node with matching subscribers is full.
+    #[error("the 64 MiB message queue for control node {node} is full: retry in a moment")]
     Full {
-        /// Which one.
+        /// The control node whose queue is full.
         node: NodeId,
     },
 }
 
-/// A question to another control node. Its answer goes to [`Exchange::handle_answer`].
+/// A request to send to another control node. Pass its outcome to [`Exchange::handle_answer`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Question {
-    /// Whom to ask.
+    /// The control node to send the request to.
     pub to: NodeId,
-    /// What, for its [`Exchange::handle_question`].
+    /// The encoded request, for the receiver's [`Exchange::handle_question`].
     pub body: Bytes,
 }
 
-/// What has become of a [`Question`].
+/// The outcome of a request ([`Question`]) to another control node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Answer {
-    /// The node has answered.
+    /// The node sent this response.
     Reply(Bytes),
-    /// The node is of a version without topics.
+    /// The node runs a version that does not support topics.
     NotSupported,
-    /// There is no answer. It may have taken what it was told: it is told again, and knows it.
+    /// No response arrived. The node may still have processed the request, so the contents are resent and the
+    /// node discards duplicates.
     Failed,
 }
 
-/// Who wants which messages, and what is on its way. A state machine: after each call fetch [`poll_question`](Self::poll_question) and
-/// [`poll_settled`](Self::poll_settled) until they give nothing, then [`poll_timeout`](Self::poll_timeout) for when to call
-/// [`handle_timeout`](Self::handle_timeout). No call blocks.
+/// A state machine that routes published messages to local subscribers and to other control nodes.
+///
+/// After each call, drain [`poll_question`](Self::poll_question) and [`poll_settled`](Self::poll_settled).
+/// Then use [`poll_timeout`](Self::poll_timeout) to schedule the next call to
+/// [`handle_timeout`](Self::handle_timeout). No method blocks.
 #[derive(Debug)]
 pub struct Exchange {
     me: Boot,
@@ -91,29 +99,30 @@ pub struct Exchange {
     log: RouteLog,
     routes: Routes,
     retained: Retained,
-    /// The subscriptions that several clients share.
+    /// The shared subscriptions (`$share/...`).
     shares: Shares,
     peers: BTreeMap<NodeId, Peer>,
-    /// The nodes by their numbers in `routes`.
+    /// The node ID for each peer index used in `routes`.
     numbered: BTreeMap<PeerIndex, NodeId>,
-    /// Publishers that wait, with how many nodes have still to take the message.
+    /// Pending publish receipts, each with the number of nodes that have yet to acknowledge the message.
     publishers: BTreeMap<Receipt, usize>,
-    /// Subscribers that wait until other nodes know the routes up to a change, the oldest first.
+    /// Pending subscribe receipts, oldest first, each with the route log position that peers must reach and a
+    /// deadline.
     subscribers: VecDeque<(u64, Receipt, Instant)>,
     settled: VecDeque<Receipt>,
     not_retained: Option<(TopicName, RetainedError)>,
     receipts: u64,
-    /// How many other nodes it has met.
+    /// The last epoch assigned to a peer. Incremented whenever a peer is added.
     meetings: u64,
-    /// What it has heard from boots that count no more. They may come back, and say it again.
+    /// The sequence numbers received from removed peers, kept to detect duplicates if the same boot returns.
     former: VecDeque<(Boot, Heard)>,
     last_sender: Option<NodeId>,
     counted: status::Counted,
 }
 
 impl Exchange {
-    /// The exchange of a control node. The key is the same at all control nodes of a cluster, and secret: a client that knows it can make
-    /// filters that collide.
+    /// Creates the exchange of a control node. `key` must be the same on all control nodes of the cluster and
+    /// must be kept secret: a client that knows it can craft filters whose fingerprints collide.
     #[must_use]
     pub fn new(now: Now, me: Boot, key: [u8; 16], seed: u64) -> Self {
         let hasher = Hasher::new(key);
@@ -138,8 +147,8 @@ impl Exchange {
         }
     }
 
-    /// Subscribes to the topics of a filter, or changes how. One such as `$share/workers/plant/#` makes the subscriber a member of that group:
-    /// see [`set_room`](Self::set_room).
+    /// Adds a subscription to `filter`, or updates its options. A filter such as `$share/workers/plant/#`
+    /// makes the subscriber a member of that share group; see [`set_room`](Self::set_room).
     pub fn subscribe(
         &mut self,
         now: Now,
@@ -163,30 +172,31 @@ impl Exchange {
         Subscribed { is_new, waiting }
     }
 
-    /// Ends a subscription. Says whether there was one.
+    /// Removes a subscription. Returns whether it existed.
     pub fn unsubscribe(&mut self, who: SubscriberId, filter: &Filter) -> bool {
         self.subscriptions.remove(who, filter) || self.shares.leave(who, filter)
     }
 
-    /// Ends all subscriptions of a subscriber.
+    /// Removes all subscriptions of a subscriber.
     pub fn remove_subscriber(&mut self, who: SubscriberId) {
         self.subscriptions.remove_all(who);
         self.shares.remove(who);
     }
 
-    /// What a subscriber has subscribed to.
+    /// Returns a subscriber's filters and their options.
     pub fn subscriptions(&self, who: SubscriberId) -> impl Iterator<Item = (&Filter, &Subscription)> {
         self.subscriptions.of(who).chain(self.shares.of(who))
     }
 
-    /// How a subscriber has subscribed to a filter, if it has.
+    /// Returns the options of a subscriber's subscription to `filter`, if it has one.
     #[must_use]
     pub fn subscription(&self, who: SubscriberId, filter: &Filter) -> Option<&Subscription> {
         self.subscriptions.get(who, filter).or_else(|| self.shares.get(who, filter))
     }
 
-    /// Whether a subscription to a filter would make every message at this node dearer: no other filter has as many levels with a `+` at
-    /// the same places. Filters without a `+` cost next to nothing, and are never new.
+    /// Returns whether subscribing to `filter` would add a lookup for every message on this node. That is the
+    /// case if no other filter has the same number of levels with `+` at the same positions. Filters without
+    /// `+` are cheap and never count as new.
     #[must_use]
     pub fn is_new_shape(&self, filter: &Filter) -> bool {
         match filter.shared() {
@@ -195,17 +205,21 @@ impl Exchange {
         }
     }
 
-    /// The filters of this node with the most subscribers, at most so many, and how many subscribers each has.
+    /// Returns up to `max` of this node's filters with the most subscribers, each with its subscriber count.
     #[must_use]
     pub fn filters(&self, max: usize) -> Vec<(Filter, usize)> {
         self.with_groups(self.subscriptions.largest(max), max)
     }
 
-    /// Publishes a message: puts what subscribers of this node get at the end of `deliveries`, and gives it to the control nodes
-    /// that want it. A receipt is settled once it is with all of them that live, and the publisher is told then; without one it is already.
+    /// Publishes a message: appends the deliveries for local subscribers to `deliveries`, and queues the
+    /// message for control nodes with matching routes.
+    ///
+    /// The returned receipt is settled once every such node that is alive has the message. Acknowledge the
+    /// publisher then, or immediately if there is no receipt.
     ///
     /// # Errors
-    /// [`PublishError`].
+    ///
+    /// Returns [`PublishError`] if the message is too large or the queue to a control node is full.
     pub fn publish(
         &mut self,
         now: Now,
@@ -241,7 +255,8 @@ impl Exchange {
         Ok(self.share(now, &levels, &message, receipt))
     }
 
-    /// The next retained message of a filter after a topic, in the order of topics: its `retain` is set.
+    /// Returns the first retained message that matches `filter` and follows the topic `after` in topic order.
+    /// The message has `retain` set.
     #[must_use]
     pub fn next_retained(
         &self,
@@ -252,9 +267,12 @@ impl Exchange {
         self.retained.next(now, filter, after)
     }
 
-    /// The next retained message of a filter from a place on. Call [`RetainedPlace::pass`] once it is taken. Each topic that is passed or
-    /// found takes one off `looks`: without any left there may be more to find, and the place knows where. A wildcard may look at most topics of
-    /// the cluster, and find none.
+    /// Returns the next retained message that matches `filter`, starting at the cursor `place`. Call
+    /// [`RetainedPlace::pass`] after consuming the message.
+    ///
+    /// Each topic examined decrements `budget`, because a wildcard filter may scan most of the cluster's
+    /// topics without a match. If `budget` reaches zero there may be more matches, and the search can resume
+    /// from `place`.
     #[must_use]
     pub fn find_retained(
         &self,
@@ -266,37 +284,40 @@ impl Exchange {
         self.retained.find(now, filter, place, looks)
     }
 
-    /// The next message of another node that was retained since the last call. It reaches this node some milliseconds after its
-    /// publisher has its answer: a subscriber that has come in between has not got it, and [`next_retained`](Self::next_retained) did not
-    /// give it.
+    /// Returns the next retained message that has been replicated from another node since the last call.
+    ///
+    /// Replication lags the publisher's acknowledgement by a few milliseconds. A client that subscribes in
+    /// between gets the message neither live nor from [`next_retained`](Self::next_retained).
     pub fn poll_retained(&mut self) -> Option<Arc<Message>> {
         self.retained.poll_news()
     }
 
-    /// Puts what subscribers of this node would get of a message at the end of `deliveries`.
+    /// Appends the deliveries of `message` to local subscribers to `deliveries`, without publishing it.
     pub fn find_subscribers(&self, message: &Arc<Message>, deliveries: &mut Vec<Delivery>) {
         self.subscriptions.deliver(None, message, deliveries);
     }
 
-    /// The last message that was to be retained and was not, since the last call: its subscribers have it, and later ones do not get it.
+    /// Returns the topic and error of the latest message that could not be retained since the last call.
+    /// Current subscribers received that message, but future ones will not.
     pub fn poll_not_retained(&mut self) -> Option<(TopicName, RetainedError)> {
         self.not_retained.take()
     }
 
-    /// Whether all control nodes that live have what was published for them.
+    /// Returns whether all live control nodes have acknowledged the messages queued for them.
     #[must_use]
     pub fn has_delivered(&self) -> bool {
         let mut takers = self.peers.values().filter(|peer| peer.takes());
         takers.all(|peer| peer.outbox.is_empty()) && self.shares.has_delivered()
     }
 
-    /// What was settled since the last call.
+    /// Returns the next receipt that has been settled.
     pub fn poll_settled(&mut self) -> Option<Receipt> {
         self.settle_shares();
         self.settled.pop_front()
     }
 
-    /// When [`handle_timeout`](Self::handle_timeout) is to be called, if nothing happens before.
+    /// Returns when [`handle_timeout`](Self::handle_timeout) must next be called. Any other call may change
+    /// the result.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Instant> {
         let peers = self.peers.values().filter_map(Peer::poll_timeout);
@@ -305,23 +326,25 @@ impl Exchange {
         peers.chain(subscribers).chain(others).min()
     }
 
-    /// Time has passed.
+    /// Runs the timers that are due at `now`.
     pub fn handle_timeout(&mut self, now: Now) {
         self.retained.handle_timeout(now);
         self.shares.handle_timeout(now);
         self.settle_subscribers(now);
     }
 
-    /// What is retained, for the store.
+    /// Serializes the retained messages so that they can be persisted.
     #[must_use]
     pub fn snapshot(&self, now: Now) -> Bytes {
         self.retained.snapshot(now)
     }
 
-    /// Takes back what was stored, before anything else.
+    /// Restores the retained messages from a snapshot. Call this before any other method.
     ///
     /// # Errors
-    /// [`RestoreError`](phalanx_metadata::RestoreError); what is retained is empty then.
+    ///
+    /// Returns [`RestoreError`](phalanx_metadata::RestoreError) if the snapshot cannot be loaded. There are
+    /// no retained messages in that case.
     pub fn restore(&mut self, now: Now, snapshot: &[u8]) -> Result<(), phalanx_metadata::RestoreError> {
         self.retained.restore(now, snapshot)
     }
@@ -335,7 +358,8 @@ impl Exchange {
         self.log.push(self.subscriptions.take_changes());
     }
 
-    /// Gives a message to other nodes. One that is away gets it when it is back; the publisher does not wait for that.
+    /// Queues a message for the nodes in `wanted`. An unreachable node gets QoS 1 and 2 messages when it
+    /// returns, but the publisher does not wait for it.
     fn send(&mut self, message: &Arc<Message>, wanted: crate::routes::NodeSet) -> Option<Receipt> {
         let is_acknowledged = message.qos > Qos::AtMostOnce;
         let (mut receipt, mut nodes) = (None, 0);

@@ -1,4 +1,4 @@
-//! What is said between control nodes.
+//! Peer membership, and the requests and responses between control nodes.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -14,15 +14,16 @@ use crate::routes::PeerIndex;
 use crate::subscriptions::Sum;
 use crate::wire::{self, Heard, RoutesTold, Telling};
 
-/// How many deliveries one question makes, and a message more. It may have thousands of messages, each for thousands of subscribers.
+/// The number of deliveries after which the rest of a request is left for a resend. One request can hold
+/// thousands of messages, each for thousands of subscribers. The last message may exceed the limit.
 const DELIVERIES_MAX: usize = 64 << 10;
 
-/// Of how many boots that count no more it is remembered what was heard from them.
+/// The number of removed peers whose received sequence numbers are remembered.
 const FORMER_MAX: usize = 256;
 
 impl Exchange {
-    /// Which control nodes there are, this one among them, and which of them live. One that is not there any more has lost its
-    /// subscribers.
+    /// Updates the membership. `known` lists all control nodes including this one, and `live` those that are
+    /// alive. The routes of a node that is no longer in `known` are dropped.
     pub fn handle_peers(&mut self, now: Now, known: &[Boot], live: &[NodeId]) {
         self.retained.handle_peers(now, known, live);
         self.shares.handle_peers(now, known, live);
@@ -43,7 +44,7 @@ impl Exchange {
         self.settle_subscribers(now);
     }
 
-    /// The next question. At most one to each node has no answer yet.
+    /// Returns the next request to send. At most one request per node is in flight.
     pub fn poll_question(&mut self, now: Now) -> Option<Question> {
         self.take_changes();
         while let Some((to, message)) = self.retained.poll_transmit() {
@@ -58,7 +59,7 @@ impl Exchange {
         })
     }
 
-    /// What has become of a question.
+    /// Handles the outcome of the request that was sent to `from`.
     pub fn handle_answer(&mut self, now: Now, from: &NodeId, answer: &Answer) {
         let Some(peer) = self.peers.get_mut(from) else { return };
         let (publishers, settled) = (&mut self.publishers, &mut self.settled);
@@ -66,8 +67,9 @@ impl Exchange {
         self.settle_subscribers(now);
     }
 
-    /// A question of another control node; puts what subscribers of this node get at the end of `deliveries`. The answer says that they
-    /// have it. `None` where the question is of a later version, or nonsense.
+    /// Handles a request from another control node and appends the deliveries for local subscribers to
+    /// `deliveries`. Returns the response, which acknowledges the delivered messages, or `None` if the
+    /// request is malformed or in a newer format.
     pub fn handle_question(
         &mut self,
         now: Now,
@@ -76,7 +78,7 @@ impl Exchange {
     ) -> Option<Bytes> {
         let telling: Telling<'_> = wire::decode(body)?;
         let boot = self.me.generation;
-        // This node, or the other one, has not heard yet who is there.
+        // One of the two nodes may have outdated membership.
         let peer = self.peers.get_mut(&telling.from.node).filter(|peer| peer.boot == telling.from);
         let is_known =
             telling.to == boot && peer.is_some_and(|peer| peer.hears(telling.meeting, telling.question));
@@ -93,10 +95,10 @@ impl Exchange {
             None => true,
         };
         let peer = self.peers.get_mut(from)?;
-        // It speaks of topics, so it knows them.
+        // A node that sends this request supports topics.
         peer.is_able = true;
         for (at, sent) in (0..).zip(telling.messages) {
-            // What follows is told again.
+            // The sender resends the remaining messages.
             if deliveries.len() > DELIVERIES_MAX {
                 break;
             }
@@ -123,7 +125,8 @@ impl Exchange {
         Some(wire::encode(&heard))
     }
 
-    /// Settles what waits until other nodes know the routes of this one, and drops the changes that all know.
+    /// Settles the subscriptions that all peers have learned of or that have timed out, and drops the route
+    /// changes that all peers have received.
     pub(super) fn settle_subscribers(&mut self, now: Now) {
         let takers = self.peers.values().filter(|peer| peer.takes());
         let known = takers.map(|peer| peer.knows_until().unwrap_or(0)).min();
@@ -150,18 +153,18 @@ impl Exchange {
         let (added, removed) = (wire::unpack(&told.added), wire::unpack(&told.removed));
         self.routes.change(index, &added, &removed, &told.shapes);
         let is_right = planted!("stale-routes") || !told.is_part && self.routes.sum(index) == told.sum;
-        // It gets everything until it is known what it wants.
+        // Forward every message to the peer until its routes are in sync.
         self.routes.set_all(index, !is_right);
         told.is_part || is_right
     }
 
-    /// A node that is there, perhaps with another boot.
+    /// Adds a peer for `boot`, unless it is this node or is already a peer.
     fn meet(&mut self, boot: &Boot) {
         if boot.node == self.me.node || self.peers.contains_key(&boot.node) {
             return;
         }
         let free = (0..=u8::MAX).map(PeerIndex).find(|index| !self.numbered.contains_key(index));
-        // A cluster has fewer control nodes than there are numbers.
+        // A cluster never has more control nodes than there are peer indexes.
         let Some(index) = free else { return };
         self.meetings += 1;
         self.numbered.insert(index, boot.node.clone());
@@ -170,7 +173,7 @@ impl Exchange {
             peer.heard = self.former.remove(at).map(|(_, heard)| heard).unwrap_or_default();
         }
         self.peers.insert(boot.node.clone(), peer);
-        // What it wants is not known yet.
+        // The peer's routes are not known yet, so forward every message to it.
         self.routes.set_all(index, true);
     }
 
@@ -190,13 +193,13 @@ impl Exchange {
         }
     }
 
-    /// What other nodes that live have said of their routes, for people who look.
+    /// Returns the route checksum of each live peer, for status reports.
     pub(super) fn sums(&self) -> impl Iterator<Item = Sum> {
         self.peers.values().filter(|peer| peer.is_live).map(|peer| self.routes.sum(peer.index))
     }
 }
 
-/// One node more has taken what a publisher waits for, or is not waited for any more.
+/// Decrements the number of nodes that a publish receipt waits for, and settles the receipt at zero.
 pub(super) fn settle(
     publishers: &mut BTreeMap<Receipt, usize>,
     settled: &mut VecDeque<Receipt>,

@@ -1,4 +1,4 @@
-//! Subscriptions that several clients share, such as `$share/workers/plant/#`.
+//! Shared subscriptions, such as `$share/workers/plant/#`.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -15,45 +15,51 @@ use crate::now::Now;
 use crate::share::Shared;
 
 impl Exchange {
-    /// Whether the cluster has room for one more subscription of this kind. Only new groups can be too many.
+    /// Returns whether the cluster's limits allow a subscription to `filter`. Only a new share group can
+    /// exceed them.
     #[must_use]
     pub fn has_room_for(&self, filter: &Filter) -> bool {
         filter.shared().is_none_or(|topics| self.shares.has_room(filter, &topics))
     }
 
-    /// Says how many messages of its groups a subscriber can take now; `None` while it is away, as at first. Call it after each change:
-    /// [`poll_shared`](Self::poll_shared) gives no more.
+    /// Sets how many messages from its share groups a subscriber can accept now. `None`, the initial value,
+    /// means that it is disconnected. Call this after every change: [`poll_shared`](Self::poll_shared) never
+    /// exceeds the last value.
     pub fn set_room(&mut self, now: Now, who: SubscriberId, room: Option<usize>) {
         let room = room.map(|room| u32::try_from(room).unwrap_or(u32::MAX));
         self.shares.set_room(now, who, room);
     }
 
-    /// Says whether a subscriber may not read the topics of a group any more. It stays a member, and gets nothing.
+    /// Sets whether a subscriber is denied read access to a share group's topics. A denied subscriber stays
+    /// in the group but receives nothing.
     pub fn bar(&mut self, now: Now, who: SubscriberId, group: &Filter, is_barred: bool) {
         self.shares.bar(now, who, group, is_barred);
     }
 
-    /// The next message for a member of a group.
+    /// Returns the next message to deliver to a local member of a share group.
     pub fn poll_shared(&mut self) -> Option<Shared> {
         self.shares.poll_shared()
     }
 
-    /// A member has gone, and has not acknowledged these messages, which come in the order in which it got them. Others get them.
+    /// Requeues the messages that a share group member left unacknowledged when it disconnected, so that
+    /// other members receive them. `messages` must be in delivery order.
     pub fn give_back(&mut self, now: Now, messages: Vec<(Filter, Arc<Message>)>) {
         self.shares.give_back(now, messages);
     }
 
-    /// The next question about groups. These have a way of their own, which earlier versions do not know.
+    /// Returns the next request about share groups. These requests use a separate endpoint, which older
+    /// versions lack.
     pub fn poll_share_question(&mut self, now: Now) -> Option<Question> {
         self.shares.poll_question(now)
     }
 
-    /// What has become of a question about groups.
+    /// Handles the outcome of the share group request that was sent to `from`.
     pub fn handle_share_answer(&mut self, now: Now, from: &NodeId, answer: &Answer) {
         self.shares.handle_answer(now, from, answer);
     }
 
-    /// A question of another control node about groups. `None` where it is of a later version, or nonsense.
+    /// Handles a share group request from another control node. Returns the response, or `None` if the
+    /// request is malformed or in a newer format.
     pub fn handle_share_question(&mut self, now: Now, body: &Bytes) -> Option<Bytes> {
         self.shares.handle_question(now, body)
     }
@@ -71,7 +77,8 @@ impl Exchange {
         Subscribed { is_new, waiting: waits.then_some(receipt) }
     }
 
-    /// Gives a message to groups. Its publisher may wait for them beside the nodes that it waits for already.
+    /// Passes a message to the matching share groups. Returns the publisher's receipt, which also waits for
+    /// any node that the message was assigned to.
     pub(super) fn share(
         &mut self,
         now: Now,
@@ -89,7 +96,7 @@ impl Exchange {
         Some(receipt)
     }
 
-    /// Settles what groups have settled.
+    /// Collects the receipts that share groups have settled.
     pub(super) fn settle_shares(&mut self) {
         while let Some(receipt) = self.shares.poll_taken() {
             settle(&mut self.publishers, &mut self.settled, receipt);
@@ -97,7 +104,7 @@ impl Exchange {
         self.settled.extend(std::iter::from_fn(|| self.shares.poll_known()));
     }
 
-    /// Adds groups to the filters of this node with the most subscribers.
+    /// Adds the share groups to `filters` and keeps the `max` entries with the most subscribers.
     pub(super) fn with_groups(&self, mut filters: Vec<(Filter, usize)>, max: usize) -> Vec<(Filter, usize)> {
         filters.extend(self.shares.sizes());
         if filters.len() > max {

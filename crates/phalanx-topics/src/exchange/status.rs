@@ -1,8 +1,8 @@
-//! How much there is, for people who look.
+//! Counters and gauges of the exchange.
 
 use super::Exchange;
 
-/// What has happened since the start.
+/// Message counters since the node started.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Counted {
     pub(super) published: u64,
@@ -12,52 +12,55 @@ pub(super) struct Counted {
     pub(super) lost: u64,
 }
 
-/// The exchange of a control node, in numbers.
+/// The counters and gauges of a control node's exchange.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ExchangeStatus {
-    /// Filters with subscribers at this node, as it tells others.
+    /// The number of routes that this node announces for its subscribers' filters.
     pub routes: u64,
-    /// Those of the other control nodes that live, together.
+    /// The total number of routes announced by the other live control nodes.
     pub routes_of_others: u64,
-    /// Retained messages.
+    /// The number of retained messages.
     pub retained: u64,
-    /// What they take.
+    /// The total size of the retained messages in bytes.
     pub retained_bytes: u64,
-    /// Messages that were to be retained here and were not: too large, or one too many.
+    /// The number of messages that this node could not retain because of the size or count limits.
     pub not_retained: u64,
-    /// What other control nodes have said of retained messages and this one has refused: a clock is wrong, or a node.
+    /// The number of retained-message updates from other control nodes that this node rejected. Indicates a
+    /// wrong clock or a faulty node.
     pub retained_refused: u64,
-    /// Control nodes that get every message, since all of them together have too many kinds of filters.
+    /// The number of control nodes that are sent every message because the peers together use too many filter
+    /// shapes.
     pub nodes_sent_all: u64,
-    /// What waits for other control nodes.
+    /// The total size in bytes of the messages queued for other control nodes.
     pub outbox_bytes: u64,
-    /// Messages that were published at this node since its start.
+    /// The number of messages published on this node since it started.
     pub published: u64,
-    /// How many times one was given to another control node.
+    /// The number of times that a message was forwarded to another control node.
     pub forwarded: u64,
-    /// Messages that other control nodes have given to this one.
+    /// The number of messages received from other control nodes.
     pub received: u64,
-    /// Acknowledged messages that another control node did not take before its end, or that were too many for the queue of a
-    /// [group](crate::Shared).
+    /// The number of QoS 1 and 2 messages dropped because their destination node stopped before receiving
+    /// them, or because the queue of a [share group](crate::Shared) overflowed.
     pub lost: u64,
 }
 
 impl Exchange {
-    /// Grows with each change of a retained message, here or at another node: then there is something to store.
+    /// Returns a counter that increases whenever a retained message changes on any node. An increase means
+    /// that a new snapshot should be persisted.
     #[must_use]
     pub fn retained_changes(&self) -> u64 {
         self.retained.changes()
     }
 
-    /// Whether this node knows the retained messages of the others. Soon after its start it does not: a subscriber waits for them, ten
-    /// seconds at most.
+    /// Returns whether this node has synced the retained messages of the other nodes. Just after startup it
+    /// has not, and subscribers wait for up to ten seconds.
     #[must_use]
     pub fn knows_retained(&self) -> bool {
         self.retained.has_asked()
     }
 
-    /// The exchange in numbers.
+    /// Returns the current counters and gauges.
     #[must_use]
     pub fn status(&self) -> ExchangeStatus {
         let (retained, retained_bytes) = self.retained.size();

@@ -1,4 +1,5 @@
-//! Messages in the order of their topics, level by level. A filter finds its next one without a look at those between.
+//! An index of retained messages, sorted by topic level by level, so that a filter can skip ranges that
+//! cannot match.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -8,22 +9,23 @@ use crate::filter::Filter;
 use crate::message::Message;
 use crate::topic::TopicName;
 
-/// Ends a level in a key. No topic has it, and it comes before every other character: so what is below a topic follows it at once.
+/// The level separator in index keys. Topics cannot contain it and it sorts first, so a topic's descendants
+/// directly follow it.
 const END: char = '\0';
-/// What comes right behind the topics below a topic begins with the topic's key and this.
+/// Appended to a topic's key to form the first key after all of the topic's descendants.
 const BEHIND: char = '\u{1}';
 
-/// How far a subscriber has got with the retained messages of a filter, in the order of their topics.
+/// A cursor for iterating over the retained messages that match a filter, in topic order.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct RetainedPlace {
-    /// No message before this key is looked at again.
+    /// The index key at which the search resumes.
     key: String,
-    /// Whether the one of the key itself is done.
+    /// Whether the message at `key` has already been consumed.
     is_passed: bool,
 }
 
 impl RetainedPlace {
-    /// The message that was found last is done: the next one is behind it.
+    /// Marks the last message found as consumed, so that the next search starts after it.
     pub fn pass(&mut self) {
         self.is_passed = true;
     }
@@ -39,18 +41,18 @@ impl RetainedPlace {
     }
 }
 
-/// One message for each topic.
+/// The retained message of each topic, sorted by index key.
 #[derive(Debug, Default)]
 pub(super) struct Index(BTreeMap<Box<str>, Arc<Message>>);
 
-/// What a topic says about where the next one of a filter is.
+/// The result of comparing an index key with a filter.
 #[derive(Debug, PartialEq, Eq)]
 enum Step {
-    /// Here.
+    /// The key matches the filter.
     Here,
-    /// Nowhere before this key.
+    /// The next possible match is at or after this key.
     Seek(String),
-    /// Nowhere.
+    /// Neither this key nor any later one matches.
     Over,
 }
 
@@ -63,8 +65,8 @@ impl Index {
         self.0.remove(&key(topic));
     }
 
-    /// The first message of a filter from a place on that is shown; the place is at it then. Each topic that is passed or found takes
-    /// one off `looks`. Without any left there may be more to find.
+    /// Returns the next visible message that matches `filter`, and moves the cursor `place` to it. Each topic
+    /// examined decrements `budget`. If `budget` reaches zero, there may be more matches.
     pub(super) fn next(
         &self,
         filter: &Filter,
@@ -101,14 +103,14 @@ fn key(topic: &TopicName) -> Box<str> {
     topic.as_str().replace('/', "\0").into()
 }
 
-/// Compares a key with a filter, level by level.
+/// Compares a key with a filter, level by level, to decide where the search continues.
 fn step(filter: &Filter, key: &str) -> Step {
     if key.starts_with('$') && filter.begins_with_wildcard() {
-        // The next character.
+        // Skip all reserved topics: `%` is the character after `$`.
         return Step::Seek("%".to_owned());
     }
     let mut levels = key.split(END);
-    // Where the present level begins, and where the last one ends that may be another.
+    // The offset of the current level, and the end of the last level that a `+` matched.
     let (mut begin, mut free) = (0, None);
     for wanted in filter.as_str().split('/') {
         if wanted == "#" {
@@ -130,7 +132,7 @@ fn step(filter: &Filter, key: &str) -> Step {
     if levels.next().is_none() { Step::Here } else { behind(key, free) }
 }
 
-/// Nothing that begins with the same levels matches any more: another one is tried where any may stand.
+/// Skips to the next value of the last level that a `+` matched. Without such a level the search is done.
 fn behind(key: &str, free: Option<usize>) -> Step {
     free.map_or(Step::Over, |end| Step::Seek(format!("{}{BEHIND}", &key[..end])))
 }

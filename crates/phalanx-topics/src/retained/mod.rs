@@ -1,6 +1,7 @@
-//! The last message of each topic that was published to stay: the same at all control nodes.
+//! Retained messages: at most one per topic, replicated to all control nodes.
 //!
-//! They stand in one table of `phalanx-metadata`, where the last writer wins. Beside it is an index by topic, for filters.
+//! The messages are stored in a last-writer-wins table of `phalanx-metadata`. A separate index by topic
+//! serves filter lookups.
 
 mod index;
 mod value;
@@ -23,52 +24,58 @@ use crate::message::Message;
 use crate::now::Now;
 use crate::topic::TopicName;
 
-/// How much is retained.
+/// Limits on the number and total size of retained messages.
 #[derive(Debug, Clone, Copy)]
 struct Caps {
     messages: usize,
-    /// Of all of them, with their topics and properties.
+    /// The maximum total size in bytes, including topics and properties.
     bytes: usize,
 }
 
 const CAPS: Caps = Caps { messages: 262_144, bytes: 256 << 20 };
 
-/// What the table takes, the same at all nodes. A removal is remembered for an hour, so there is room for as many as there are messages; and
-/// one log may have them all. What several nodes write under one topic is there several times for some minutes.
+/// The limits of the metadata table, which must be the same on all nodes. Tombstones last an hour, so the
+/// limits allow as many tombstones as messages, all in one log. Writes to the same topic by several nodes
+/// coexist for a few minutes.
 const LIMITS: Limits =
     Limits { log_records_max: 2 * CAPS.messages, log_bytes_max: 512 << 20, total_bytes_max: 1 << 30 };
 
-/// Where this node stops to write. It still takes what other nodes write meanwhile.
+/// The table size at which this node stops writing. The remaining headroom is for concurrent writes by other
+/// nodes.
 const WRITTEN_BYTES_MAX: usize = LIMITS.total_bytes_max / 4 * 3;
 
-/// How often messages that have expired are removed, and how many at once: no message shows them any more, so that there is time.
+/// How often expired messages are removed, at most `EXPIRED_MAX` at a time. Removal is not urgent because
+/// lookups already skip them.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
 const EXPIRED_MAX: usize = 4_096;
 
-/// How many changes wait to be fetched. Only the first exchange with another node brings more at once, for which subscribers wait.
+/// The maximum number of unpolled updates. Only the initial sync with another node brings more at once, and
+/// subscribers wait for that sync anyway.
 const NEWS_MAX: usize = 4_096;
 
-/// When a message is looked at again whose node has not removed it, though it has expired.
+/// The delay before rechecking an expired message that its origin node has not removed yet.
 const LOOK_AGAIN_MS: u64 = 60_000;
 
-/// Why a message was not retained. The former one of its topic still is.
+/// The reason why a message was not retained. The topic keeps its previous retained message.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RetainedError {
-    /// It is too large to be kept.
+    /// The message exceeds the size limit for retained messages.
     #[error(
-        "a retained message of {bytes} bytes with its topic and properties: keep at most {VALUE_BYTES_MAX}, or publish it without retaining it"
+        "the retained message has {bytes} bytes with its topic and properties, but the limit is \
+         {VALUE_BYTES_MAX}: shorten it or publish it without the retain flag"
     )]
     TooLarge {
-        /// Its size, with topic and properties.
+        /// The size of the message, including its topic and properties.
         bytes: usize,
     },
-    /// There are too many already.
+    /// The cluster has reached its limit on the number or total size of retained messages.
     #[error(
-        "the cluster retains as many messages as it can: publish an empty one to each topic that is not needed any more"
+        "the cluster's limit on retained messages is reached: clear unused topics by publishing an \
+         empty retained message to each"
     )]
     Full,
-    /// The node cannot write it.
+    /// The metadata store rejected the write for another reason.
     #[error(transparent)]
     Refused(WriteError),
 }
@@ -83,24 +90,24 @@ impl From<WriteError> for RetainedError {
     }
 }
 
-/// The retained messages, as this node knows them.
+/// This node's replica of the retained messages.
 #[derive(Debug)]
 pub(crate) struct Retained {
     me: Boot,
     table: Table,
     metadata: Metadata,
-    /// The other nodes that live.
+    /// The other live control nodes.
     peers: BTreeMap<NodeId, Boot>,
     kept: BTreeMap<Key, Kept>,
     index: Index,
-    /// When to look at what expires.
+    /// The keys of expiring messages, ordered by the Unix time in milliseconds at which to check them.
     looks: BTreeSet<(u64, Key)>,
     expire_at: Instant,
     bytes: usize,
     caps: Caps,
     refused: u64,
     changes: u64,
-    /// The last changes, for subscribers that have just come.
+    /// Recently replicated messages, for subscribers that subscribed just before they arrived.
     news: VecDeque<Arc<Message>>,
 }
 
@@ -113,7 +120,7 @@ struct Kept {
 
 impl Retained {
     pub(crate) fn new(now: Now, me: Boot, seed: u64) -> Self {
-        let table = Table::new("retained").expect("small letters are a name");
+        let table = Table::new("retained").expect("the table name is valid");
         let config = MetadataConfig { tables: [(table.clone(), Rule::LastWriter)].into(), limits: LIMITS };
         Self {
             metadata: Metadata::new(me.clone(), config, now.at, now.unix_ms, seed),
@@ -132,7 +139,8 @@ impl Retained {
         }
     }
 
-    /// Keeps a message in place of the former one of its topic; one without a payload removes that only.
+    /// Replaces the retained message of the message's topic. An empty or expired message only removes the
+    /// previous one.
     pub(crate) fn set(&mut self, now: Now, message: &Message) -> Result<(), RetainedError> {
         let key = self.key(&message.topic);
         if message.payload.is_empty() || message.expires_at.is_some_and(|at| at <= now.at) {
@@ -153,19 +161,21 @@ impl Retained {
         }
         let news = self.news.len();
         self.look(now);
-        // Subscribers of this node get it as it is published.
+        // Local subscribers get this message from the publish itself.
         self.news.truncate(news);
         Ok(())
     }
 
-    /// The next message of a filter after a topic, in the order of their levels.
+    /// Returns the first message that matches `filter` and follows the topic `after`. Topics are ordered
+    /// level by level.
     pub(crate) fn next(&self, now: Now, filter: &Filter, after: Option<&TopicName>) -> Option<Arc<Message>> {
         let mut place = after.map_or_else(RetainedPlace::default, RetainedPlace::behind);
         let mut looks = usize::MAX;
         self.find(now, filter, &mut place, &mut looks)
     }
 
-    /// The next message of a filter from a place on, with so many looks.
+    /// Returns the next message that matches `filter` from the cursor `place` on, examining at most `budget`
+    /// topics.
     pub(crate) fn find(
         &self,
         now: Now,
@@ -177,32 +187,33 @@ impl Retained {
         self.index.next(filter, place, looks, is_shown).cloned()
     }
 
-    /// How many messages there are, and what they take.
+    /// Returns the number of retained messages and their total size in bytes.
     pub(crate) fn size(&self) -> (u64, u64) {
         (self.kept.len() as u64, self.bytes as u64)
     }
 
-    /// How many messages of other nodes were refused: something is wrong with one of them, or with a clock.
+    /// Returns the number of updates from other nodes that were rejected. Rejections indicate a faulty node
+    /// or a wrong clock.
     pub(crate) fn refused(&self) -> u64 {
         self.refused
     }
 
-    /// Grows with each change.
+    /// Returns a counter that increases whenever a retained message changes.
     pub(crate) fn changes(&self) -> u64 {
         self.changes
     }
 
-    /// The next message of another node that was retained since the last call.
+    /// Returns the next retained message that has been replicated from another node since the last call.
     pub(crate) fn poll_news(&mut self) -> Option<Arc<Message>> {
         self.news.pop_front()
     }
 
-    /// Whether the other nodes have told all that they know, or were waited for long enough.
+    /// Returns whether the initial sync with the other nodes has finished or timed out.
     pub(crate) fn has_asked(&self) -> bool {
         self.metadata.has_asked()
     }
 
-    /// Which control nodes there are, and which of them live.
+    /// Updates the set of known control nodes and which of them are alive.
     pub(crate) fn handle_peers(&mut self, now: Now, known: &[Boot], live: &[NodeId]) {
         self.metadata.handle_roster(now.at, known, live);
         let others = known.iter().filter(|boot| boot.node != self.me.node && live.contains(&boot.node));
@@ -217,28 +228,28 @@ impl Retained {
         self.look(now);
     }
 
-    /// What another node says of retained messages.
+    /// Applies a retained-message update from another node.
     pub(crate) fn handle_message(&mut self, now: Now, from: &NodeId, message: &[u8]) {
         let is_taken = phalanx_metadata::Message::decode(message)
             .is_ok_and(|message| self.metadata.handle_message(now.at, now.unix_ms, from, message).is_ok());
         self.refused += u64::from(!is_taken);
-        // A part of it may have been taken.
+        // Even a rejected update may have been applied in part.
         self.look(now);
     }
 
-    /// What to tell another node. It is fine to lose it.
+    /// Returns the next replication message and its destination. The protocol tolerates its loss.
     pub(crate) fn poll_transmit(&mut self) -> Option<(NodeId, Bytes)> {
         let Transmit { to, message } = self.metadata.poll_transmit()?;
         Some((to, message.encode()))
     }
 
-    /// When [`handle_timeout`](Self::handle_timeout) is to be called.
+    /// Returns when [`handle_timeout`](Self::handle_timeout) must next be called.
     pub(crate) fn poll_timeout(&self) -> Option<Instant> {
         let expire_at = (!self.looks.is_empty()).then_some(self.expire_at);
         self.metadata.poll_timeout().into_iter().chain(expire_at).min()
     }
 
-    /// Time has passed.
+    /// Runs the replication timers and removes expired messages.
     pub(crate) fn handle_timeout(&mut self, now: Now) {
         self.metadata.handle_timeout(now.at, now.unix_ms);
         self.look(now);
@@ -248,30 +259,32 @@ impl Retained {
         }
     }
 
-    /// All of it, for the store.
+    /// Serializes all retained messages so that they can be persisted.
     pub(crate) fn snapshot(&self, now: Now) -> Bytes {
         self.metadata.snapshot(now.unix_ms)
     }
 
-    /// Takes back what was stored.
+    /// Restores the retained messages from a snapshot.
     pub(crate) fn restore(&mut self, now: Now, snapshot: &[u8]) -> Result<(), RestoreError> {
         self.metadata.restore(now.at, now.unix_ms, snapshot)?;
         self.look(now);
         Ok(())
     }
 
-    /// A topic may be longer than a key. No client can find two topics with one hash of 160 bits, and write over what it may not.
+    /// Returns the table key of a topic. Topics can be longer than keys, so the key is a 160-bit hash. That
+    /// is long enough that a client cannot find a collision to overwrite a topic that it may not write to.
     fn key(&self, topic: &TopicName) -> Key {
         let hash = blake3::hash(topic.as_str().as_bytes()).to_hex();
-        Key::new(self.table.clone(), &hash[..40]).expect("forty digits are a name")
+        Key::new(self.table.clone(), &hash[..40]).expect("40 hex digits are a valid key name")
     }
 
-    /// The time on which most nodes agree: a node whose clock is wrong neither removes messages too early nor keeps them for ever.
+    /// Corrects `now` to the time that most nodes agree on, so that a node with a wrong clock neither expires
+    /// messages early nor keeps them forever.
     fn right(&self, now: Now) -> Now {
         Now { unix_ms: now.unix_ms.saturating_add_signed(self.metadata.time_ahead_ms()), ..now }
     }
 
-    /// Looks at what has changed.
+    /// Applies the metadata table's pending change events to the index.
     fn look(&mut self, now: Now) {
         let Some(mut event) = self.metadata.poll_event() else { return };
         let now = self.right(now);
@@ -301,7 +314,7 @@ impl Retained {
         }
         self.changes += 1;
         let Some(value) = value else { return };
-        // What a later version has written is kept for it, and not shown.
+        // A value in a newer format stays in the table but is not served.
         let Some((message, look_at_unix_ms)) = value::decode(now, &value) else { return };
         let topic = message.topic.clone();
         if self.key(&topic) != *key {
@@ -327,7 +340,8 @@ impl Retained {
         }
     }
 
-    /// Removes what has expired, as far as it stands in the log of this node: else each node would.
+    /// Removes the expired messages that are in this node's own log. Otherwise every node would write a
+    /// tombstone for each message.
     fn expire(&mut self, now: Now) {
         let unix_ms = self.right(now).unix_ms;
         for _ in 0..EXPIRED_MAX {
@@ -336,7 +350,8 @@ impl Retained {
             }
             let Some((_, key)) = self.looks.pop_first() else { break };
             let is_own = self.metadata.value(&key).is_some_and(|entry| *entry.origin == self.me);
-            // What this node remembers from before its start may be another's by now.
+            // Wait for the initial sync: another node may have overwritten an entry that was restored from
+            // disk.
             let is_removed = is_own
                 && self.metadata.has_asked()
                 && self.metadata.remove(now.at, now.unix_ms, &key).is_ok();

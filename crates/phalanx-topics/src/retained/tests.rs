@@ -1,4 +1,4 @@
-//! Retained messages of a few nodes in virtual time, on links that lose nothing.
+//! Tests of retained-message replication, with virtual time and lossless links.
 
 use phalanx_base::Generation;
 
@@ -9,7 +9,7 @@ const START_UNIX_MS: u64 = 1_700_000_000_000;
 struct Cluster {
     now: Now,
     nodes: Vec<Retained>,
-    /// How many of them live, the first ones being gone before.
+    /// The number of nodes, from the start of `nodes`, that have left the cluster.
     gone: usize,
 }
 
@@ -24,7 +24,7 @@ impl Cluster {
         cluster
     }
 
-    /// Tells each node which ones there are.
+    /// Reports the current membership to each remaining node.
     fn tell(&mut self) {
         let known: Vec<Boot> = self.nodes[self.gone..].iter().map(|node| node.me.clone()).collect();
         let live: Vec<NodeId> = known.iter().map(|boot| boot.node.clone()).collect();
@@ -53,7 +53,7 @@ impl Cluster {
         self.nodes[node].set(self.now, &message(topic, payload)).unwrap();
     }
 
-    /// What each node shows of a filter: all the same.
+    /// Returns the retained messages that match `filter`, and asserts that all nodes agree on them.
     fn shown(&self, filter: &str) -> Vec<String> {
         let mut all = self.nodes[self.gone..].iter().map(|node| shown(node, self.now, filter));
         let first = all.next().unwrap();
@@ -109,7 +109,7 @@ fn what_has_expired_is_not_shown_and_one_node_removes_it() {
     }
     cluster.pass(Duration::from_secs(20));
     assert_eq!(cluster.shown("#"), ["a=x", "b=x"]);
-    // The node goes that would have removed one of them.
+    // Remove the node that is responsible for expiring the first message.
     cluster.gone = 1;
     cluster.tell();
     cluster.pass(Duration::from_secs(10));
@@ -118,7 +118,7 @@ fn what_has_expired_is_not_shown_and_one_node_removes_it() {
     for node in &cluster.nodes[1..] {
         assert_eq!((node.size(), node.looks.len()), ((0, 0), 0));
     }
-    // Two messages, what another node has taken over from the one that is gone, and a removal of each.
+    // Two messages, one entry adopted from the departed node, and two tombstones.
     let written: u64 = cluster.nodes[1].metadata.digest().iter().map(|log| log.known).sum();
     assert_eq!(written, 5);
 }
@@ -161,7 +161,7 @@ fn it_outlives_a_stop_of_all_nodes() {
     assert_eq!(later.shown("#"), ["a=x"]);
 }
 
-/// More changes at once than are told one by one.
+/// The restore makes more changes than the metadata store reports individually.
 #[test]
 fn many_come_at_once() {
     let mut cluster = Cluster::new(1);

@@ -1,4 +1,4 @@
-//! A retained message as the nodes keep it: a head, and the payload behind it.
+//! The stored format of a retained message: a header followed by the payload.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use crate::message::{Message, Properties, Qos};
 use crate::now::Now;
 use crate::topic::TopicName;
 
-/// The form of this version. A released form never changes, since nodes store it.
+/// The format version. Nodes persist these values, so a released format must never change.
 const FORM: u8 = 1;
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -30,13 +30,13 @@ pub(super) fn encode(now: Now, message: &Message) -> Bytes {
         properties: message.properties.clone(),
     };
     let room = Vec::with_capacity(message.bytes());
-    let mut bytes = postcard::to_extend(&head, room).expect("texts, bytes and numbers always encode");
+    let mut bytes = postcard::to_extend(&head, room).expect("strings, bytes and integers always serialize");
     bytes.extend_from_slice(&message.payload);
     bytes.into()
 }
 
-/// The message, whose payload shares the memory of the value; and when it expires. `None` where a later version has written it, or it is
-/// nonsense.
+/// Decodes a stored value into the message and its expiry time in Unix milliseconds. The payload shares
+/// memory with `value`. Returns `None` if the value is malformed or in a newer format.
 pub(super) fn decode(now: Now, value: &Bytes) -> Option<(Message, Option<u64>)> {
     if value.first() != Some(&FORM) {
         return None;

@@ -1,7 +1,7 @@
-//! What other nodes want: their routes, as fingerprints.
+//! The routing table: the filter fingerprints that other nodes have announced.
 //!
-//! A table has them all, with the set of nodes that want each. A topic is looked up once for each shape. Two filters that collide by
-//! chance cost a message that its receiver drops.
+//! The table maps each fingerprint to the set of nodes that announced it. A topic is looked up once per
+//! shape. A chance collision only causes a message to be forwarded to a node that then drops it.
 
 mod nodes;
 
@@ -15,22 +15,23 @@ pub(crate) use nodes::{NodeSet, PeerIndex};
 use crate::fingerprint::{Fingerprint, FingerprintMap, Hasher, Levels, Probe, Shape};
 use crate::subscriptions::Sum;
 
-/// How many shapes are tried for a topic. A node whose shapes are too many more is sent everything.
+/// The maximum number of shapes looked up per topic. A node whose shapes would exceed it is sent every
+/// message.
 const SHAPES_MAX: usize = 256;
 
 /// The routes of all other nodes.
 #[derive(Debug)]
 pub(crate) struct Routes {
     hasher: Hasher,
-    /// Each with the number of a set of nodes.
+    /// Maps each fingerprint to the ID of its node set in `sets`.
     table: FingerprintMap<Halves, u32>,
     sets: NodeSets,
     peers: BTreeMap<PeerIndex, Peer>,
-    /// The shapes of all nodes that are not crowded.
+    /// The shapes of all nodes that are not in `over_shape_limit`.
     probes: Vec<Probe>,
-    /// Those that are sent everything because their routes are not known whole.
+    /// The nodes that are sent every message because their routes are not in sync.
     all: NodeSet,
-    /// Those that are sent everything because their shapes are too many.
+    /// The nodes that are sent every message because their shapes exceed `SHAPES_MAX`.
     crowded: NodeSet,
 }
 
@@ -40,7 +41,7 @@ struct Peer {
     sum: Sum,
 }
 
-/// A fingerprint that may begin at any fourth byte: an entry takes twelve bytes with it, and not sixteen.
+/// A fingerprint with four-byte alignment, which shrinks a table entry from 16 bytes to 12.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Halves([u32; 2]);
 
@@ -77,7 +78,8 @@ impl Routes {
         }
     }
 
-    /// What has changed at a node. What it has already, or has not, counts once. `shapes` are those of all of its routes.
+    /// Applies a peer's route changes. Duplicate additions and removals are ignored. `shapes` lists the
+    /// shapes of all of the peer's routes.
     pub(crate) fn change(
         &mut self,
         peer: PeerIndex,
@@ -116,13 +118,13 @@ impl Routes {
             }
         }
         if known.shapes != shapes {
-            // One more than there may be is as good as any number of them.
+            // One shape over the limit is enough to detect that it is exceeded.
             known.shapes = shapes.iter().take(SHAPES_MAX + 1).copied().collect();
             self.try_shapes();
         }
     }
 
-    /// Forgets all that is known of a node, also whether it is sent everything.
+    /// Removes a peer's routes and shapes, and stops sending it every message.
     pub(crate) fn remove(&mut self, peer: PeerIndex) {
         self.all = self.all.without(peer);
         let Some(known) = self.peers.remove(&peer) else { return };
@@ -147,40 +149,41 @@ impl Routes {
         self.try_shapes();
     }
 
-    /// What the routes of a node come to.
+    /// Returns the checksum of a peer's routes.
     pub(crate) fn sum(&self, peer: PeerIndex) -> Sum {
         self.peers.get(&peer).map_or_else(Sum::default, |peer| peer.sum)
     }
 
-    /// The nodes that want the messages of a topic, and few others.
+    /// Returns the nodes that have a route for `topic`. The result may include false positives.
     #[cfg(test)]
     pub(crate) fn find(&self, topic: &crate::topic::TopicName) -> NodeSet {
         self.find_at(&self.hasher.topic(topic))
     }
 
-    /// As [`find`](Self::find), where the topic is hashed already.
+    /// Returns the nodes that have a route for an already hashed topic. The result may include false
+    /// positives.
     pub(crate) fn find_at(&self, levels: &Levels) -> NodeSet {
         let found = self.probes.iter().filter_map(|probe| self.table.get(&levels.at(probe)?.into()));
         found.fold(self.all.union(self.crowded), |nodes, set| nodes.union(self.sets.get(*set)))
     }
 
-    /// Whether a node is sent everything from now on, as while its routes are not known whole.
+    /// Sets whether a peer is sent every message, which is needed while its routes are not in sync.
     pub(crate) fn set_all(&mut self, peer: PeerIndex, is_sent_all: bool) {
         self.all = if is_sent_all { self.all.with(peer) } else { self.all.without(peer) };
     }
 
-    /// What was said last by [`set_all`](Self::set_all).
+    /// Returns the value last passed to [`set_forward_all`](Self::set_forward_all) for a peer.
     #[cfg(test)]
     pub(crate) fn has_all(&self, peer: PeerIndex) -> bool {
         self.all.contains(peer)
     }
 
-    /// The nodes that are sent everything because clients there have made up too many shapes.
+    /// Returns the nodes that are sent every message because their clients use too many filter shapes.
     pub(crate) fn crowded(&self) -> NodeSet {
         self.crowded
     }
 
-    /// Finds the shapes to try, now that those of a node have changed.
+    /// Rebuilds the list of shapes to look up, after a peer's shapes have changed.
     fn try_shapes(&mut self) {
         let mut shapes = BTreeSet::new();
         self.crowded = NodeSet::default();

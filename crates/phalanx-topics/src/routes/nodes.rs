@@ -1,14 +1,15 @@
-//! Sets of nodes, each kept once however many routes lead to it.
+//! Interned sets of nodes: each distinct set is stored once, however many routes use it.
 
 use std::collections::BTreeMap;
 
 use slab::Slab;
 
-/// The number of another node, as its owner has given it out. There are as many as control nodes in the largest cluster.
+/// A peer's index, assigned by the local exchange. The range covers the largest possible number of control
+/// nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct PeerIndex(pub(crate) u8);
 
-/// Some of the other nodes: the lower half of the numbers, and the upper one.
+/// A bit set of peer indexes. The first word holds indexes 0 to 127, and the second holds the rest.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct NodeSet([u128; 2]);
 
@@ -58,7 +59,7 @@ impl IntoIterator for NodeSet {
     }
 }
 
-/// The nodes of a [`NodeSet`], by number.
+/// An iterator over the peers of a [`NodeSet`], in index order.
 #[derive(Debug)]
 pub(crate) struct Nodes(NodeSet);
 
@@ -72,10 +73,11 @@ impl Iterator for Nodes {
     }
 }
 
-/// The sets that are in use, by numbers of an eighth of their size.
+/// The reference-counted node sets that routes use. A route stores a set's four-byte ID instead of the
+/// 32-byte set.
 #[derive(Debug, Default)]
 pub(super) struct NodeSets {
-    /// With how many routes lead there.
+    /// Each set with the number of routes that refer to it.
     sets: Slab<(NodeSet, u32)>,
     numbers: BTreeMap<NodeSet, u32>,
 }
@@ -86,15 +88,15 @@ impl NodeSets {
         self.sets.get(number as usize).map_or_else(NodeSet::default, |(nodes, _)| *nodes)
     }
 
-    /// The number of a set, for one route more.
+    /// Returns the ID of `nodes`, interning the set if necessary, and increments its reference count.
     pub(super) fn take(&mut self, nodes: NodeSet) -> u32 {
-        // There are no more sets than routes, and these fit into memory.
+        // The cast is safe: there are no more sets than routes, and the routes fit in memory.
         let number = *self.numbers.entry(nodes).or_insert_with(|| self.sets.insert((nodes, 0)) as u32);
         self.sets[number as usize].1 += 1;
         number
     }
 
-    /// One route less leads there.
+    /// Decrements the reference count of a set, and frees the set at zero.
     pub(super) fn give_back(&mut self, number: u32) {
         let (nodes, routes) = &mut self.sets[number as usize];
         *routes -= 1;

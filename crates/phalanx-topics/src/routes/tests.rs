@@ -1,4 +1,4 @@
-//! Routes against a plain model, and within their bounds.
+//! Tests of the routing table against a simple model, and of its limits.
 
 use proptest::prelude::*;
 
@@ -13,7 +13,7 @@ fn hasher() -> Hasher {
     Hasher::new([7; 16])
 }
 
-/// Tells a node's routes as nodes do.
+/// Applies a node's pending route changes to `routes`, as a sync between nodes would.
 fn tell(routes: &mut Routes, peer: PeerIndex, subscriptions: &mut Subscriptions) {
     let changes = subscriptions.take_changes();
     routes.change(peer, &changes.added, &changes.removed, &subscriptions.shapes());
@@ -108,7 +108,8 @@ fn a_node_with_too_many_shapes_is_sent_everything_and_harms_no_other() {
     assert_eq!((found(&routes, "b"), routes.probes.len()), (vec![], 11));
 }
 
-/// What the table takes: an entry and a byte for each place, of which an eighth stays free.
+/// Estimates the table's memory usage: one entry and one control byte per bucket, with an eighth of the
+/// buckets empty.
 fn bytes_of_table(routes: &Routes) -> usize {
     let places = (routes.table.capacity() * 8 / 7).next_power_of_two();
     places * (size_of::<(Halves, u32)>() + 1)
@@ -117,7 +118,7 @@ fn bytes_of_table(routes: &Routes) -> usize {
 #[test]
 fn a_route_takes_forty_bytes_at_most() {
     let mut routes = Routes::new(hasher());
-    // One more than fit into half as many places: the table is never emptier while it grows.
+    // One route more than the next smaller table holds, which gives the lowest load factor during growth.
     let count = (1 << 17) / 8 * 7 + 1;
     let all: Vec<Fingerprint> =
         (0..count).map(|n: u64| Fingerprint(n.wrapping_mul(0x9e37_79b9_7f4a_7c15))).collect();
@@ -126,5 +127,5 @@ fn a_route_takes_forty_bytes_at_most() {
     let bytes = bytes_of_table(&routes) as f64 / count as f64;
     assert!(bytes > 25.0 && bytes <= 40.0, "{bytes} B");
     routes.remove(PeerIndex(1));
-    assert!(bytes_of_table(&routes) < 100, "its room is given back");
+    assert!(bytes_of_table(&routes) < 100, "the table shrinks");
 }

@@ -1,5 +1,5 @@
-//! What was published before this node knew the groups of all others. A message that was acknowledged must not miss a group because two
-//! nodes have only just met.
+//! A buffer of messages published before this node learned the share groups of all its peers. It ensures that
+//! an acknowledged message does not miss a group because two nodes have only just connected.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -10,14 +10,14 @@ use crate::filter::Filter;
 use crate::message::{Message, Qos};
 use crate::now::Now;
 
-/// For how long another node may take to tell of its groups.
+/// How long a message is buffered while peers report their groups.
 const LATE_MAX: Duration = Duration::from_secs(5);
 
-/// The newest acknowledged messages, within the caps of a group's queue.
+/// The most recent QoS 1 and 2 messages, within the same limits as a group's queue.
 #[derive(Debug, Default)]
 pub(super) struct Early {
     messages: VecDeque<(Instant, Arc<Message>)>,
-    /// How many came before the first of them.
+    /// The number of messages that were dropped from the front of the buffer.
     before: u64,
     bytes: usize,
 }
@@ -39,12 +39,13 @@ impl Early {
         }
     }
 
-    /// The number of the next one.
+    /// Returns the position that the next message will get.
     pub(super) fn end(&self) -> u64 {
         self.before + self.messages.len() as u64
     }
 
-    /// Those for a group of which this node knew nothing before the message of that number.
+    /// Returns the buffered messages before position `end` that match `topics`, to replay them to a group
+    /// discovered at that position.
     pub(super) fn before(&self, now: Now, end: u64, topics: &Filter) -> Vec<Arc<Message>> {
         let count = usize::try_from(end.saturating_sub(self.before)).unwrap_or(usize::MAX);
         let young = self.messages.iter().take(count).filter(|(until, _)| *until > now.at);
@@ -55,7 +56,7 @@ impl Early {
         self.messages.is_empty()
     }
 
-    /// All nodes have told of their groups.
+    /// Empties the buffer, once all peers have reported their groups.
     pub(super) fn clear(&mut self) {
         *self = Self { before: self.end(), ..Self::default() };
     }

@@ -1,4 +1,4 @@
-//! The subscribers that share one subscription, here and at other nodes, and whose turn it is.
+//! A share group: its local and remote members, and the round-robin selection among them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -10,69 +10,70 @@ use crate::exchange::Receipt;
 use crate::filter::Filter;
 use crate::message::{Delivery, Message, SubscriberId, Subscription};
 
-/// How a group stands at one node.
+/// The status of a group's members on one node.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Standing {
-    /// How many members are connected. `None`: the group has no members there.
+    /// The number of connected members, or `None` if the group has no members on that node.
     pub(super) present: Option<u32>,
-    /// How many of them can take a message now.
+    /// The number of members that can accept a message now.
     pub(super) ready: u32,
-    /// How many messages they can take, or some of them.
+    /// A lower bound on the number of messages that the ready members can accept.
     pub(super) room: u32,
 }
 
-/// One group.
+/// The subscribers of one shared subscription, and the messages queued for them.
 #[derive(Debug)]
 pub(super) struct Group {
-    /// With the name of the group, as in `$share/workers/plant/#`.
+    /// The full filter including the share name, such as `$share/workers/plant/#`.
     pub(super) name: Filter,
     pub(super) topics: Filter,
-    /// Those of this node.
+    /// The members on this node.
     members: BTreeMap<SubscriberId, Member>,
     present: u32,
-    /// The members that can take a message: the one that has waited longest for its turn comes first.
+    /// The local members that can accept a message, least recently served first.
     ready: BTreeSet<(u64, SubscriberId)>,
     turns: u64,
-    /// Other nodes with members.
+    /// The other nodes that have members.
     places: BTreeMap<NodeId, Place>,
-    /// How much this node is behind with its share.
+    /// This node's credit in the weighted round robin: how far it is behind its share of messages.
     credit: i64,
     pub(super) queue: Queue,
-    /// The nodes that were told last that no member here is ready. They hear when one is.
+    /// The nodes whose last report said that no local member is ready. They are notified when one becomes
+    /// ready.
     pub(super) told_full: BTreeSet<NodeId>,
-    /// The nodes that know that there are members here.
+    /// The nodes that have acknowledged a status report for this group.
     pub(super) known_at: BTreeSet<NodeId>,
-    /// Subscribers that wait until all nodes know.
+    /// The receipts of new members that wait until all nodes know the group.
     pub(super) subscribers: Vec<Receipt>,
-    /// Messages before this number were published when this node did not know the group yet.
+    /// The replay buffer position at which this node learned of the group. Earlier messages missed it.
     pub(super) known_since: u64,
 }
 
 #[derive(Debug)]
 struct Member {
     how: Subscription,
-    /// Whether it may not read the topics of the group any more.
+    /// Whether the member has lost read access to the group's topics.
     is_barred: bool,
     is_present: bool,
     is_ready: bool,
-    /// The how many-th message of the group was its last one.
+    /// The value of the group's turn counter when the member last received a message.
     turn: u64,
 }
 
-/// What is known of the members at another node.
+/// This node's view of a group's members on another node.
 #[derive(Debug, Default)]
 struct Place {
     standing: Standing,
-    /// When that was said, by the other node's count.
+    /// The version of the report that `status` came from.
     version: u64,
-    /// How many messages are on their way to it.
+    /// The number of this group's messages in flight to the node.
     held: u32,
     credit: i64,
-    /// Whether the node tells of its groups anew, and has not named this one yet.
+    /// Whether the node is resending its full group list and has not listed this group yet.
     is_doubted: bool,
 }
 
-/// Where a message goes.
+/// The node that a group's next message is assigned to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Drawn {
     Here,
@@ -98,7 +99,7 @@ impl Group {
         }
     }
 
-    /// Adds a member that is away, or changes how one takes part. Says whether it is new.
+    /// Adds a member as disconnected, or updates its subscription options. Returns whether the member is new.
     pub(super) fn join(&mut self, who: SubscriberId, how: Subscription) -> bool {
         if let Some(member) = self.members.get_mut(&who) {
             member.how = how;
@@ -120,12 +121,12 @@ impl Group {
         }
     }
 
-    /// How a member takes part.
+    /// Returns a member's subscription options.
     pub(super) fn how(&self, who: SubscriberId) -> Option<&Subscription> {
         Some(&self.members.get(&who)?.how)
     }
 
-    /// A member can take so many messages now; `None` while it is away.
+    /// Sets how many messages a member can accept now. `None` means that it is disconnected.
     pub(super) fn follow(&mut self, who: SubscriberId, room: Option<u32>) {
         let Some(member) = self.members.get_mut(&who) else { return };
         let room = room.filter(|_| !member.is_barred);
@@ -142,7 +143,7 @@ impl Group {
         member.is_ready = is_ready;
     }
 
-    /// Gives a message to the member whose turn it is.
+    /// Returns a delivery of `message` to the least recently served ready member.
     pub(super) fn take_turn(&mut self, message: Arc<Message>) -> Option<Delivery> {
         let (_, who) = self.ready.pop_first()?;
         let member = self.members.get_mut(&who)?;
@@ -154,34 +155,34 @@ impl Group {
         Some(Delivery { to: who, message, qos, ids: id.into_iter().collect(), retain })
     }
 
-    /// How many members are at this node.
+    /// Returns the number of members on this node.
     pub(super) fn members(&self) -> usize {
         self.members.len()
     }
 
-    /// Members of this node that can take a message, in the order of their turns.
+    /// Returns the local members that can accept a message, least recently served first.
     pub(super) fn ready(&self) -> impl ExactSizeIterator<Item = SubscriberId> {
         self.ready.iter().map(|(_, who)| *who)
     }
 
-    /// Its members at this node, without the room that they have.
+    /// Returns the status of the local members. The caller fills in `capacity`.
     pub(super) fn standing(&self) -> Standing {
         let present = (!self.members.is_empty()).then_some(self.present);
         Standing { present, ready: u32::try_from(self.ready.len()).unwrap_or(u32::MAX), room: 0 }
     }
 
-    /// Whether it has no member anywhere.
+    /// Returns whether the group has no members on any node.
     pub(super) fn is_over(&self) -> bool {
         self.members.is_empty() && self.places.is_empty()
     }
 
-    /// Whether a member is connected, here or at another node that lives.
+    /// Returns whether a member is connected to this node or to a live peer.
     pub(super) fn is_present(&self, lives: impl Fn(&NodeId) -> bool) -> bool {
         let mut places = self.places.iter();
         self.present > 0 || places.any(|(node, place)| place.standing.present > Some(0) && lives(node))
     }
 
-    /// Another node says how the group stands there. What it has said later counts more.
+    /// Records the group's status on another node, unless a newer report has already been applied.
     pub(super) fn hear(&mut self, node: &NodeId, version: u64, standing: Standing) {
         if self.places.get(node).is_some_and(|place| place.version > version) {
             return;
@@ -194,14 +195,15 @@ impl Group {
         (place.version, place.standing, place.is_doubted) = (version, standing, false);
     }
 
-    /// A node begins to tell of its groups anew.
+    /// Marks a node's entry as stale when the node starts to resend its full group list.
     pub(super) fn doubt(&mut self, node: &NodeId) {
         if let Some(place) = self.places.get_mut(node) {
             place.is_doubted = true;
         }
     }
 
-    /// The node has told of all. Says whether this group is not among them.
+    /// Removes a node's entry if its completed group list did not include this group. Returns whether the
+    /// entry was removed.
     pub(super) fn drop_doubted(&mut self, node: &NodeId) -> bool {
         let is_doubted = self.places.get(node).is_some_and(|place| place.is_doubted);
         if is_doubted {
@@ -210,28 +212,29 @@ impl Group {
         is_doubted
     }
 
-    /// A node is gone for good, or begins anew.
+    /// Removes all state for a node that has left the cluster or restarted.
     pub(super) fn forget(&mut self, node: &NodeId) {
         self.places.remove(node);
         self.told_full.remove(node);
         self.known_at.remove(node);
     }
 
-    /// A message more is on its way to a node.
+    /// Counts one more message as in flight to `node`.
     pub(super) fn hold(&mut self, node: &NodeId) {
         if let Some(place) = self.places.get_mut(node) {
             place.held += 1;
         }
     }
 
-    /// So many messages are not on their way to a node any more.
+    /// Subtracts `messages` from the number of messages in flight to `node`.
     pub(super) fn release(&mut self, node: &NodeId, messages: usize) {
         if let Some(place) = self.places.get_mut(node) {
             place.held = place.held.saturating_sub(u32::try_from(messages).unwrap_or(u32::MAX));
         }
     }
 
-    /// Where the next message goes; `None` where no member is ready. Each node has its turn as often as it has ready members.
+    /// Picks the node for the next message by round robin, weighted by each node's number of ready members.
+    /// Returns `None` if no member is ready.
     pub(super) fn draw(&mut self, takes: impl Fn(&NodeId) -> bool) -> Option<Drawn> {
         let here = self.ready.len() as i64;
         if self.places.is_empty() {

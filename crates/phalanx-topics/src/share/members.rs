@@ -1,4 +1,4 @@
-//! The members of this node: which groups they are in, and how much they can take.
+//! Local members of share groups: their memberships and their capacity.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -8,18 +8,19 @@ use crate::filter::Filter;
 use crate::message::{SubscriberId, Subscription};
 use crate::now::Now;
 
-/// A subscriber of this node with shared subscriptions.
+/// A local subscriber that has shared subscriptions.
 #[derive(Debug, Default)]
 pub(super) struct Member {
-    /// How many messages it can take now; `None` while it is away.
+    /// The number of messages that the subscriber can accept now, or `None` while it is disconnected.
     pub(super) room: Option<u32>,
     pub(super) groups: BTreeSet<usize>,
-    /// The group that was served last: the next one comes first where several wait for the same member.
+    /// The group that last delivered to this member. When several groups have a backlog, the one after it
+    /// goes first.
     served: usize,
 }
 
 impl Shares {
-    /// Adds a member to a group, or changes how it takes part. Says whether it is new.
+    /// Adds a member to a group, or updates its subscription options. Returns whether the member is new.
     pub(crate) fn join(&mut self, now: Now, who: SubscriberId, name: &Filter, how: Subscription) -> bool {
         let Some(at) = self.open(name) else { return false };
         if !self.groups[at].join(who, how) {
@@ -34,7 +35,7 @@ impl Shares {
         true
     }
 
-    /// A member leaves a group. Says whether it was there.
+    /// Removes a member from a group. Returns whether it was a member.
     pub(crate) fn leave(&mut self, who: SubscriberId, name: &Filter) -> bool {
         let Some(&at) = self.by_name.get(name) else { return false };
         let Some(member) = self.members.get_mut(&who) else { return false };
@@ -50,7 +51,7 @@ impl Shares {
         true
     }
 
-    /// A subscriber is gone for good.
+    /// Removes a subscriber from all its groups.
     pub(crate) fn remove(&mut self, who: SubscriberId) {
         let Some(member) = self.members.get(&who) else { return };
         for at in member.groups.clone() {
@@ -59,24 +60,25 @@ impl Shares {
         }
     }
 
-    /// How a subscriber takes part in a group, if it does.
+    /// Returns a subscriber's options in the group `name`, if it is a member.
     pub(crate) fn get(&self, who: SubscriberId, name: &Filter) -> Option<&Subscription> {
         self.groups[*self.by_name.get(name)?].how(who)
     }
 
-    /// The groups of a subscriber.
+    /// Returns a subscriber's shared subscriptions and their options.
     pub(crate) fn of(&self, who: SubscriberId) -> impl Iterator<Item = (&Filter, &Subscription)> {
         let groups = self.members.get(&who).into_iter().flat_map(|member| &member.groups);
         groups.filter_map(move |at| Some((&self.groups[*at].name, self.groups[*at].how(who)?)))
     }
 
-    /// The groups with members at this node, and how many each has.
+    /// Returns the groups that have local members, each with its number of local members.
     pub(crate) fn sizes(&self) -> impl Iterator<Item = (Filter, usize)> {
         let groups = self.groups.iter().map(|(_, group)| (group.name.clone(), group.members()));
         groups.filter(|(_, members)| *members > 0)
     }
 
-    /// A member can take so many messages now; `None` while it is away.
+    /// Sets how many messages a member can accept now, and assigns queued messages to it. `None` means that
+    /// it is disconnected.
     pub(crate) fn set_room(&mut self, now: Now, who: SubscriberId, room: Option<u32>) {
         let Some(member) = self.members.get_mut(&who) else { return };
         let before = std::mem::replace(&mut member.room, room);
@@ -91,7 +93,7 @@ impl Shares {
                 self.tell_all(at);
             }
         }
-        // One message of each group at a time, so that none takes all the room.
+        // Take one message from each group in turn, so that no group uses up the member's capacity.
         let mut waiting: VecDeque<usize> =
             first.range(served + 1..).chain(first.range(..=served)).copied().collect();
         while let Some(at) = waiting.pop_front()
@@ -106,7 +108,7 @@ impl Shares {
         }
     }
 
-    /// Whether a member may still read the topics of a group.
+    /// Sets whether a member is denied read access to a group's topics.
     pub(crate) fn bar(&mut self, now: Now, who: SubscriberId, name: &Filter, is_barred: bool) {
         let (Some(&at), Some(member)) = (self.by_name.get(name), self.members.get(&who)) else { return };
         let room = member.room;
@@ -118,7 +120,8 @@ impl Shares {
         self.serve(now, at);
     }
 
-    /// Changes the members of a group at this node. Nodes that take them for full hear when one is ready.
+    /// Applies `change` to a group's local members. If a member is then ready, notifies the nodes that last
+    /// saw the group as full.
     fn change(&mut self, at: usize, change: impl FnOnce(&mut Group)) {
         let group = &mut self.groups[at];
         change(group);

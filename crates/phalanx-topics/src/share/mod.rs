@@ -1,9 +1,10 @@
-//! Subscriptions that several clients share: each message goes to one member of each group, at whichever node that is.
+//! Shared subscriptions: each message goes to one member of each matching share group, on any node.
 //!
-//! The node where a message is published decides. It knows the groups of all nodes, and at which of them members are ready. It draws
-//! a node and hands the message over, and that one gives it to the member whose turn it is, or back. A message for which no member is
-//! ready waits where it was published, and a node says when it has a ready member again. What a member has not acknowledged when it
-//! goes is as if it had been published at its node.
+//! The node on which a message is published assigns it. That node knows the groups of all nodes and where
+//! members are ready. It picks a node and forwards the message, and the receiver either delivers it to its
+//! next member in turn or refuses it. If no member is ready, the message is queued on the publishing node
+//! until a node reports a ready member. Messages that a member leaves unacknowledged when it disconnects are
+//! treated as if they had been published on its node.
 
 mod early;
 mod group;
@@ -33,52 +34,54 @@ use crate::message::{Delivery, Message, Qos, SubscriberId, Subscription};
 use crate::now::Now;
 use crate::subscriptions::Subscriptions;
 
-/// How many groups a cluster has.
+/// The maximum number of share groups in a cluster.
 const GROUPS_MAX: usize = 64 << 10;
 
-/// How many shapes their filters have, beside those without a `+`. Each makes all messages of all nodes dearer.
+/// The number of filter shapes at which groups with a new `+` shape are rejected. Each shape adds a lookup
+/// for every message on every node.
 const SHAPES_MAX: usize = 64;
 
-/// For how long a subscriber waits at most until other nodes know of its group.
+/// The longest that a new member waits for other nodes to learn of its group.
 const KNOWN_DEADLINE: Duration = Duration::from_secs(2);
 
-/// How many ready members are asked for the room that they have together.
+/// The maximum number of ready members whose capacities are added up for a status report.
 const ROOMS_MAX: usize = 64;
 
-/// A message for a member of a group.
+/// A message that is assigned to a member of a share group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Shared {
-    /// The subscription that the members share, as in `$share/workers/plant/#`.
+    /// The shared subscription's full filter, such as `$share/workers/plant/#`.
     pub group: Filter,
-    /// The message. The member gives it [back](crate::Exchange::give_back) if it goes without it.
+    /// The delivery to the member. If the member disconnects without acknowledging it, pass the message to
+    /// [`Exchange::give_back`](crate::Exchange::give_back).
     pub delivery: Delivery,
 }
 
-/// All groups of a cluster, as one node knows them.
+/// This node's view of all share groups in the cluster.
 #[derive(Debug)]
 pub(crate) struct Shares {
     me: Boot,
     groups: Slab<Group>,
     by_name: BTreeMap<Filter, usize>,
-    /// Finds the groups of a topic. The subscribers are their numbers.
+    /// An index from topics to groups. Each subscriber ID in it is a key of `groups`.
     index: Subscriptions,
     members: BTreeMap<SubscriberId, Member>,
     peers: BTreeMap<NodeId, Peer>,
-    /// How many other nodes it has met.
+    /// The last epoch assigned to a peer. Incremented whenever a peer is added.
     meetings: u64,
-    /// What it has heard from boots that count no more. They may come back, and say it again.
+    /// The sequence numbers received from removed peers, kept to detect duplicates if the same boot returns.
     former: VecDeque<(Boot, Heard)>,
-    /// What was said of groups here has grown to this number.
+    /// The version of the last group status report that this node sent.
     version: u64,
-    /// Whether a node that lives has not told of all its groups yet.
+    /// Whether some live peer has not reported all its groups yet.
     is_early: bool,
     early: Early,
-    /// For members of this node.
+    /// Messages assigned to local members, waiting to be polled.
     out: VecDeque<Shared>,
-    /// Publishers whose message a member's node has, or the group's queue.
+    /// Settled publish receipts: the message has reached a member's node or the group's queue.
     taken: VecDeque<Receipt>,
-    /// Subscribers whose group all nodes know.
+    /// Settled subscribe receipts: all nodes know the group, or the wait timed out.
     known: VecDeque<Receipt>,
     deadlines: VecDeque<(Instant, Receipt, Filter)>,
     lost: u64,
@@ -106,19 +109,19 @@ impl Shares {
         }
     }
 
-    /// Whether no other group has a `+` where this filter has it.
+    /// Returns whether `topics` has `+` wildcards in a pattern that no existing group uses.
     pub(crate) fn is_new_shape(&self, topics: &Filter) -> bool {
         self.index.is_new_shape(topics)
     }
 
-    /// Whether there may be this group.
+    /// Returns whether the group `name` already exists or the limits allow creating it.
     pub(crate) fn has_room(&self, name: &Filter, topics: &Filter) -> bool {
         let is_dear = || self.index.is_new_shape(topics) && self.index.shapes().len() >= SHAPES_MAX;
         self.by_name.contains_key(name) || self.groups.len() < GROUPS_MAX && !is_dear()
     }
 
-    /// Gives a message to one member of each group that wants it. Says on how many other nodes its publisher has to wait; these settle the
-    /// receipt.
+    /// Assigns a message to one member of each matching group. Returns the number of remote acknowledgements
+    /// that `receipt` must wait for.
     pub(crate) fn publish(
         &mut self,
         now: Now,
@@ -142,12 +145,12 @@ impl Shares {
         nodes
     }
 
-    /// A subscriber waits until other nodes know its group. Says whether there is one that does not.
+    /// Makes `receipt` wait until all live peers know the group `name`. Returns `false` if they already do.
     pub(crate) fn wait_until_known(&mut self, now: Now, name: &Filter, receipt: Receipt) -> bool {
         let Some(&at) = self.by_name.get(name) else { return false };
         self.groups[at].subscribers.push(receipt);
         self.settle_subscribers(at);
-        // One that waits for nothing needs no receipt.
+        // A receipt that settles immediately is not reported.
         let is_known = self.known.pop_back_if(|known| *known == receipt).is_some();
         if !is_known {
             self.deadlines.push_back((now.at + KNOWN_DEADLINE, receipt, name.clone()));
@@ -155,23 +158,24 @@ impl Shares {
         !is_known
     }
 
-    /// A receipt that is settled: another node has a message, or its group's queue.
+    /// Returns the next publish receipt whose message has reached another node or its group's queue.
     pub(crate) fn poll_taken(&mut self) -> Option<Receipt> {
         self.taken.pop_front()
     }
 
-    /// A receipt that is settled: all nodes know a group.
+    /// Returns the next subscribe receipt that no longer waits for peers to learn of its group.
     pub(crate) fn poll_known(&mut self) -> Option<Receipt> {
         self.known.pop_front()
     }
 
-    /// When [`handle_timeout`](Self::handle_timeout) is to be called, if nothing happens before.
+    /// Returns when [`handle_timeout`](Self::handle_timeout) must next be called. Any other call may change
+    /// the result.
     pub(crate) fn poll_timeout(&self) -> Option<Instant> {
         let peers = self.peers.values().filter_map(Peer::poll_timeout);
         peers.chain(self.deadlines.front().map(|(deadline, ..)| *deadline)).min()
     }
 
-    /// Time has passed.
+    /// Ends expired retry backoffs and settles the subscribe receipts that have timed out.
     pub(crate) fn handle_timeout(&mut self, now: Now) {
         for peer in self.peers.values_mut() {
             peer.rests_until = peer.rests_until.filter(|until| *until > now.at);
@@ -187,12 +191,12 @@ impl Shares {
         }
     }
 
-    /// The next message for a member of this node.
+    /// Returns the next message to deliver to a local member.
     pub(crate) fn poll_shared(&mut self) -> Option<Shared> {
         self.out.pop_front()
     }
 
-    /// Members have gone without these messages, which come in the order in which they had them.
+    /// Requeues messages that disconnected members left unacknowledged. `messages` must be in delivery order.
     pub(crate) fn give_back(&mut self, now: Now, messages: Vec<(Filter, Arc<Message>)>) {
         let mut groups = BTreeMap::<usize, Vec<_>>::new();
         for (name, message) in messages {
@@ -206,12 +210,12 @@ impl Shares {
         }
     }
 
-    /// How many acknowledged messages were too many for the queue of their group.
+    /// Returns the number of QoS 1 and 2 messages dropped because a group's queue overflowed.
     pub(crate) fn lost(&self) -> u64 {
         self.lost
     }
 
-    /// Whether no message has to go to another node, now or when a member there is ready.
+    /// Returns whether no message is in flight to another node or queued for a group with a connected member.
     pub(crate) fn has_delivered(&self) -> bool {
         let lives = |node: &NodeId| self.peers.get(node).is_some_and(Peer::takes);
         let waits = |group: &Group| group.queue.len() > 0 && group.is_present(lives);
@@ -219,7 +223,8 @@ impl Shares {
             && !self.groups.iter().any(|(_, group)| waits(group))
     }
 
-    /// Hands a message for a group over, or lets it wait. Says whether its publisher has to wait too.
+    /// Assigns a message to a member of the group `at`, or queues it. Returns whether the publisher must wait
+    /// for another node's acknowledgement.
     fn offer(&mut self, now: Now, at: usize, message: &Arc<Message>, receipt: Option<Receipt>) -> bool {
         if self.groups[at].queue.is_empty(now)
             && let Some(drawn) = self.draw(at)
@@ -235,7 +240,7 @@ impl Shares {
         false
     }
 
-    /// Hands over what waits for a group, as far as members are ready.
+    /// Assigns the queued messages of the group `at` for as long as a member is ready.
     fn serve(&mut self, now: Now, at: usize) {
         while self.serve_one(now, at) {}
     }
@@ -269,7 +274,7 @@ impl Shares {
         }
     }
 
-    /// Gives a message to the member of this node whose turn it is. One is ready.
+    /// Delivers a message to the local member whose turn it is. The caller ensures that one is ready.
     fn give(&mut self, at: usize, message: Arc<Message>) {
         let group = &mut self.groups[at];
         let Some(delivery) = group.take_turn(message) else { return };
@@ -284,7 +289,7 @@ impl Shares {
         }
     }
 
-    /// How a group stands at this node.
+    /// Returns the status of a group's members on this node.
     fn standing(&self, name: &Filter) -> Standing {
         let Some(group) = self.by_name.get(name).map(|at| &self.groups[*at]) else {
             return Standing::default();
@@ -293,7 +298,8 @@ impl Shares {
         Standing { room: rooms.fold(0, u32::saturating_add), ..group.standing() }
     }
 
-    /// The number of a group, which may be new.
+    /// Returns the key of the group `name`, creating the group if necessary. Returns `None` if `name` is not
+    /// a shared subscription.
     fn open(&mut self, name: &Filter) -> Option<usize> {
         if let Some(at) = self.by_name.get(name) {
             return Some(*at);
@@ -303,12 +309,12 @@ impl Shares {
         let at = self.groups.insert(group);
         self.by_name.insert(name.clone(), at);
         self.index.insert(SubscriberId(at as u64), &topics, Subscription::default());
-        // No other node hears of these routes.
+        // The routes of this index are never announced, so discard their changes.
         self.index.take_changes();
         Some(at)
     }
 
-    /// Forgets a group that has no member any more, and what waits for it.
+    /// Removes a group and its queued messages if it has no members on any node.
     fn close_unused(&mut self, at: usize) {
         if !self.groups[at].is_over() {
             return;

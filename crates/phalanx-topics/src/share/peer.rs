@@ -1,4 +1,4 @@
-//! One other control node: which groups it has still to hear of, and the messages on their way to members there.
+//! The share group state for one peer: the groups to report to it, and the messages assigned to its members.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::mem;
@@ -12,81 +12,86 @@ use crate::filter::Filter;
 use crate::message::{Message, Qos};
 use crate::now::Now;
 
-/// How many bytes are on their way to a node. More wait for the group.
+/// The maximum number of bytes assigned to one peer. Further messages wait in their group's queue.
 const BOUND_BYTES_MAX: usize = 4 << 20;
 
-/// How many groups one question tells of: with the longest names it has half a megabyte of them.
+/// The maximum number of group reports in one request. With the longest names, they take half a megabyte.
 const NEWS_MAX: usize = 512;
 
-/// How many messages one question has, so that the answer has room for their groups.
+/// The maximum number of messages in one request, so that the response has space to report on each message's
+/// group.
 const BATCH_MAX: usize = 512;
 
-/// How many bytes of messages one question has, unless a single one is larger.
+/// The maximum total size of the messages in one request, unless a single message is larger.
 const BATCH_BYTES_MAX: usize = 400 << 10;
 
-/// How long a node that does not answer is left alone.
+/// The delay before retrying after a failed request.
 const REST: Duration = Duration::from_millis(250);
 
-/// A message for a group that has members at another node.
+/// A message that is assigned to a group's members on another node.
 #[derive(Debug)]
 pub(super) struct Bound {
-    /// Its number in the batch, once it is in one.
+    /// The message's index in its batch, set when it is added to one.
     pub(super) at: u32,
     pub(super) group: Filter,
     pub(super) message: Arc<Message>,
-    /// What its publisher waits for.
+    /// The publisher's receipt, if the publisher waits for the acknowledgement.
     pub(super) receipt: Option<Receipt>,
 }
 
 #[derive(Debug)]
 pub(super) struct Peer {
     pub(super) boot: Boot,
-    /// The how many-th node it was that this one has met.
+    /// The epoch of this node's requests to the peer. A peer that is added again gets a higher one.
     pub(super) meeting: u64,
     pub(super) is_live: bool,
-    /// Whether it knows what groups are: no node before 0.1.5 does.
+    /// Whether the peer supports share groups. Versions before 0.1.5 do not.
     pub(super) is_able: bool,
-    /// Whether it has told of groups since this node has met it, and of all of them.
+    /// Whether the peer has started to report its groups since it was added. `has_reported_all` is set once
+    /// it has finished.
     pub(super) has_told_some: bool,
     pub(super) has_told: bool,
-    /// Whether it has heard of groups here, and of all of them.
+    /// Whether the peer has acknowledged the start of this node's group list. `has_all` is set once it has
+    /// the full list.
     has_begun: bool,
     has_all: bool,
-    /// Groups of which it has to hear.
+    /// The groups whose status must be reported to the peer.
     news: BTreeSet<Filter>,
     bound: VecDeque<Bound>,
-    /// The last batch, while it has no answer.
+    /// The messages of the current batch, kept until the peer responds.
     given: Vec<Bound>,
-    /// What both have.
+    /// The total size of the messages in `queued` and `unacked`.
     bytes: usize,
     batch: u64,
     questions: u64,
     under_way: Option<UnderWay>,
-    /// Whether a large message had no room beside what was told last.
+    /// Whether a large message did not fit beside the last request's reports. If so, the next request carries
+    /// no reports.
     is_crowded: bool,
     pub(super) rests_until: Option<Instant>,
     pub(super) heard: Heard,
 }
 
-/// What has come from a node.
+/// The latest sequence numbers received from a peer, used to discard duplicates.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Heard {
-    /// Its last meeting with this node: its numbers begin anew then.
+    /// The peer's latest epoch. Its sequence numbers restart with each epoch.
     pub(super) meeting: u64,
     pub(super) question: u64,
-    /// The number of its last batch, and what was refused of that.
+    /// The number of the peer's last batch. `refused` lists the messages of that batch that no local member
+    /// could accept.
     pub(super) batch: u64,
     pub(super) refused: Vec<u32>,
 }
 
-/// What a question that has no answer yet tells.
+/// The group reports in a request that is awaiting its response.
 #[derive(Debug)]
 struct UnderWay {
     groups: Vec<Filter>,
     is_all: bool,
 }
 
-/// What to ask next.
+/// The header fields and the groups to report in the next request to a peer.
 #[derive(Debug)]
 pub(super) struct Asked {
     pub(super) question: u64,
@@ -96,14 +101,14 @@ pub(super) struct Asked {
     pub(super) batch: u64,
 }
 
-/// What has become of a question.
+/// The effects of a peer's response.
 #[derive(Debug, Default)]
 pub(super) struct Answered {
-    /// The groups that it knows now.
+    /// The groups whose reports the peer has acknowledged.
     pub(super) known: Vec<Filter>,
-    /// What members there have.
+    /// The messages that the peer's members accepted.
     pub(super) taken: Vec<Bound>,
-    /// What has to go elsewhere, in the order in which it came.
+    /// The messages that must be reassigned, in their original order.
     pub(super) back: Vec<Bound>,
 }
 
@@ -131,32 +136,32 @@ impl Peer {
         }
     }
 
-    /// Whether it is there to take something.
+    /// Returns whether the peer is alive and supports share groups.
     pub(super) fn takes(&self) -> bool {
         self.is_live && self.is_able
     }
 
-    /// Whether more messages may be on their way to it.
+    /// Returns whether more messages can be assigned to the peer.
     pub(super) fn has_room(&self) -> bool {
         self.takes() && self.bytes < BOUND_BYTES_MAX
     }
 
-    /// Whether no message is on its way to it.
+    /// Returns whether no messages are queued for or in flight to the peer.
     pub(super) fn is_idle(&self) -> bool {
         self.bound.is_empty() && self.given.is_empty()
     }
 
-    /// It has to hear how a group stands.
+    /// Schedules a status report of `group` for the next request to the peer.
     pub(super) fn tell(&mut self, group: &Filter) {
         self.news.insert(group.clone());
     }
 
-    /// Whether it should know groups of this node.
+    /// Returns whether the peer has acknowledged the start of this node's group list.
     pub(super) fn has_begun(&self) -> bool {
         self.has_begun
     }
 
-    /// It has forgotten this node, and has to hear of all groups again.
+    /// Restarts the group list with `groups`, because the peer has lost its state for this node.
     pub(super) fn begin_anew(&mut self, groups: BTreeSet<Filter>) {
         (self.has_begun, self.has_all, self.news) = (false, false, groups);
     }
@@ -166,7 +171,8 @@ impl Peer {
         self.bound.push_back(bound);
     }
 
-    /// Whether there is anything to tell it, and it can be told now. `is_curious`: this node wants to know its groups.
+    /// Returns whether there is something to send to the peer and a request can be sent now. `needs_groups`
+    /// is set if this node is waiting to learn the peer's groups.
     pub(super) fn is_due(&self, now: Now, is_curious: bool) -> bool {
         let has_to_begin = !self.has_all && self.heard.question > 0 || is_curious && !self.has_told;
         self.takes()
@@ -175,7 +181,7 @@ impl Peer {
             && (!self.news.is_empty() || !self.is_idle() || has_to_begin && !self.has_all)
     }
 
-    /// What to ask next. The messages are [given](Self::given).
+    /// Prepares the next request and marks it as in flight. [`unacked`](Self::unacked) returns its messages.
     pub(super) fn ask(&mut self) -> Asked {
         let mut groups = Vec::new();
         if !self.is_crowded {
@@ -195,7 +201,8 @@ impl Peer {
         Asked { question: self.questions, begins: !self.has_begun, is_all, groups, batch: self.batch }
     }
 
-    /// Puts the next messages into a batch: one always goes where it is alone, however large it is.
+    /// Moves queued messages into a new batch. If the request has no reports (`is_alone`), the first message
+    /// is included whatever its size.
     fn fill_batch(&mut self, is_alone: bool) {
         let mut room = BATCH_BYTES_MAX;
         while self.given.len() < BATCH_MAX
@@ -209,12 +216,12 @@ impl Peer {
         self.batch += u64::from(!self.given.is_empty());
     }
 
-    /// The messages that have no answer yet.
+    /// Returns the messages of the current batch, which the peer has not acknowledged yet.
     pub(super) fn given(&self) -> &[Bound] {
         &self.given
     }
 
-    /// The question has no answer: what it told is told again.
+    /// Handles a failed request: schedules its reports again and starts the retry backoff.
     pub(super) fn fail(&mut self, now: Now) {
         if let Some(under_way) = self.under_way.take() {
             self.news.extend(under_way.groups);
@@ -222,7 +229,8 @@ impl Peer {
         }
     }
 
-    /// It has answered, and has members for all messages but these.
+    /// Handles the peer's response. `refused` lists the batch indexes of the messages that none of its
+    /// members could accept.
     pub(super) fn answer(&mut self, refused: &[u32]) -> Answered {
         let Some(UnderWay { groups, is_all }) = self.under_way.take() else { return Answered::default() };
         self.rests_until = None;
@@ -233,7 +241,8 @@ impl Peer {
             given.into_iter().partition(|bound| refused.contains(&bound.at));
         let full: BTreeSet<Filter> = back.iter().map(|bound| bound.group.clone()).collect();
         if !full.is_empty() {
-            // What was to follow must not overtake them.
+            // Also take back the later messages of those groups, so that they do not overtake the refused
+            // ones.
             let bound = mem::take(&mut self.bound).into_iter();
             let (later, bound): (Vec<Bound>, Vec<Bound>) = bound.partition(|it| full.contains(&it.group));
             self.bound = bound.into();
@@ -243,7 +252,8 @@ impl Peer {
         Answered { known: groups, taken, back }
     }
 
-    /// It is away. Gives back what may go to others. What it may have taken of QoS 2 stays until it says so, or is gone for good.
+    /// Returns the messages that can be reassigned while the peer is unreachable. QoS 2 messages that it may
+    /// have received stay until it responds or leaves the cluster.
     pub(super) fn let_go(&mut self) -> Vec<Bound> {
         let given = mem::take(&mut self.given);
         let (kept, mut back): (Vec<Bound>, Vec<Bound>) =
@@ -254,12 +264,14 @@ impl Peer {
         back
     }
 
-    /// What the publishers of messages wait for that stay here while the node is away.
+    /// Takes the receipts of the messages that stay assigned to an unreachable peer, so that their publishers
+    /// stop waiting.
     pub(super) fn take_receipts(&mut self) -> Vec<Receipt> {
         self.given.iter_mut().filter_map(|bound| bound.receipt.take()).collect()
     }
 
-    /// It is gone for good, or does not know what groups are: gives back all.
+    /// Removes and returns all assigned messages. Used when the peer has left the cluster or does not support
+    /// share groups.
     pub(super) fn clear(&mut self) -> Vec<Bound> {
         (self.under_way, self.bytes) = (None, 0);
         self.news.clear();
@@ -270,7 +282,8 @@ impl Peer {
         self.bytes -= messages.map(|bound| bound.message.bytes()).sum::<usize>();
     }
 
-    /// Whether a question of it is later than all that came before.
+    /// Records a request's epoch and sequence number. Returns whether it is newer than all previous requests
+    /// from the peer.
     pub(super) fn hears(&mut self, meeting: u64, question: u64) -> bool {
         if meeting > self.heard.meeting {
             self.heard = Heard { meeting, ..Heard::default() };
@@ -282,7 +295,7 @@ impl Peer {
         is_later
     }
 
-    /// When it can be asked again, if it rests.
+    /// Returns when the retry backoff ends, if one is running.
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
         self.rests_until.filter(|_| self.takes() && self.under_way.is_none())
     }

@@ -1,4 +1,4 @@
-//! Which other nodes there are, and what becomes of messages on their way to one that goes.
+//! Peer membership for share groups, and the reassignment of messages when a peer fails.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,11 +9,12 @@ use super::peer::{Bound, Peer};
 use crate::filter::Filter;
 use crate::now::Now;
 
-/// Of how many boots that count no more it is remembered what was heard from them.
+/// The number of removed peers whose received sequence numbers are remembered.
 const FORMER_MAX: usize = 256;
 
 impl Shares {
-    /// Which control nodes there are, this one among them, and which of them live.
+    /// Updates the membership. `known` lists all control nodes including this one, and `live` those that are
+    /// alive.
     pub(crate) fn handle_peers(&mut self, now: Now, known: &[Boot], live: &[NodeId]) {
         let gone = self.peers.values().filter(|peer| !known.contains(&peer.boot));
         for node in gone.map(|peer| peer.boot.node.clone()).collect::<Vec<_>>() {
@@ -40,7 +41,7 @@ impl Shares {
         self.serve_all(now);
     }
 
-    /// Follows it up that another node counts, or no more.
+    /// Re-evaluates everything that waits for peers, after a peer has become available or unavailable.
     pub(super) fn look_around(&mut self) {
         self.look_for_early();
         for at in self.all_groups() {
@@ -52,7 +53,7 @@ impl Shares {
         self.groups.iter().map(|(at, _)| at).collect()
     }
 
-    /// Hands over what waits for any group.
+    /// Assigns the queued messages of all groups for as long as members are ready.
     pub(super) fn serve_all(&mut self, now: Now) {
         for at in self.all_groups() {
             self.serve(now, at);
@@ -80,12 +81,12 @@ impl Shares {
         self.former.push_back((peer.boot, peer.heard));
     }
 
-    /// The groups with members at this node.
+    /// Returns the names of the groups that have local members.
     pub(super) fn own_groups(&self) -> BTreeSet<Filter> {
         self.sizes().map(|(name, _)| name).collect()
     }
 
-    /// Messages on their way to a node go back to their groups. Their publishers need to wait no more.
+    /// Returns messages that were assigned to `node` to their groups' queues, and settles their receipts.
     pub(super) fn take_back(&mut self, now: Now, node: &NodeId, messages: Vec<Bound>) {
         let mut groups = BTreeMap::<Filter, Vec<_>>::new();
         for Bound { group, message, receipt, .. } in messages {
@@ -101,7 +102,8 @@ impl Shares {
         }
     }
 
-    /// Notes whether a message may be for a group of which this node has not heard yet.
+    /// Updates `awaits_groups`, and clears the replay buffer once all available peers have reported their
+    /// groups.
     pub(super) fn look_for_early(&mut self) {
         self.is_early = self.peers.values().any(|peer| peer.takes() && !peer.has_told);
         if !self.is_early {
@@ -109,7 +111,7 @@ impl Shares {
         }
     }
 
-    /// Settles what waits until all nodes that live know a group.
+    /// Settles a group's subscribe receipts if all available peers know the group.
     pub(super) fn settle_subscribers(&mut self, at: usize) {
         let group = &mut self.groups[at];
         let mut takers = self.peers.values().filter(|peer| peer.takes());

@@ -1,4 +1,4 @@
-//! What waits for a group while none of its members is ready.
+//! The queue that holds a share group's messages while none of its members is ready.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -6,16 +6,16 @@ use std::sync::Arc;
 use crate::message::{Message, Qos};
 use crate::now::Now;
 
-/// How many messages wait for a group of which no member is connected.
+/// The maximum number of messages queued for a group that has no connected member.
 pub(super) const MESSAGES_MAX: usize = 1_000;
 
-/// How many bytes wait for a group.
+/// The maximum number of bytes queued for a group.
 pub(super) const BYTES_MAX: usize = 4 << 20;
 
-/// For how many messages an empty queue keeps its room.
+/// The largest allocation, in messages, that an empty queue keeps.
 const ROOM_KEPT_MAX: usize = 64;
 
-/// Messages for a group, the oldest first. Beyond its caps the oldest go.
+/// The messages queued for a share group, oldest first. The oldest are dropped when a limit is exceeded.
 #[derive(Debug, Default)]
 pub(super) struct Queue {
     waiting: VecDeque<Arc<Message>>,
@@ -23,10 +23,11 @@ pub(super) struct Queue {
 }
 
 impl Queue {
-    /// Puts a message at the end. Says how many acknowledged ones had to go for it.
+    /// Appends a message. Returns the number of QoS 1 and 2 messages that were dropped to make space.
     pub(super) fn push(&mut self, message: Arc<Message>, is_present: bool) -> u64 {
         let mut lost = 0;
-        // One for one: a group whose members go away with a long queue does not lose it at once.
+        // Drop only one message per push, so that a long queue is not truncated as soon as the members
+        // disconnect.
         if !is_present && self.waiting.len() >= MESSAGES_MAX {
             lost += self.drop_oldest();
         }
@@ -35,7 +36,8 @@ impl Queue {
         lost + self.trim()
     }
 
-    /// Puts messages back to where they came from, in their order. Says how many acknowledged ones had to go.
+    /// Puts messages back at the front of the queue, in order. Returns the number of QoS 1 and 2 messages
+    /// that were dropped to make space.
     pub(super) fn put_back(&mut self, messages: Vec<Arc<Message>>) -> u64 {
         for message in messages.into_iter().rev() {
             self.bytes += message.bytes();
@@ -65,7 +67,7 @@ impl Queue {
         Some(message)
     }
 
-    /// Whether none waits that is still of use.
+    /// Drops expired messages from the front, and returns whether the queue is then empty.
     pub(super) fn is_empty(&mut self, now: Now) -> bool {
         while self.waiting.front().is_some_and(|message| message.expires_at.is_some_and(|at| at <= now.at)) {
             self.take_first();

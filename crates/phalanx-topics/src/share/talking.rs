@@ -1,4 +1,4 @@
-//! What is said between control nodes about groups.
+//! The requests and responses about share groups that control nodes exchange.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +15,7 @@ use crate::now::Now;
 use crate::wire::{self, Sent};
 
 impl Shares {
-    /// The next question. At most one to each node has no answer yet.
+    /// Returns the next request to send. At most one request per node is in flight.
     pub(crate) fn poll_question(&mut self, now: Now) -> Option<Question> {
         let is_curious = !self.early.is_empty();
         let peer = self.peers.values_mut().find(|peer| peer.is_due(now, is_curious))?;
@@ -45,7 +45,7 @@ impl Shares {
         Some(Question { to, body })
     }
 
-    /// What has become of a question.
+    /// Handles the outcome of the request that was sent to `from`.
     pub(crate) fn handle_answer(&mut self, now: Now, from: &NodeId, answer: &Answer) {
         let Some(peer) = self.peers.get_mut(from) else { return };
         let heard = match answer {
@@ -58,7 +58,7 @@ impl Shares {
             Answer::Reply(bytes) => wire::decode::<Heard<'_>>(bytes),
             Answer::Failed => None,
         };
-        // Another boot has taken nothing, and membership tells of it soon.
+        // A different boot of the node has processed nothing. A membership update will report it soon.
         let Some(heard) = heard.filter(|heard| heard.is_known && heard.boot == peer.boot.generation) else {
             return peer.fail(now);
         };
@@ -74,7 +74,7 @@ impl Shares {
         for told in &heard.groups {
             self.hear(now, from, heard.version, told);
         }
-        // What comes back goes before what waits.
+        // Requeue refused messages first, so that they go ahead of the queued ones.
         self.take_back(now, from, back);
         if was_full {
             self.serve_all(now);
@@ -89,12 +89,12 @@ impl Shares {
         }
     }
 
-    /// A question of another control node. The answer says which messages have a member here. `None` where the question is of a later
-    /// version, or nonsense.
+    /// Handles a request from another control node. Returns the response, which lists the messages that no
+    /// local member could accept, or `None` if the request is malformed or in a newer format.
     pub(crate) fn handle_question(&mut self, now: Now, body: &Bytes) -> Option<Bytes> {
         let telling: Telling<'_> = wire::decode(body)?;
         let (boot, from) = (self.me.generation, &telling.from.node);
-        // This node, or the other one, has not heard yet who is there.
+        // One of the two nodes may have outdated membership.
         let peer = self.peers.get_mut(from).filter(|peer| peer.boot == telling.from);
         let peer = peer.filter(|_| telling.to == boot);
         let Some(peer) = peer.and_then(|peer| peer.hears(telling.meeting, telling.question).then_some(peer))
@@ -103,7 +103,7 @@ impl Shares {
             let heard = Heard { boot, is_known: false, knows: false, refused, version: 0, groups };
             return Some(wire::encode(&heard));
         };
-        // It speaks of groups, so it knows them.
+        // A node that sends this request supports share groups.
         peer.is_able = true;
         self.check(from, telling.knows);
         self.hear_all(now, &telling);
@@ -124,7 +124,7 @@ impl Shares {
         Some(wire::encode(&Heard { boot, is_known: true, knows, refused, version: self.version, groups }))
     }
 
-    /// Takes what another node says of its groups.
+    /// Applies the group reports of a request, and removes stale groups once the sender's list is complete.
     fn hear_all(&mut self, now: Now, telling: &Telling<'_>) {
         let from = &telling.from.node;
         if telling.begins {
@@ -147,7 +147,7 @@ impl Shares {
         }
     }
 
-    /// Takes how a group stands at another node.
+    /// Applies another node's report on one group, and replays buffered messages to a newly discovered group.
     fn hear(&mut self, now: Now, from: &NodeId, version: u64, told: &Told<'_>) {
         let Some(at) = self.by_name.get(told.group()).copied().or_else(|| {
             let name = Filter::new(told.group()).ok().filter(|_| told.standing().present.is_some())?;
@@ -175,7 +175,8 @@ impl Shares {
         }
     }
 
-    /// Gives the messages of a batch to members. Gives back the numbers of those for which none is ready; a repeat has the same answer.
+    /// Delivers a batch to local members. Returns the indexes of the messages for which no member is ready. A
+    /// duplicate batch gets the same result.
     fn take_batch(
         &mut self,
         now: Now,
@@ -205,7 +206,8 @@ impl Shares {
         refused
     }
 
-    /// How a group stands here, for a node that hears it now.
+    /// Returns a group's local status for a report to the node `to`, and records whether the group was
+    /// reported as full.
     fn tell(&mut self, to: &NodeId, name: &Filter) -> Standing {
         let standing = self.standing(name);
         if let Some(&at) = self.by_name.get(name) {
@@ -219,7 +221,8 @@ impl Shares {
         standing
     }
 
-    /// Another node says whether it knows groups of this one. It hears all of them again where it has forgotten them.
+    /// Restarts the group list for a peer that says that it has none of this node's groups although it
+    /// acknowledged them.
     fn check(&mut self, node: &NodeId, knows: bool) {
         if !knows && self.peers.get(node).is_some_and(Peer::has_begun) {
             let groups = self.own_groups();

@@ -1,4 +1,5 @@
-//! What control nodes ask each other about groups, as bytes. A released form never changes: the first byte says which one it is.
+//! The wire format of share group requests and responses. The first byte is the format version, and a
+//! released format never changes.
 
 use phalanx_base::{Boot, Generation};
 use serde::{Deserialize, Serialize};
@@ -6,34 +7,37 @@ use serde::{Deserialize, Serialize};
 use super::group::Standing;
 use crate::wire::Sent;
 
-/// One question: how groups stand at the node that asks, and messages for members at the other one.
+/// A share group request: status reports for the sender's groups, and messages for the receiver's members.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Telling<'a> {
-    /// Who tells.
+    /// The boot of the sending node.
     pub(super) from: Boot,
-    /// The boot of the node that it is for.
+    /// The generation of the receiving node that the request is meant for.
     pub(super) to: Generation,
-    /// How many nodes the sender had met when it met this one last: numbers begin anew then.
+    /// The epoch that the sender assigned when it added the receiver as a peer. Sequence numbers restart with
+    /// each epoch.
     pub(super) meeting: u64,
-    /// The number of this question since then: one that comes late is of no use any more.
+    /// The request's sequence number within the epoch. The receiver ignores a request that arrives after a
+    /// newer one.
     pub(super) question: u64,
-    /// Whether the sender has heard of groups since it has met the other node.
+    /// Whether the sender has received any of the receiver's group list in this epoch.
     pub(super) knows: bool,
-    /// Whether nothing counts that was told of groups before.
+    /// Whether this request starts a new group list that replaces all earlier reports.
     pub(super) begins: bool,
-    /// Whether the other node knows all groups with this question.
+    /// Whether this request completes the sender's group list.
     pub(super) is_all: bool,
-    /// The number of what is said of groups, in questions and answers.
+    /// The version of the reports in `groups`. Requests and responses share one counter.
     pub(super) version: u64,
     #[serde(borrow)]
     pub(super) groups: Vec<Told<'a>>,
-    /// The number of the messages together. They are told again under it until there is an answer.
+    /// The sequence number of the batch in `entries`. A batch is resent with the same number until it is
+    /// acknowledged.
     pub(super) batch: u64,
     #[serde(borrow)]
     pub(super) given: Vec<Given<'a>>,
 }
 
-/// How a group stands at a node.
+/// A report of one group's status on the sending node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Told<'a> {
     group: &'a str,
@@ -42,30 +46,30 @@ pub(super) struct Told<'a> {
     room: u32,
 }
 
-/// A message for a member.
+/// A message in a batch, for a member of the named group.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Given<'a> {
-    /// Its number in the batch.
+    /// The message's index in the batch.
     pub(super) at: u32,
     pub(super) group: &'a str,
     #[serde(borrow)]
     pub(super) message: Sent<'a>,
 }
 
-/// The answer to a [`Telling`].
+/// The response to a [`ShareRequest`].
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Heard<'a> {
-    /// The boot that answers. It has taken nothing that was for another one.
+    /// The generation of the responding node. It ignores requests meant for another generation.
     pub(super) boot: Generation,
-    /// Whether it knows the node that tells; if not it has taken nothing.
+    /// Whether the responder recognized the sender and accepted the request. If not, it processed nothing.
     pub(super) is_known: bool,
-    /// As in a [`Telling`].
+    /// Whether the responder has received any of the requester's group list in this epoch.
     pub(super) knows: bool,
-    /// The messages of the batch for which no member was ready. Members have all others.
+    /// The batch indexes of the messages for which no member was ready. All other messages were accepted.
     pub(super) refused: Vec<u32>,
-    /// As in a [`Telling`].
+    /// The version of the reports in `groups`. Requests and responses share one counter.
     pub(super) version: u64,
-    /// How the groups of the batch stand now.
+    /// The current status of the groups that the batch addressed.
     #[serde(borrow)]
     pub(super) groups: Vec<Told<'a>>,
 }
@@ -94,7 +98,7 @@ mod tests {
     use crate::topic::TopicName;
     use crate::wire::{decode, encode};
 
-    /// Nodes of all later versions have to read these bytes.
+    /// Nodes of all later versions must be able to decode these bytes.
     #[test]
     fn the_bytes_of_the_first_form_stay() {
         let now = crate::samples::now();

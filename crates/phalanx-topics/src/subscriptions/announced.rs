@@ -1,7 +1,8 @@
-//! The routes that this node tells other nodes: one for each filter with subscribers, or a wider one for several.
+//! The routes that this node announces to its peers: one per subscribed filter, or one widened route for
+//! several.
 //!
-//! A topic is looked up once for each shape. So there may be only so many of them: filters of further shapes are told by what they
-//! begin with, and `#`.
+//! Peers look up each topic once per shape, so the number of shapes is limited. A filter whose shape exceeds
+//! the limit is widened to its literal prefix followed by `#`.
 
 use std::collections::BTreeMap;
 
@@ -10,18 +11,18 @@ use serde::{Deserialize, Serialize};
 use crate::filter::Filter;
 use crate::fingerprint::{Fingerprint, FingerprintMap, Hasher, Shape};
 
-/// How many shapes a node announces beside the wide ones, of which there is one for each number of levels. A fleet of devices has few;
-/// more are the work of clients that make them up.
+/// The maximum number of shapes that a node announces, not counting the widened ones (one per number of
+/// levels). A real fleet of devices needs few; more suggest abusive clients.
 pub(crate) const EXACT_SHAPES_MAX: usize = 64;
 
-/// Routes that have come and gone.
+/// The routes that were added and removed since an earlier point.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Changes {
     pub(crate) added: Vec<Fingerprint>,
     pub(crate) removed: Vec<Fingerprint>,
 }
 
-/// What two nodes compare to see whether they know the same routes.
+/// A checksum of a set of routes, which two nodes compare to verify that they are in sync.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Sum {
     pub(crate) count: u64,
@@ -40,7 +41,7 @@ impl Sum {
     }
 }
 
-/// A filter as other nodes know it.
+/// The shape and fingerprint by which other nodes know a filter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Route {
     pub(super) shape: Shape,
@@ -52,24 +53,24 @@ impl Route {
         Self { shape: Shape::of(filter), fingerprint: hasher.filter(filter) }
     }
 
-    /// The route that names all topics that begin as the filter does.
+    /// Returns the widened route for `filter`, which matches every topic under the filter's literal prefix.
     pub(super) fn wide(hasher: &Hasher, filter: &Filter) -> Self {
         Self { shape: Shape::wide(filter), fingerprint: hasher.wide(filter) }
     }
 }
 
-/// All routes, with how many filters need each.
+/// The announced routes, each with the number of filters that use it.
 #[derive(Debug, Default)]
 pub(super) struct Announced {
     routes: FingerprintMap<Fingerprint, u32>,
     shapes: BTreeMap<Shape, u32>,
-    /// Routes that were not there, or were, when the changes were last taken.
+    /// The routes added (`true`) or removed (`false`) since the changes were last taken.
     changed: BTreeMap<Fingerprint, bool>,
     sum: Sum,
 }
 
 impl Announced {
-    /// Whether a route of this shape may be told as it is.
+    /// Returns whether a route of this shape can be announced without widening.
     pub(super) fn has_room(&self, shape: Shape) -> bool {
         shape.is_wide() || self.shapes.contains_key(&shape) || self.exact_shapes() < EXACT_SHAPES_MAX
     }
@@ -104,7 +105,7 @@ impl Announced {
         }
     }
 
-    /// Each change of a route undoes the one before.
+    /// Records a route change. Additions and removals of a route alternate, so two changes cancel out.
     fn change(&mut self, fingerprint: Fingerprint, is_there: bool) {
         if self.changed.remove(&fingerprint).is_none() {
             self.changed.insert(fingerprint, is_there);

@@ -1,7 +1,7 @@
-//! Who has subscribed to what at this node.
+//! The subscriptions on this node.
 //!
-//! The subscribers of one filter are a *group*. A topic finds its groups by fingerprint, one look-up for each shape that is in use, and
-//! then by text, so that a collision harms no subscriber.
+//! The subscribers of one filter form a *group*. A topic finds its groups by fingerprint, with one lookup per
+//! shape in use. The filter text is then checked, so a collision never causes a wrong delivery.
 
 mod announced;
 
@@ -18,19 +18,19 @@ use crate::fingerprint::{Fingerprint, FingerprintMap, Hasher, Levels, Probe, Sha
 use crate::message::{Delivery, Message, SubscriberId, Subscription};
 use crate::topic::TopicName;
 
-/// The subscriptions of this node, and the routes that follow from them.
+/// This node's subscriptions, and the routes that it announces for them.
 #[derive(Debug)]
 pub(crate) struct Subscriptions {
     hasher: Hasher,
     groups: Slab<Group>,
-    /// The first group of each fingerprint.
+    /// The head of the chain of groups for each fingerprint.
     by_fingerprint: FingerprintMap<Fingerprint, usize>,
-    /// The shapes of all groups, with how many have them; in order.
+    /// The shapes in use, sorted, each with the number of groups that have it.
     shapes: Vec<(Probe, usize)>,
-    /// Where a subscriber stands in the group of each of its filters.
+    /// Maps a subscriber and a group to the subscriber's position in the group's `members`.
     places: BTreeMap<(SubscriberId, usize), usize>,
     announced: Announced,
-    /// How many groups are announced by a wider route.
+    /// The number of groups that are announced with a widened route.
     widened: usize,
 }
 
@@ -38,13 +38,13 @@ pub(crate) struct Subscriptions {
 #[derive(Debug)]
 struct Group {
     filter: Filter,
-    /// The filter itself.
+    /// The route that matches exactly this filter.
     own: Route,
-    /// What other nodes know of it.
+    /// The route announced to other nodes: either `exact` or a widened one.
     told: Route,
-    /// The next group of the same fingerprint, which is there by chance alone.
+    /// The next group whose fingerprint collides with this one.
     next: Option<usize>,
-    /// In no order, so that each can go at once.
+    /// The subscribers, unordered so that removal takes constant time.
     members: Vec<Member>,
 }
 
@@ -67,7 +67,7 @@ impl Subscriptions {
         }
     }
 
-    /// Adds a subscription, or changes how the subscriber has it. Says whether it is new.
+    /// Adds a subscription, or updates its options. Returns whether it is new.
     pub(crate) fn insert(&mut self, who: SubscriberId, filter: &Filter, how: Subscription) -> bool {
         let own = Route::new(&self.hasher, filter);
         let at = self.find(own.fingerprint, filter).unwrap_or_else(|| self.open(filter, own));
@@ -85,13 +85,13 @@ impl Subscriptions {
         true
     }
 
-    /// Ends a subscription. Says whether there was one.
+    /// Removes a subscription. Returns whether it existed.
     pub(crate) fn remove(&mut self, who: SubscriberId, filter: &Filter) -> bool {
         let at = self.find(self.hasher.filter(filter), filter);
         at.is_some_and(|at| self.leave(who, at))
     }
 
-    /// Ends all subscriptions of a subscriber.
+    /// Removes all subscriptions of a subscriber.
     pub(crate) fn remove_all(&mut self, who: SubscriberId) {
         let groups: Vec<usize> = self.groups_of(who).collect();
         for at in groups {
@@ -99,20 +99,21 @@ impl Subscriptions {
         }
     }
 
-    /// How a subscriber has a filter, if it has it.
+    /// Returns the options of a subscriber's subscription to `filter`, if it has one.
     pub(crate) fn get(&self, who: SubscriberId, filter: &Filter) -> Option<&Subscription> {
         let at = self.find(self.hasher.filter(filter), filter)?;
         let place = self.places.get(&(who, at))?;
         Some(&self.groups[at].members[*place].how)
     }
 
-    /// Whether a filter has a `+` where no other one has it, so that each topic would be looked up once more.
+    /// Returns whether `filter` has `+` wildcards in a pattern that no existing filter uses, which would add
+    /// a lookup for every topic.
     pub(crate) fn is_new_shape(&self, filter: &Filter) -> bool {
         let shape = Shape::of(filter);
         shape.has_plus() && self.shapes.binary_search_by_key(&shape, |(probe, _)| probe.shape).is_err()
     }
 
-    /// What a subscriber has subscribed to.
+    /// Returns a subscriber's filters and their options.
     pub(crate) fn of(&self, who: SubscriberId) -> impl Iterator<Item = (&Filter, &Subscription)> {
         let places = self.places.range((who, 0)..=(who, usize::MAX));
         places.map(|(&(_, at), &place)| {
@@ -121,7 +122,7 @@ impl Subscriptions {
         })
     }
 
-    /// The filters with the most subscribers, and how many each has.
+    /// Returns up to `max` filters with the most subscribers, each with its subscriber count.
     pub(crate) fn largest(&self, max: usize) -> Vec<(Filter, usize)> {
         let mut groups: Vec<_> = self.groups.iter().map(|(at, group)| (group.members.len(), at)).collect();
         if groups.len() > max {
@@ -131,7 +132,7 @@ impl Subscriptions {
         groups.into_iter().map(|(members, at)| (self.groups[at].filter.clone(), members)).collect()
     }
 
-    /// Puts what subscribers get of a message at the end of `out`: one delivery each, however many of its filters match.
+    /// Appends the deliveries of `message` to `out`: one per subscriber, however many of its filters match.
     pub(crate) fn deliver(
         &self,
         from: Option<SubscriberId>,
@@ -141,12 +142,13 @@ impl Subscriptions {
         self.deliver_at(&self.levels(&message.topic), from, message, out);
     }
 
-    /// The levels of a topic, hashed: for [`deliver_at`](Self::deliver_at) and [`Routes::find_at`](crate::routes::Routes::find_at).
+    /// Hashes the levels of a topic, for [`deliver_at`](Self::deliver_at) and
+    /// [`Routes::find_at`](crate::routes::Routes::find_at).
     pub(crate) fn levels(&self, topic: &TopicName) -> Levels {
         self.hasher.topic(topic)
     }
 
-    /// As [`deliver`](Self::deliver), where the topic is hashed already.
+    /// Does the same as [`deliver`](Self::deliver) for a topic that is already hashed.
     pub(crate) fn deliver_at(
         &self,
         levels: &Levels,
@@ -169,33 +171,34 @@ impl Subscriptions {
         }
     }
 
-    /// The routes that have come and gone since the last call. One that has come back is not among them.
+    /// Returns the net route additions and removals since the last call. A route that was removed and added
+    /// again is omitted.
     pub(crate) fn take_changes(&mut self) -> Changes {
         self.announced.take_changes()
     }
 
-    /// What other nodes have to know.
+    /// Returns the fingerprints of all routes that this node announces.
     pub(crate) fn routes(&self) -> impl Iterator<Item = Fingerprint> {
         self.announced.routes()
     }
 
-    /// The shapes of the routes.
+    /// Returns the shapes of the announced routes.
     pub(crate) fn shapes(&self) -> Vec<Shape> {
         self.announced.shapes()
     }
 
-    /// What the routes come to.
+    /// Returns the checksum of the announced routes.
     pub(crate) fn sum(&self) -> Sum {
         self.announced.sum()
     }
 
-    /// The groups whose filters name a topic.
+    /// Returns the groups whose filters match `topic`.
     fn matching(&self, levels: &Levels, topic: &TopicName) -> impl Iterator<Item = usize> {
         self.shapes.iter().filter_map(|(probe, _)| {
             let first = self.by_fingerprint.get(&levels.at(probe)?)?;
             self.chain(*first).find(|at| {
                 let group = &self.groups[*at];
-                // A group of another shape is found by its own.
+                // A colliding group of another shape is found by that shape's probe.
                 group.own.shape == probe.shape && group.filter.matches(topic)
             })
         })
@@ -211,7 +214,8 @@ impl Subscriptions {
         members.filter(move |member| member.wants(from)).map(|member| member.delivery(message))
     }
 
-    /// Adds what further groups give to what the largest one has given from `start` on.
+    /// Merges the deliveries of the other matching groups into those of the largest group, which are at
+    /// `out[start..]`.
     fn merge(
         &self,
         from: Option<SubscriberId>,
@@ -222,7 +226,7 @@ impl Subscriptions {
     ) {
         let members = &self.groups[largest].members;
         let place_of = |who| self.places.get(&(who, largest)).copied();
-        // The publisher itself may have been left out.
+        // No Local may have excluded the publisher, which shifts the later positions.
         let left_out = from.and_then(place_of).filter(|place| !members[*place].wants(from));
         let end = out.len();
         others.sort_by_key(|delivery| delivery.to);
@@ -259,7 +263,7 @@ impl Subscriptions {
         self.chain(*first).find(|at| self.groups[*at].filter == *filter)
     }
 
-    /// Makes the group of a filter that had no subscriber.
+    /// Creates the group for a filter's first subscriber, and announces its route.
     fn open(&mut self, filter: &Filter, own: Route) -> usize {
         let is_exact = self.announced.has_room(own.shape);
         let told = if is_exact { own } else { Route::wide(&self.hasher, filter) };
@@ -290,7 +294,7 @@ impl Subscriptions {
         true
     }
 
-    /// Forgets a group that has no subscriber any more.
+    /// Removes a group that has no subscribers left, and withdraws its route.
     fn close(&mut self, at: usize) {
         let Group { own, told, next, .. } = self.groups.remove(at);
         let first = self.by_fingerprint.get(&own.fingerprint).copied();
@@ -319,8 +323,8 @@ impl Subscriptions {
         }
     }
 
-    /// Announces filters as they are that were told by wider routes, as far as there is room. It looks at all groups, and finds either
-    /// room for all or half of the shapes to fill: so it comes seldom.
+    /// Replaces widened routes with exact ones, as far as the shape limit allows. This scans all groups, but
+    /// runs rarely: each run either narrows every route or fills half of the allowed shapes.
     fn narrow(&mut self) {
         for (_, group) in &mut self.groups {
             if group.told != group.own && self.announced.has_room(group.own.shape) {

@@ -1,4 +1,4 @@
-//! Subscriptions against a plain model, and in great numbers.
+//! Tests of subscriptions against a simple model, and at scale.
 
 use proptest::prelude::*;
 
@@ -20,10 +20,11 @@ fn subscriptions() -> Subscriptions {
     Subscriptions::new(Hasher::new([7; 16]))
 }
 
-/// Each subscription apart.
+/// The reference model: a flat map of all subscriptions.
 type Model = BTreeMap<(SubscriberId, Filter), Subscription>;
 
-/// What a subscriber gets: its id, the QoS, the ids of its filters, and whether it is marked as retained.
+/// A delivery as compared in tests: the subscriber, the QoS, the Subscription Identifiers and the retain
+/// flag.
 type Got = (SubscriberId, Qos, Vec<u32>, bool);
 
 fn wanted(model: &Model, from: SubscriberId, message: &Message) -> Vec<Got> {
@@ -68,7 +69,7 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 proptest! {
-    /// With a hasher whose filters collide, and with a real one.
+    /// Runs with both a deliberately colliding hasher and a real one.
     #[test]
     fn each_subscriber_gets_one_delivery_of_all_its_filters(
         steps in prop::collection::vec(step(), 1..60),
@@ -109,7 +110,7 @@ proptest! {
             let message = Arc::new(message);
             let mut out = vec![Delivery { to: from, message: message.clone(), qos: Qos::AtMostOnce, ids: vec![99], retain: false }];
             subscriptions.deliver(Some(from), &message, &mut out);
-            prop_assert_eq!(&out[0].ids, &[99], "what was there before stays");
+            prop_assert_eq!(&out[0].ids, &[99], "existing deliveries are unchanged");
             let got = out.drain(1..).map(|it| sorted((it.to, it.qos, it.ids, it.retain)));
             let mut got: Vec<Got> = got.collect();
             got.sort();
@@ -129,7 +130,7 @@ fn a_herd_comes_and_goes_one_after_the_other() {
     let mut out = Vec::new();
     subscriptions.deliver(None, &message("news/today"), &mut out);
     assert_eq!(out.len(), 100_000);
-    // The first ones go first: those that take their places are found again.
+    // Remove from the front, so that members are moved into the vacated positions and must be found there.
     for who in (0..100_000).map(SubscriberId) {
         if who.0 % 2 == 0 { subscriptions.remove_all(who) } else { assert!(subscriptions.remove(who, &all)) }
     }
@@ -181,7 +182,7 @@ fn a_route_that_is_taken_back_is_not_told() {
     assert_eq!((subscriptions.sum(), subscriptions.routes().count()), (Sum::default(), 0));
 }
 
-/// Filters of as many shapes, all below `a`.
+/// Returns `count` filters with distinct shapes, all under `a`.
 fn of_many_shapes(count: u32) -> Vec<Filter> {
     let level = |bit: bool| if bit { "+" } else { "x" };
     let text = |n: u32| {
@@ -197,7 +198,7 @@ fn a_shape_is_new_until_a_filter_has_it() {
     let new = |subscriptions: &Subscriptions| {
         ["a/+", "+/a", "a", "a/#"].map(|text| subscriptions.is_new_shape(&filter(text)))
     };
-    assert_eq!(new(&subscriptions), [true, true, false, false], "without a + there are few");
+    assert_eq!(new(&subscriptions), [true, true, false, false], "filters without a + are never new");
     subscriptions.insert(who, &filter("b/+"), Subscription::default());
     assert_eq!(new(&subscriptions), [false, true, false, false]);
     subscriptions.remove_all(who);
@@ -215,7 +216,7 @@ fn filters_of_too_many_shapes_are_told_by_their_beginning_until_there_is_room() 
     assert!(subscriptions.routes().any(|route| route == wide));
     assert!(subscriptions.shapes().len() <= EXACT_SHAPES_MAX + LEVELS);
     assert!(subscriptions.sum().count < 100, "several filters have one route");
-    // Here each is still told apart.
+    // Local delivery still uses the exact filters.
     let mut out = Vec::new();
     subscriptions.deliver(None, &message("a/x/x/x/x/x/x/x/x/y"), &mut out);
     assert_eq!(out.len(), 100);
@@ -225,10 +226,10 @@ fn filters_of_too_many_shapes_are_told_by_their_beginning_until_there_is_room() 
         filters[70..].iter().map(|it| subscriptions.hasher.filter(it)).collect();
     routes.sort_unstable();
     expected.sort_unstable();
-    assert_eq!(routes, expected, "now there is room for each");
+    assert_eq!(routes, expected, "every filter has an exact route again");
 }
 
-/// There is one wide shape for each number of levels before the `#`.
+/// The number of widened shapes: one for each number of levels before the `#`.
 const LEVELS: usize = crate::topic::LEVELS_MAX + 1;
 
 #[test]

@@ -1,4 +1,5 @@
-//! Any order of events: questions are lost, members come and go, and nodes are cut off and restart.
+//! Property tests with random event sequences: lost requests, members that connect and disconnect, partitions
+//! and restarts.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -35,8 +36,8 @@ fn steps(has_faults: bool) -> impl Strategy<Value = Vec<Step>> {
 }
 
 impl Cluster {
-    /// Does all steps; then all nodes see each other, and all members read. Gives back what was published, without what a node has lost
-    /// that has begun anew.
+    /// Runs the steps, then heals all partitions and lets the members consume everything. Returns the
+    /// payloads published since the last restart, because a restart may lose earlier ones.
     fn run(&mut self, steps: Vec<Step>) -> BTreeSet<String> {
         let mut published = BTreeSet::new();
         for at in 0..3 {
@@ -90,7 +91,8 @@ impl Cluster {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 100, ..ProptestConfig::default() })]
 
-    /// Questions and answers are lost, and members come, go and read slowly. Each message is done once.
+    /// Loses requests and responses while members connect, disconnect and read slowly. Each message must be
+    /// processed exactly once.
     #[test]
     fn a_group_does_each_message_once(steps in steps(false)) {
         let mut cluster = Cluster::new(3);
@@ -100,7 +102,8 @@ proptest! {
         prop_assert_eq!(done, published.into_iter().collect::<Vec<_>>());
     }
 
-    /// Nodes are cut off and restart too. Then a message may be done twice, and what a node had when it ended is lost; no other one is.
+    /// Adds partitions and restarts. A message may then be processed twice, and a restart loses the messages
+    /// on that node, but no other message may be lost.
     #[test]
     fn a_group_misses_no_message_of_a_node_that_lives(steps in steps(true)) {
         let mut cluster = Cluster::new(3);

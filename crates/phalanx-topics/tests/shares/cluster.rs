@@ -1,4 +1,4 @@
-//! The exchanges of a few nodes, with members that take what they are given.
+//! A test cluster of exchanges with simulated share group members.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,10 +11,10 @@ use phalanx_topics::{
 
 pub(crate) const GROUP: &str = "$share/workers/plant/+";
 
-/// A client that takes part in a group.
+/// A simulated client that is a member of the share group.
 #[derive(Default)]
 pub(crate) struct Member {
-    /// How many messages it takes at a time; `None` while it is away.
+    /// The number of unacknowledged messages that the member accepts, or `None` while it is disconnected.
     pub(crate) window: Option<usize>,
     pub(crate) held: Vec<(Filter, Arc<Message>)>,
     pub(crate) done: Vec<String>,
@@ -31,7 +31,7 @@ pub(crate) struct Cluster {
     pub(crate) now: Now,
     pub(crate) nodes: Vec<Node>,
     pub(crate) is_cut: Vec<bool>,
-    /// Nodes of a version that knows no groups.
+    /// For each node, whether it acts as a version without share groups.
     pub(crate) is_old: Vec<bool>,
 }
 
@@ -63,7 +63,7 @@ impl Cluster {
         cluster
     }
 
-    /// A node begins anew. Its members have to come again.
+    /// Restarts a node, which disconnects its members.
     pub(crate) fn restart(&mut self, at: usize) {
         let boot = boot(at, self.nodes[at].boot.generation.as_u64() + 1);
         self.nodes[at].exchange = Exchange::new(self.now, boot.clone(), [7; 16], at as u64);
@@ -94,19 +94,23 @@ impl Cluster {
         }
     }
 
-    /// Does what the clients of all nodes do: each takes what it is given.
+    /// Passes the assigned messages to the members on all nodes, and collects the settled receipts.
     pub(crate) fn pump(&mut self) {
         for node in &mut self.nodes {
             while let Some(shared) = node.exchange.poll_shared() {
                 let member = node.members.get_mut(&shared.delivery.to).unwrap();
-                assert!(member.window.is_some_and(|window| member.held.len() < window), "it has no room");
+                assert!(
+                    member.window.is_some_and(|window| member.held.len() < window),
+                    "the member's window is full"
+                );
                 member.held.push((shared.group, shared.delivery.message));
             }
             node.settled.extend(std::iter::from_fn(|| node.exchange.poll_settled()));
         }
     }
 
-    /// Carries one question of each node; `loses` says what is lost of each: the question, or the answer.
+    /// Delivers at most one share group request from each node, and returns whether anything was sent.
+    /// `loses` decides for each whether the request or its response is lost.
     pub(crate) fn carry(&mut self, mut loses: impl FnMut() -> (bool, bool)) -> bool {
         let mut has_carried = self.carry_others();
         for at in 0..self.nodes.len() {
@@ -123,7 +127,7 @@ impl Cluster {
                 Answer::NotSupported
             } else {
                 let heard = self.nodes[other].exchange.handle_share_question(self.now, &body);
-                let heard = heard.expect("it is understood");
+                let heard = heard.expect("the request is valid");
                 if answer { Answer::Failed } else { Answer::Reply(heard) }
             };
             self.nodes[at].exchange.handle_share_answer(self.now, &to, &answer);
@@ -132,7 +136,8 @@ impl Cluster {
         has_carried
     }
 
-    /// Carries what has nothing to do with groups: no node has other subscribers.
+    /// Delivers the requests that are not about share groups. They produce no deliveries because there are no
+    /// other subscribers.
     pub(crate) fn carry_others(&mut self) -> bool {
         let mut has_carried = false;
         for at in 0..self.nodes.len() {
@@ -149,7 +154,7 @@ impl Cluster {
         has_carried
     }
 
-    /// Carries all there is.
+    /// Delivers all requests, advancing time so that retries also run.
     pub(crate) fn settle(&mut self) {
         for _ in 0..4 {
             while self.carry(|| (false, false)) {}
@@ -157,7 +162,8 @@ impl Cluster {
         }
     }
 
-    /// A member comes with a window, or back; `None`: it goes, and gives back what it has not acknowledged.
+    /// Connects a member or changes its window. `None` disconnects it and requeues its unacknowledged
+    /// messages.
     pub(crate) fn set_window(&mut self, at: usize, who: u64, window: Option<usize>) {
         let (now, node, who) = (self.now, &mut self.nodes[at], SubscriberId(who));
         let member = node.members.entry(who).or_default();
@@ -173,7 +179,7 @@ impl Cluster {
         self.pump();
     }
 
-    /// A member acknowledges the first message that it has.
+    /// Acknowledges a member's oldest message. Returns `false` if there is none.
     pub(crate) fn acknowledge(&mut self, at: usize, who: u64) -> bool {
         let Some(member) = self.nodes[at].members.get_mut(&SubscriberId(who)) else { return false };
         let Some(window) = member.window.filter(|_| !member.held.is_empty()) else { return false };
@@ -195,7 +201,7 @@ impl Cluster {
         self.publish_as(at, payload, Qos::AtLeastOnce)
     }
 
-    /// What a member has and has had.
+    /// Returns the payloads that a member has acknowledged or still holds.
     pub(crate) fn got(&self, at: usize, who: u64) -> Vec<String> {
         let Some(member) = self.nodes[at].members.get(&SubscriberId(who)) else { return Vec::new() };
         member.done.iter().cloned().chain(member.held.iter().map(|(_, message)| text(message))).collect()

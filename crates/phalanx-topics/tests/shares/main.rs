@@ -1,9 +1,10 @@
-//! Subscriptions that members at several nodes share: the exchanges of these nodes, joined by hand.
+//! Tests of shared subscriptions whose members are on several nodes, with requests and responses passed
+//! between the exchanges directly.
 
 #![allow(
     clippy::unwrap_used,
     clippy::disallowed_methods,
-    reason = "a test fails by panicking, and has no driver"
+    reason = "tests fail by panicking and have no I/O driver"
 )]
 
 mod chaos;
@@ -30,7 +31,11 @@ fn each_message_goes_to_one_member_and_the_load_is_spread_over_nodes() {
     let got = [(0, 2), (1, 2), (1, 4), (2, 2)].map(|(at, who)| cluster.got(at, who));
     assert!(got.iter().all(|got| (20..=30).contains(&got.len())), "{:?}", got.each_ref().map(Vec::len));
     let all: BTreeSet<&String> = got.iter().flatten().collect();
-    assert_eq!((got.iter().map(Vec::len).sum::<usize>(), all.len()), (100, 100), "none twice");
+    assert_eq!(
+        (got.iter().map(Vec::len).sum::<usize>(), all.len()),
+        (100, 100),
+        "no message is delivered twice"
+    );
     assert_eq!(cluster.nodes[0].exchange.filters(9), [(filter(GROUP), 1)]);
 }
 
@@ -39,11 +44,11 @@ fn a_publisher_waits_until_the_node_of_the_member_has_the_message() {
     let mut cluster = Cluster::new(2);
     cluster.set_window(1, 2, Some(1));
     cluster.settle();
-    let receipt = cluster.publish(0, "1").expect("another node has to take it");
+    let receipt = cluster.publish(0, "1").expect("the message is assigned to another node");
     assert!(!cluster.nodes[0].settled.contains(&receipt));
     cluster.carry(|| (false, false));
     assert!(cluster.nodes[0].settled.contains(&receipt));
-    assert_eq!(cluster.publish(0, "2"), None, "no member is ready: it waits here");
+    assert_eq!(cluster.publish(0, "2"), None, "no member is ready, so the message is queued locally");
 }
 
 #[test]
@@ -62,7 +67,11 @@ fn what_waits_for_a_group_goes_to_the_first_member_that_is_ready_anywhere_in_ord
     assert_eq!(cluster.got(2, 2), ["1", "2", "3", "4"]);
     cluster.set_window(1, 2, None);
     cluster.settle();
-    assert_eq!(cluster.got(2, 2), ["1", "2", "3", "4", "0"], "the other one has gone without it");
+    assert_eq!(
+        cluster.got(2, 2),
+        ["1", "2", "3", "4", "0"],
+        "the disconnected member's message is redelivered"
+    );
 }
 
 #[test]
@@ -75,7 +84,7 @@ fn two_publishers_that_think_that_a_member_has_room_for_both_do_not_lose_a_messa
     let refused = cluster.publish(2, "2").unwrap();
     cluster.settle();
     assert_eq!(cluster.got(0, 2), ["1"]);
-    assert!(cluster.nodes[2].settled.contains(&refused), "the queue of the group has it");
+    assert!(cluster.nodes[2].settled.contains(&refused), "the refused message is in the group's queue");
     assert!(cluster.acknowledge(0, 2));
     cluster.settle();
     assert_eq!(cluster.got(0, 2), ["1", "2"]);
@@ -106,19 +115,22 @@ fn a_message_of_qos_2_that_may_have_been_taken_waits_for_the_word_of_its_node() 
     cluster.settle();
     let receipt = cluster.publish_as(0, "once", Qos::ExactlyOnce).unwrap();
     cluster.carry(|| (false, true));
-    assert_eq!(cluster.got(1, 2), ["once"], "and its answer is lost");
+    assert_eq!(cluster.got(1, 2), ["once"], "the message arrives although the response is lost");
     cluster.set_window(2, 2, Some(100));
     cluster.is_cut[1] = true;
     cluster.tell_who_lives();
     cluster.settle();
-    assert!(cluster.nodes[0].settled.contains(&receipt), "its publisher does not wait for that");
+    assert!(
+        cluster.nodes[0].settled.contains(&receipt),
+        "the publisher does not wait for the unreachable node"
+    );
     cluster.is_cut[1] = false;
     cluster.tell_who_lives();
     cluster.settle();
     assert_eq!((cluster.got(1, 2), cluster.got(2, 2)), (vec!["once".to_owned()], Vec::new()));
 }
 
-/// An acknowledged message must not be lost because two nodes have only just met.
+/// An acknowledged message must not be lost because two nodes have only just connected.
 #[test]
 fn a_node_that_has_just_started_serves_groups_of_which_it_has_not_heard() {
     let mut cluster = Cluster::new(2);
