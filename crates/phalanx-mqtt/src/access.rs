@@ -1,4 +1,4 @@
-//! Who may publish and read which topics. What no rule allows is denied.
+//! Access control for topics. Anything that no rule allows is denied.
 
 use std::collections::BTreeMap;
 
@@ -6,49 +6,51 @@ use phalanx_topics::{Filter, TopicError, TopicName};
 
 use crate::WorkerClient;
 
-/// What every client may publish and read: its own topics.
+/// The topics that every client may publish and subscribe to. `%c` is its client ID.
 const OWN_TOPICS: &str = "clients/%c/#";
 
-/// The same of a worker.
+/// The topics that every worker may publish and subscribe to. `%c` is its name.
 const WORKER_TOPICS: &str = "workers/%c/#";
 
-/// Who a client has proved to be.
+/// The authenticated identity of an MQTT client.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Identity {
-    /// Its user name.
+    /// The client's user name, if it has one.
     pub user: Option<String>,
-    /// Whether no rules apply to it: it may publish and read everything but topics that begin with `$`.
+    /// Whether the client is exempt from access rules. It may then publish and subscribe to every topic that
+    /// does not begin with `$`.
     pub is_open: bool,
 }
 
-/// Whom a rule is for.
+/// The clients or workers that an access rule applies to.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[non_exhaustive]
 pub enum Who {
-    /// Every client.
+    /// Every MQTT client that is not a worker's.
     Anyone,
-    /// The client of this id. Only the listener's proof keeps others from taking it.
+    /// The client with this client ID. Only the listener's authentication prevents another client from using
+    /// the ID.
     Client(String),
-    /// The clients of this user.
+    /// All clients that authenticate with this user name.
     User(String),
-    /// Every worker of the cluster. Rules for clients are not for workers.
+    /// Every worker of the cluster. Rules for clients do not apply to workers.
     AnyWorker,
-    /// The worker of this name.
+    /// The worker with this name.
     Worker(String),
 }
 
-/// What a rule allows.
+/// The operations that an access rule allows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Action {
-    /// To publish.
+    /// Publishing to the rule's topics.
     Publish,
-    /// To subscribe.
+    /// Subscribing to the rule's topics.
     Subscribe,
-    /// Both.
+    /// Both publishing and subscribing.
     Both,
 }
 
-/// Allows some clients, or workers, something with the topics of a filter.
+/// An access rule that allows some clients or workers to publish or subscribe to the topics of a filter.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Rule {
     who: Who,
@@ -57,28 +59,30 @@ pub struct Rule {
 }
 
 impl Rule {
-    /// A rule. In its filter `%c` stands for the client's own id, or the worker's name. An id with `+`, `#` or `/` fits no `%c`.
+    /// Creates a rule. In `filter`, `%c` is replaced by the client ID or the worker's name. A rule with `%c`
+    /// grants nothing to a client whose ID contains `+`, `#` or `/`.
     ///
     /// # Errors
-    /// [`TopicError`] says what is wrong with the filter.
+    ///
+    /// Returns [`TopicError`] if `filter` is not a valid topic filter.
     pub fn new(who: Who, action: Action, filter: &str) -> Result<Self, TopicError> {
         Filter::new(&filter.replace("%c", "c"))?;
         Ok(Self { who, action, filter: filter.to_owned() })
     }
 
-    /// Whom it is for.
+    /// Returns the clients or workers that the rule applies to.
     #[must_use]
     pub fn who(&self) -> &Who {
         &self.who
     }
 
-    /// What it allows.
+    /// Returns the operations that the rule allows.
     #[must_use]
     pub fn action(&self) -> Action {
         self.action
     }
 
-    /// With which topics.
+    /// Returns the rule's topic filter, with any `%c` unexpanded.
     #[must_use]
     pub fn filter(&self) -> &str {
         &self.filter
@@ -95,12 +99,13 @@ impl Rule {
     }
 }
 
-/// All rules. Each client also has `clients/%c/#`, its own topics, and each worker `workers/%c/#`.
+/// A set of access rules. In addition, every client has access to `clients/%c/#` and every worker to
+/// `workers/%c/#`.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Rules(BTreeMap<Who, Vec<Rule>>);
 
 impl Rules {
-    /// These rules.
+    /// Creates a rule set from `rules`.
     pub fn new(rules: impl IntoIterator<Item = Rule>) -> Self {
         let mut sorted = BTreeMap::<_, Vec<_>>::new();
         for rule in rules {
@@ -109,14 +114,14 @@ impl Rules {
         Self(sorted)
     }
 
-    /// What they allow one client.
+    /// Returns the permissions that the rules grant to the client with this ID and identity.
     #[must_use]
     pub fn permit(&self, client: &str, identity: &Identity) -> Permit {
         let mut permit = Permit { is_open: identity.is_open, ..Permit::default() };
         if permit.is_open {
             return permit;
         }
-        // Such an id proves by itself whose client it is.
+        // Only a worker can connect with such an ID, so the ID identifies it.
         if let Some(worker) = WorkerClient::of(client) {
             let name = worker.worker();
             self.add(&mut permit, name, WORKER_TOPICS, [Who::AnyWorker, Who::Worker(name.to_owned())]);
@@ -128,7 +133,7 @@ impl Rules {
         permit
     }
 
-    /// Adds the topics that are one's own, and what the rules allow.
+    /// Adds the client's own topics and those of the applicable rules to `permit`.
     fn add(&self, permit: &mut Permit, name: &str, own: &str, who: impl IntoIterator<Item = Who>) {
         permit.add(&Rule { who: Who::Anyone, action: Action::Both, filter: own.to_owned() }, name);
         for rule in who.into_iter().filter_map(|who| self.0.get(&who)).flatten() {
@@ -137,7 +142,7 @@ impl Rules {
     }
 }
 
-/// What one client may do.
+/// The publish and subscribe permissions of one client.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Permit {
     is_open: bool,
@@ -145,14 +150,14 @@ pub struct Permit {
     subscribe: Vec<Filter>,
 }
 
-/// How much of a filter's topics a client may read.
+/// The portion of a filter's topics that a client may read.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Readable {
-    /// All of them.
+    /// The client may read every topic that the filter matches.
     Whole,
-    /// Those of these filters: each message has to be checked.
+    /// The client may read only the topics of these narrower filters, so each message must be checked.
     Partly(Vec<Filter>),
-    /// None.
+    /// The client may read none of the filter's topics.
     Nothing,
 }
 
@@ -167,13 +172,14 @@ impl Permit {
         }
     }
 
-    /// Whether the client may publish there. Topics that begin with `$` belong to the cluster.
+    /// Returns whether the client may publish to `topic`. Topics that begin with `$` are reserved for the
+    /// cluster.
     #[must_use]
     pub fn may_publish(&self, topic: &TopicName) -> bool {
         !topic.is_reserved() && (self.is_open || self.publish.iter().any(|filter| filter.matches(topic)))
     }
 
-    /// Whether the client may read a message of this topic.
+    /// Returns whether the client may receive messages published to `topic`.
     #[must_use]
     pub fn may_read(&self, topic: &TopicName) -> bool {
         if self.is_open {
@@ -183,7 +189,7 @@ impl Permit {
         }
     }
 
-    /// How much of a filter's topics the client may read.
+    /// Returns which of the topics matched by `wanted` the client may read.
     #[must_use]
     pub fn reads(&self, wanted: &Filter) -> Readable {
         if self.is_open {
@@ -203,7 +209,7 @@ impl Permit {
     }
 }
 
-/// The filter of the topics that two filters both name, if there are any.
+/// Returns a filter for the topics that both filters match, or `None` if there are none.
 fn common(one: &Filter, other: &Filter) -> Option<Filter> {
     let is_apart = |a: &Filter, b: &Filter| a.begins_with_wildcard() && b.as_str().starts_with('$');
     if is_apart(one, other) || is_apart(other, one) {

@@ -1,20 +1,21 @@
-//! How a client on a worker hears that it has lost messages, for which MQTT has no words: by a message right before the next one.
+//! Notifies a worker's client of dropped messages. MQTT has no packet for this, so a special message is sent
+//! before the next regular one.
 
 use bytes::{Bytes, BytesMut};
 use phalanx_topics::{Message, Qos, TopicName};
 
 use crate::codec::{Outgoing, Version, encode_publish};
 
-/// The topic of such a message. No client can publish there.
+/// The topic of the notifications. Clients cannot publish to it.
 const TOPIC: &str = "$workers/missed";
 
-/// How many messages were lost, if this is what a message says.
+/// Returns the number of dropped messages if this message is such a notification.
 pub(crate) fn count(topic: &TopicName, payload: &Bytes) -> Option<u64> {
     let is_it = topic.as_str() == TOPIC;
     is_it.then(|| std::str::from_utf8(payload).ok()?.parse().ok()).flatten()
 }
 
-/// Says that messages were lost.
+/// Encodes a notification that `count` messages were dropped.
 pub(crate) fn tell(out: &mut BytesMut, count: u64) {
     let Ok(topic) = TopicName::new(TOPIC) else { return };
     let message = Message::new(topic, count.to_string());
@@ -28,6 +29,6 @@ pub(crate) fn tell(out: &mut BytesMut, count: u64) {
         expiry: None,
         alias: None,
     };
-    // So short a payload is copied, and fits.
+    // The payload is short, so it is always copied into `out` and no tail is needed.
     encode_publish(out, &mut None, Version::V5, usize::MAX, &publish);
 }

@@ -1,12 +1,14 @@
-//! Clients that run on workers of the cluster: their ids say whose they are, and no device may have such a one.
+//! MQTT clients that run on the cluster's workers. Their client IDs name the worker, and external clients may
+//! not use such IDs.
 
-/// What their ids begin with.
+/// The prefix of the client IDs that are reserved for workers.
 const BEGIN: &str = "$workers/";
 
-/// The greatest number of a worker's client. Each may let its control node keep a few megabytes.
+/// The highest client number on a worker. Each client can make its control node buffer a few megabytes.
 const NUMBER_MAX: u32 = 255;
 
-/// A client of a worker. A worker has one for what it publishes, and one for each subscriber, so that none of them waits for another.
+/// Identifies one of a worker's MQTT clients. A worker has one for publishing and one per subscriber, so that
+/// they do not block each other.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WorkerClient {
     worker: String,
@@ -14,38 +16,39 @@ pub struct WorkerClient {
 }
 
 impl WorkerClient {
-    /// How many clients a worker may have.
+    /// The maximum number of MQTT clients per worker.
     pub const COUNT_MAX: usize = NUMBER_MAX as usize + 1;
 
-    /// The client of this number; `None` where there is none of so high a number, or the worker's name has a slash.
+    /// Identifies client `number` of `worker`. Returns `None` if the number is too high, or the worker's name
+    /// is empty or contains a slash.
     #[must_use]
     pub fn new(worker: &str, number: u32) -> Option<Self> {
         let is_one = !worker.is_empty() && !worker.contains('/') && number <= NUMBER_MAX;
         is_one.then(|| Self { worker: worker.to_owned(), number })
     }
 
-    /// The client of this id, if a worker's client has it.
+    /// Parses a client ID. Returns `None` if it is not the ID of a worker's client.
     #[must_use]
     pub fn of(id: &str) -> Option<Self> {
         let (worker, number) = id.strip_prefix(BEGIN)?.split_once('/')?;
         let client = Self::new(worker, number.parse().ok()?)?;
-        // There are other ways to write a number.
+        // Reject non-canonical numbers such as `012` and `+1`.
         (client.id() == id).then_some(client)
     }
 
-    /// Whether an id is among those that only workers may have.
+    /// Returns whether a client ID is reserved for workers.
     #[must_use]
     pub fn is_reserved(id: &str) -> bool {
         id.starts_with(BEGIN)
     }
 
-    /// Its id.
+    /// Returns the MQTT client ID, such as `$workers/w-7/12`.
     #[must_use]
     pub fn id(&self) -> String {
         format!("{BEGIN}{}/{}", self.worker, self.number)
     }
 
-    /// The worker on which it runs.
+    /// Returns the name of the worker that the client runs on.
     #[must_use]
     pub fn worker(&self) -> &str {
         &self.worker

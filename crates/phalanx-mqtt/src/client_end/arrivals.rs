@@ -1,15 +1,17 @@
-//! Which messages have come already: a server sends again what it does not know to have arrived.
+//! Duplicate detection for incoming messages, which the server resends if it has not seen their
+//! acknowledgement.
 
 use std::collections::{BTreeSet, VecDeque};
 
 #[derive(Debug)]
 pub(super) struct Arrivals {
-    /// The last ids of QoS 1, as many as the server may have under way. It gives an id anew only after all others.
+    /// The most recent QoS 1 packet IDs, as many as the server may have in flight. The server reuses an ID
+    /// only after all others.
     heard: VecDeque<u16>,
     heard_max: usize,
-    /// How many of these came on earlier connections.
+    /// The number of IDs in `recent` that arrived on earlier connections.
     earlier: usize,
-    /// Those of QoS 2 that the server has not forgotten.
+    /// The QoS 2 packet IDs for which no PUBREL has arrived yet.
     begun: BTreeSet<u16>,
 }
 
@@ -18,25 +20,26 @@ impl Arrivals {
         Self { heard: VecDeque::new(), heard_max: window.into(), earlier: 0, begun: BTreeSet::new() }
     }
 
-    /// There is a new connection. On it the server first sends again what is open.
+    /// Records the start of a new connection, on which the server first resends its unacknowledged messages.
     pub(super) fn begin(&mut self) {
         self.earlier = self.heard.len();
     }
 
-    /// The server has begun anew.
+    /// Forgets all packet IDs, because the server has started a new session.
     pub(super) fn forget(&mut self) {
         self.heard.clear();
         self.begun.clear();
         self.earlier = 0;
     }
 
-    /// Whether a message of QoS 1 is new.
+    /// Records a QoS 1 message. Returns `false` if it is a duplicate.
     pub(super) fn is_first(&mut self, id: u16, is_sent_again: bool) -> bool {
         if is_sent_again && self.heard.contains(&id) {
             return false;
         }
         if !is_sent_again {
-            // Nothing older is sent again. A server that had to make the session anew may have begun to count anew too.
+            // The resends are over. Drop the old IDs, because a server that rebuilt the session may reuse
+            // them.
             self.heard.drain(..self.earlier);
             self.earlier = 0;
         }
@@ -48,12 +51,12 @@ impl Arrivals {
         true
     }
 
-    /// Whether a message of QoS 2 is new.
+    /// Records a QoS 2 message. Returns `false` if it is a duplicate.
     pub(super) fn begins(&mut self, id: u16, is_sent_again: bool) -> bool {
         self.begun.insert(id) || !is_sent_again
     }
 
-    /// The server forgets the id of a message of QoS 2.
+    /// Releases a QoS 2 packet ID on PUBREL.
     pub(super) fn ends(&mut self, id: u16) {
         self.begun.remove(&id);
     }
@@ -71,8 +74,8 @@ mod tests {
         assert_eq!([8, 9, 10].map(|id| arrivals.is_first(id, true)), [false, false, true]);
         assert!(arrivals.is_first(11, false));
         arrivals.begin();
-        // A new server counts from 1 on, and its first messages are lost on their way.
-        assert!(arrivals.is_first(9, true), "it is another message by now");
+        // A new server restarts its packet IDs, and its first messages are lost in transit.
+        assert!(arrivals.is_first(9, true), "the ID now belongs to a different message");
         assert!(arrivals.begins(1, false) && !arrivals.begins(1, true) && arrivals.begins(1, false));
         arrivals.ends(1);
         assert!(arrivals.begins(1, true));

@@ -1,6 +1,7 @@
-//! The client's end of MQTT 5, for programs that reach a node otherwise than by a socket.
+//! An MQTT 5 client without I/O, for applications that reach a control node over something other than a
+//! socket.
 //!
-//! `publishes` are what it sends, `arrivals` tell what it has got already.
+//! The `publishes` module tracks outgoing messages, and `arrivals` detects duplicate incoming ones.
 
 mod arrivals;
 mod publishes;
@@ -21,99 +22,102 @@ use crate::codec::{
 };
 use crate::missed;
 
-/// The packet id of its only subscribe. Messages have lower ones.
+/// The packet ID of the client's only SUBSCRIBE. PUBLISH packets use lower IDs.
 const SUBSCRIBE_ID: u16 = u16::MAX;
 
-/// The most bytes of small packets in one piece.
+/// The number of bytes up to which small packets are batched into one chunk.
 const PIECE_BYTES_MAX: usize = 64 << 10;
 
-/// Who a client is, and how long it is waited for.
+/// The client ID, subscription and session settings of a [`ClientEnd`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClientEndSettings {
-    /// Its id.
+    /// The MQTT client ID.
     pub id: String,
-    /// Which messages it wants.
+    /// The topic filter to subscribe to, or `None` for a client that only publishes.
     pub filter: Option<Filter>,
-    /// For how many seconds its session lasts after a connection.
+    /// The Session Expiry Interval: how many seconds the session outlives a connection.
     pub session_expiry: u32,
-    /// For how many seconds it may be silent.
+    /// The Keep Alive interval in seconds.
     pub keep_alive: u16,
-    /// How many messages of QoS 1 and 2 it takes at a time.
+    /// The Receive Maximum: how many unacknowledged QoS 1 and 2 messages the client accepts.
     pub receive_maximum: u16,
 }
 
-/// What a client has to tell its program.
+/// An event that a [`ClientEnd`] reports to its application.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ClientEvent {
-    /// The server lets it in, and has kept its session or not.
+    /// The server accepted the connection.
     LetIn {
-        /// Whether it has.
+        /// Whether the server resumed an existing session.
         session_present: bool,
     },
-    /// The server ends the connection, or does not let it in.
+    /// The server refused or closed the connection, with this reason code.
     Ended(Reason),
-    /// The server knows the filter: what is published from now on comes. Said once for each session.
+    /// The server acknowledged the subscription, so messages published from now on are delivered. Reported
+    /// once per session.
     Subscribed,
-    /// The server does not take the filter.
+    /// The server rejected the subscription, with this reason code.
     NotSubscribed(Reason),
-    /// A message has come, with `retain` where it was there before the subscriber.
+    /// A message arrived. `retain` is set if it is a retained message from before the subscription.
     Message(Message),
-    /// So many messages were lost right here, since the client took them too slowly.
+    /// The server dropped this many messages at this point in the stream, because the client consumed them
+    /// too slowly.
     Missed(u64),
-    /// The cluster has a message, or does not take it.
+    /// The cluster accepted or rejected the published message with this number.
     Published(u64, Result<(), Reason>),
-    /// The session is lost, or may be, and whether the cluster has this message cannot be found out. To send it again could deliver it twice.
+    /// The session was or may have been lost, so it is unknown whether the cluster received the message with
+    /// this number. Resending it could deliver it twice.
     Unconfirmed(u64),
 }
 
-/// What has become of a message, once its publisher need not wait any more.
+/// The state of a message when its publisher stopped waiting; see [`ClientEnd::give_up`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum GivenUp {
-    /// It was not sent, and will not be.
+    /// The message was not sent and never will be.
     Unsent,
-    /// It was sent, and not confirmed.
+    /// The message was sent but has not been acknowledged.
     Unconfirmed,
-    /// It is not known any more: an event tells of it, or did.
+    /// The message is no longer pending. An event reports its outcome or already has.
     Done,
 }
 
-/// The server has sent what is no packet, or one that makes no sense. Its connection is of no use any more.
+/// The server sent a malformed or unexpected packet. The connection must be closed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("the server broke the protocol: {0}")]
+#[error("the server violated the MQTT protocol: {0}")]
 pub struct ServerFault(&'static str);
 
-/// The client's end of MQTT 5: it goes on over any number of connections, one after the other. A state machine: after each call fetch
-/// [`poll_transmit`](Self::poll_transmit) and [`poll_event`](Self::poll_event) until they give nothing.
+/// An MQTT 5 client state machine whose session continues across reconnections. After each call, drain
+/// [`poll_transmit`](Self::poll_transmit) and [`poll_event`](Self::poll_event).
 ///
-/// It publishes with QoS 2, so that a message comes once though it is sent again.
+/// QoS 1 messages are published with QoS 2, so that a resend does not duplicate them.
 #[derive(Debug)]
 pub struct ClientEnd {
     settings: ClientEndSettings,
     link: Option<Link>,
-    /// Whether the server's session has the filter.
+    /// Whether the session on the server has the subscription.
     is_subscribed: bool,
     publishes: Publishes,
     arrivals: Arrivals,
     events: VecDeque<ClientEvent>,
 }
 
-/// A connection.
+/// The state of the current connection.
 #[derive(Debug)]
 struct Link {
     is_let_in: bool,
     unread: BytesMut,
     last_topic: Option<TopicName>,
-    /// What goes out next, before `out`.
+    /// Complete chunks to send before the contents of `out`.
     pieces: VecDeque<Bytes>,
     out: BytesMut,
-    /// How many messages the server takes at a time, and how large ones.
+    /// The server's Receive Maximum. `packet_bytes_max` is its Maximum Packet Size.
     window: usize,
     packet_bytes_max: usize,
     said_at: Instant,
 }
 
 impl ClientEnd {
-    /// A client without a connection.
+    /// Creates a disconnected client.
     #[must_use]
     pub fn new(settings: ClientEndSettings) -> Self {
         Self {
@@ -126,13 +130,14 @@ impl ClientEnd {
         }
     }
 
-    /// Which messages it wants.
+    /// Returns the filter that the client subscribes to, if any.
     #[must_use]
     pub fn filter(&self) -> Option<&Filter> {
         self.settings.filter.as_ref()
     }
 
-    /// There is a connection. With a clean start the server forgets what an earlier one has left.
+    /// Starts a new connection by queuing a CONNECT. With `clean_start`, the server discards any existing
+    /// session.
     pub fn connect(&mut self, now: Instant, clean_start: bool) {
         self.arrivals.begin();
         let mut out = BytesMut::new();
@@ -151,54 +156,58 @@ impl ClientEnd {
         });
     }
 
-    /// The connection is gone. What it has left open goes on with the next one.
+    /// Records that the connection was lost. Unfinished exchanges resume on the next connection.
     pub fn lost(&mut self) {
         self.link = None;
     }
 
-    /// Sends no new message on this connection: only what is under way is brought to its end.
+    /// Stops sending new QoS 1 and 2 messages on this connection. Messages in flight are still completed.
     pub fn rest(&mut self) {
         if let Some(link) = &mut self.link {
             link.window = 0;
         }
     }
 
-    /// The next server may have to make the session anew, without what was under way and what has come meanwhile. So a message that must not
-    /// come twice is not sent again, and the client asks for the last word of each topic.
+    /// Prepares for a server that may rebuild the session without its in-flight and queued messages.
+    /// In-flight QoS 2 messages are reported as unconfirmed instead of being resent, and the client
+    /// subscribes again to get the retained messages.
     pub fn doubt(&mut self) {
         self.is_subscribed = false;
         self.publishes.doubt(&mut self.events);
     }
 
-    /// Says goodbye. Unless the session stays, the server forgets the client.
+    /// Queues a DISCONNECT. The server discards the session unless `session_stays` is set.
     pub fn leave(&mut self, session_stays: bool) {
         if let Some(link) = &mut self.link {
             goodbye(&mut link.out, session_stays);
-            // No message goes out behind it.
+            // No message may follow the DISCONNECT.
             link.is_let_in = false;
         }
     }
 
-    /// Publishes a message, after those before it. The number says which one later events are about.
+    /// Queues a message behind the earlier ones. `number` identifies it in later events.
     pub fn publish(&mut self, number: u64, message: Message) {
         self.publishes.push(number, message);
     }
 
-    /// The publisher of a message has gone: it needs no answer.
+    /// Cancels the message with this number if it has not been sent yet, and returns its state. Call this
+    /// when its publisher stops waiting.
     pub fn give_up(&mut self, number: u64) -> GivenUp {
         self.publishes.give_up(number)
     }
 
-    /// Whether nothing is under way that a new session would not know of.
+    /// Returns whether the server has acknowledged every message sent, so that none would be in doubt in a
+    /// new session.
     #[must_use]
     pub fn is_at_rest(&self) -> bool {
         self.publishes.is_at_rest()
     }
 
-    /// The server has sent bytes.
+    /// Processes bytes received from the server.
     ///
     /// # Errors
-    /// [`ServerFault`]; give the connection up.
+    ///
+    /// Returns [`ServerFault`] if the server violated the protocol. Close the connection in that case.
     pub fn handle(&mut self, now: Instant, bytes: &[u8]) -> Result<(), ServerFault> {
         let Some(link) = &mut self.link else { return Ok(()) };
         link.unread.extend_from_slice(bytes);
@@ -256,7 +265,7 @@ impl ClientEnd {
 
     fn handle_publish(&mut self, now: Instant, publish: Publish) -> Result<(), ServerFault> {
         let (Some(link), Some(topic)) = (&mut self.link, publish.topic.clone()) else {
-            return Err(ServerFault("a message has no topic"));
+            return Err(ServerFault("a PUBLISH has no topic name"));
         };
         if let Some(count) = missed::count(&topic, &publish.payload) {
             self.events.push_back(ClientEvent::Missed(count));
@@ -292,12 +301,12 @@ impl ClientEnd {
                 self.arrivals.ends(answer.id);
                 ack(&mut link.out, Version::V5, AckKind::PubComp, answer.id, Reason::SUCCESS);
             }
-            // It sends none of QoS 1.
+            // This client never publishes with QoS 1.
             AckKind::PubAck => {}
         }
     }
 
-    /// The next bytes for the connection.
+    /// Returns the next bytes to write to the connection.
     pub fn poll_transmit(&mut self, now: Instant) -> Option<Bytes> {
         let link = self.link.as_mut()?;
         if link.is_let_in && link.pieces.is_empty() {
@@ -313,19 +322,20 @@ impl ClientEnd {
         piece
     }
 
-    /// What the program is to hear next.
+    /// Returns the next event for the application.
     pub fn poll_event(&mut self) -> Option<ClientEvent> {
         self.events.pop_front()
     }
 
-    /// When [`handle_timeout`](Self::handle_timeout) is to be called, if nothing happens before.
+    /// Returns when [`handle_timeout`](Self::handle_timeout) must next be called. Any other call may change
+    /// the result.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Instant> {
         let pause = Duration::from_secs(self.settings.keep_alive.into()) / 2;
         self.link.as_ref().map(|link| link.said_at + pause)
     }
 
-    /// Time has passed: the client says that it is there.
+    /// Queues a PINGREQ if nothing has been sent for half of the Keep Alive interval.
     pub fn handle_timeout(&mut self, now: Instant) {
         if self.poll_timeout().is_some_and(|at| at <= now)
             && let Some(link) = &mut self.link

@@ -1,4 +1,4 @@
-//! What a client publishes: what waits, and what the server has not confirmed.
+//! The client's outgoing messages: those that are queued and those that are in flight.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -11,19 +11,19 @@ use crate::codec::{Ack, AckKind, Outgoing, Reason, Version, ack, encode_publish}
 #[derive(Debug, Default)]
 pub(super) struct Publishes {
     waiting: VecDeque<(u64, Message)>,
-    /// In the order in which they went out first.
+    /// The in-flight messages, in the order in which they were first sent.
     under_way: VecDeque<UnderWay>,
     last_id: u16,
 }
 
-/// A message that has been sent with QoS 2.
+/// A message that has been sent with QoS 2 and whose exchange is not complete.
 #[derive(Debug)]
 struct UnderWay {
     id: u16,
     number: u64,
-    /// `None`: the cluster has it, and the server is to forget the id.
+    /// The message, or `None` once only PUBREL and PUBCOMP remain.
     message: Option<Message>,
-    /// Whether it went out on the present connection.
+    /// Whether the packet has been sent on the current connection.
     is_sent: bool,
 }
 
@@ -45,8 +45,9 @@ impl Publishes {
         self.under_way.iter().all(|entry| entry.message.is_none())
     }
 
-    /// The server has let the client in again. Without its session it does not know what was under way: that goes out anew, unless its
-    /// publisher would rather have it lost than twice.
+    /// Handles the CONNACK of a reconnection by scheduling the in-flight messages for resending. If the
+    /// session was lost, messages that were published as QoS 2 are reported as unconfirmed instead, because a
+    /// resend could duplicate them.
     pub(super) fn resume(&mut self, session_present: bool, events: &mut VecDeque<ClientEvent>) {
         if session_present {
             self.under_way.iter_mut().for_each(|entry| entry.is_sent = false);
@@ -63,7 +64,8 @@ impl Publishes {
         }
     }
 
-    /// Gives up the messages under way that must not come twice. The server is to forget their ids.
+    /// Reports the in-flight messages that were published as QoS 2 as unconfirmed, and drops them. Their
+    /// packet IDs are still released with PUBREL.
     pub(super) fn doubt(&mut self, events: &mut VecDeque<ClientEvent>) {
         for entry in &mut self.under_way {
             if entry.message.take_if(|message| message.qos == Qos::ExactlyOnce).is_some() {
@@ -72,7 +74,8 @@ impl Publishes {
         }
     }
 
-    /// Puts out what can go now: first what the last connection has left.
+    /// Encodes as many packets as the connection allows, starting with the resends from the previous
+    /// connection.
     pub(super) fn fill(&mut self, now: Instant, link: &mut Link, events: &mut VecDeque<ClientEvent>) {
         for entry in self.under_way.iter_mut().filter(|entry| !entry.is_sent) {
             if !link.has_room() {
@@ -80,7 +83,7 @@ impl Publishes {
             }
             entry.is_sent = true;
             match &entry.message {
-                // The server has taken it on an earlier connection, so that it fits.
+                // The message fit the server's size limit on an earlier connection, so the result is ignored.
                 Some(message) => drop(link.put(now, message, entry.id, true)),
                 None => ack(&mut link.out, Version::V5, AckKind::PubRel, entry.id, Reason::SUCCESS),
             }
@@ -90,7 +93,7 @@ impl Publishes {
             && (next.qos == Qos::AtMostOnce || self.under_way.len() < link.window)
             && let Some((number, message)) = self.waiting.pop_front()
         {
-            // No subscriber would get it.
+            // Skip an expired message, which no subscriber would receive.
             let is_over = message.expires_at.is_some_and(|at| at <= now);
             let id = if message.qos == Qos::AtMostOnce { 0 } else { self.next_id() };
             if !is_over && !link.put(now, &message, id, false) {
@@ -106,17 +109,17 @@ impl Publishes {
     fn next_id(&mut self) -> u16 {
         loop {
             self.last_id = if self.last_id + 1 < SUBSCRIBE_ID { self.last_id + 1 } else { 1 };
-            // The window is far smaller than the number of ids.
+            // The loop ends because the window is far smaller than the ID range.
             if self.under_way.iter().all(|entry| entry.id != self.last_id) {
                 return self.last_id;
             }
         }
     }
 
-    /// The server answers a message. Says whether it is to forget the id next.
+    /// Handles a PUBREC. Returns whether to respond with PUBREL.
     pub(super) fn received(&mut self, answer: Ack, events: &mut VecDeque<ClientEvent>) -> bool {
         let Some(at) = self.under_way.iter().position(|entry| entry.id == answer.id) else {
-            // It is to forget what is not known here.
+            // Release an unknown packet ID too, so that the server frees it.
             return !answer.reason.is_failure();
         };
         let Some(entry) = self.under_way.get_mut(at) else { return false };
@@ -130,13 +133,13 @@ impl Publishes {
         !answer.reason.is_failure()
     }
 
-    /// The server has forgotten an id.
+    /// Handles a PUBCOMP, which frees the packet ID.
     pub(super) fn completed(&mut self, id: u16) {
         self.under_way.retain(|entry| entry.id != id || entry.message.is_some());
     }
 }
 
-/// For how many seconds a message is still of use: one at least.
+/// Returns the Message Expiry Interval to send: the remaining seconds, rounded up and at least one.
 fn seconds_left(now: Instant, expires_at: Option<Instant>) -> Option<u32> {
     let left = expires_at?.saturating_duration_since(now).max(Duration::from_millis(1));
     Some(u32::try_from(left.as_millis().div_ceil(1_000)).unwrap_or(u32::MAX))
@@ -147,7 +150,7 @@ impl Link {
         self.pieces.is_empty() && self.out.len() < PIECE_BYTES_MAX
     }
 
-    /// Puts out a message. `false`: it is larger than the server takes.
+    /// Encodes a PUBLISH. Returns `false` if it exceeds the server's Maximum Packet Size.
     fn put(&mut self, now: Instant, message: &Message, id: u16, dup: bool) -> bool {
         let Message { qos, retain, expires_at, .. } = *message;
         let publish = Outgoing {

@@ -1,4 +1,4 @@
-//! Both ends of MQTT: a client end, and the clients of a node.
+//! Tests of a `ClientEnd` connected to the server side, `Clients`.
 
 use std::collections::VecDeque;
 use std::time::Instant;
@@ -9,10 +9,10 @@ use phalanx_topics::{Exchange, Now, SubscriberId, Subscription};
 use super::*;
 use crate::{ClientSettings, Clients, ConnectionId, Decoder, Identity, Output, Packet, Peer, WorkerClient};
 
-/// A program at the node that gets everything.
+/// A local subscriber on the node that receives all of the client's messages.
 const LISTENER: SubscriberId = SubscriberId(1);
 
-/// A control node.
+/// A simulated control node.
 struct Host {
     exchange: Exchange,
     clients: Clients,
@@ -22,7 +22,7 @@ struct Host {
     heard: Vec<Message>,
 }
 
-/// A client end, and the bytes between it and a node.
+/// A client, two control nodes, and the bytes in transit to and from the current node.
 struct World {
     now: Now,
     end: ClientEnd,
@@ -32,7 +32,7 @@ struct World {
     to_end: VecDeque<Bytes>,
 }
 
-#[expect(clippy::disallowed_methods, reason = "the one moment from which the test's time begins")]
+#[expect(clippy::disallowed_methods, reason = "the test's manual clock needs a starting instant")]
 fn begin() -> Now {
     Now { at: Instant::now(), unix_ms: 1_800_000_000_000 }
 }
@@ -101,7 +101,7 @@ impl World {
         self.end.connect(self.now.at, false);
     }
 
-    /// The link is lost, with all that is on its way.
+    /// Drops the connection and all bytes in transit.
     fn lose(&mut self) {
         let now = self.now;
         (self.to_host, self.to_end) = (VecDeque::new(), VecDeque::new());
@@ -110,7 +110,7 @@ impl World {
         host.clients.lost(now, &mut host.exchange, host.connection);
     }
 
-    /// One piece arrives at its end.
+    /// Delivers one chunk in either direction. Returns `false` if there is none.
     fn step(&mut self) -> bool {
         let now = self.now;
         self.to_host.extend(std::iter::from_fn(|| self.end.poll_transmit(now.at)));
@@ -128,7 +128,7 @@ impl World {
             return true;
         }
         let Some(bytes) = self.to_end.pop_front() else { return false };
-        // As a slow link brings them.
+        // Split the bytes as a slow link would.
         bytes.chunks(7).for_each(|part| self.end.handle(now.at, part).unwrap());
         true
     }
@@ -171,7 +171,7 @@ fn messages_go_both_ways_and_each_is_confirmed() {
     for number in 0..4 {
         assert!(events.contains(&ClientEvent::Published(number, Ok(()))), "{number}");
     }
-    assert_eq!(texts(events), ["0", "1", "2", &large], "it is its own subscriber");
+    assert_eq!(texts(events), ["0", "1", "2", &large], "the client receives its own messages");
     assert_eq!(world.heard().len(), 4);
     assert!(world.end.is_at_rest());
 }
@@ -188,7 +188,7 @@ fn what_no_rule_allows_is_refused() {
     assert_eq!(world.run(), [ClientEvent::Published(2, Err(Reason::PACKET_TOO_LARGE))]);
 }
 
-/// The link is lost after each number of steps, once for each way to publish.
+/// Drops the connection after each possible number of steps, with both QoS 1 and QoS 2 messages.
 #[test]
 fn a_link_that_is_lost_at_any_moment_loses_and_repeats_nothing() {
     for steps in 0..60 {
@@ -231,7 +231,7 @@ fn without_its_session_a_client_subscribes_anew_and_repeats_only_what_it_may() {
     world.run();
     world.end.publish(1, message("workers/w/a", "may come twice", Qos::AtLeastOnce));
     world.end.publish(2, message("workers/w/a", "once at most", Qos::ExactlyOnce));
-    // The first host has both, and its answers are lost.
+    // The first node receives both messages, but its acknowledgements are lost.
     while world.heard().len() < 2 {
         world.step();
     }
@@ -263,7 +263,7 @@ fn where_the_session_may_be_a_new_one_nothing_is_repeated_that_must_come_once() 
     assert!(
         events.contains(&ClientEvent::Unconfirmed(1)) && events.contains(&ClientEvent::Published(2, Ok(())))
     );
-    assert_eq!(world.heard(), ["once", "twice"], "the session was there after all");
+    assert_eq!(world.heard(), ["once", "twice"], "the session still existed, so nothing is duplicated");
     assert!(world.end.is_at_rest());
 }
 
@@ -315,7 +315,7 @@ fn a_client_that_rests_says_that_it_is_there() {
     }
     world.end.leave(false);
     world.run();
-    assert_eq!(world.host().clients.status().clients, 0, "nothing is kept");
+    assert_eq!(world.host().clients.status().clients, 0, "the session is discarded");
 }
 
 #[test]

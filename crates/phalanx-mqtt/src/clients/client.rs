@@ -1,4 +1,4 @@
-//! One client: its connection, if it has one, and what is kept for it.
+//! The state of one client: its session, and its connection if it has one.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
@@ -21,14 +21,14 @@ use super::window::Window;
 use crate::access::{Identity, Permit, Readable, Rules};
 use crate::codec::{AckKind, Reason, Version, Will, ack, suback};
 
-/// The rules, and how often they have changed.
+/// The access rules, with a version that increases on each change.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Access {
     pub(super) rules: Arc<Rules>,
     pub(super) version: u64,
 }
 
-/// The answer to a subscribe, and what is retained for it.
+/// A pending SUBACK, and the cursors for the retained messages to send after it.
 #[derive(Debug)]
 pub(super) struct Granted {
     pub(super) id: u16,
@@ -36,53 +36,55 @@ pub(super) struct Granted {
     pub(super) retained: Vec<(Filter, Cursor)>,
 }
 
-/// A message of QoS 2 that a client has sent, and whose packet id it has not forgotten.
+/// A QoS 2 message from the client whose packet ID has not been released with PUBREL yet.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Received {
-    /// What other nodes still have to take.
+    /// The receipt that the PUBREC waits for, until other nodes have the message.
     pub(super) waiting: Option<Receipt>,
-    /// The connection that it came on last. While it waits there is one answer under way there.
+    /// The connection on which the message last arrived. While `waiting` is set, that connection has one
+    /// PUBREC pending.
     pub(super) connection: ConnectionId,
 }
 
-/// A client's connection.
+/// The state of a client's current connection.
 #[derive(Debug)]
 pub(super) struct Connection {
     pub(super) id: ConnectionId,
     pub(super) address: SocketAddr,
     pub(super) version: Version,
-    /// Answers that go out next.
+    /// Encoded control packets to send next.
     pub(super) out: BytesMut,
-    /// The payload of the message whose beginning went out last. It goes before anything else.
+    /// The payload of the PUBLISH whose header was sent last. It must be sent before anything else.
     pub(super) tail: Option<Bytes>,
-    /// Whether bytes are being written.
+    /// Whether a write is in progress.
     pub(super) is_under_way: bool,
-    /// Whether the client has still to hear that it is served: its guard has to know of it first.
+    /// Whether the CONNACK is held back until the backup node has mirrored the session.
     pub(super) is_held: bool,
-    /// How long it may be silent.
+    /// The idle time after which the connection is closed: 1.5 times the Keep Alive.
     pub(super) patience: Option<Duration>,
     pub(super) since_unix_ms: u64,
     pub(super) heard_at: Instant,
-    /// How many messages of QoS 1 and 2 the client takes at a time.
+    /// The maximum number of QoS 1 and 2 messages in flight to the client.
     pub(super) window: usize,
     pub(super) packet_bytes_max: usize,
-    /// Topics for which the client has set a number.
+    /// The Topic Aliases that the client has defined.
     pub(super) aliases: BTreeMap<u16, TopicName>,
-    /// Topics for which it was told one, and how many it takes.
+    /// The Topic Aliases that the server has defined, at most `outbound_aliases_max`.
     pub(super) told: BTreeMap<TopicName, u16>,
     pub(super) told_max: u16,
-    /// How many messages of QoS 1 and 2 the client has begun to send.
+    /// The number of QoS 1 and 2 messages in flight from the client.
     pub(super) receiving: u16,
-    /// Answers to its messages, and to its subscribes.
+    /// The pending acknowledgements of the client's PUBLISH packets. `subacks` holds those of its SUBSCRIBE
+    /// packets.
     pub(super) acks: Replies<(AckKind, u16, Reason)>,
     pub(super) granted: Replies<Granted>,
-    /// How many of its subscribes its guard knows. The answers to others wait for that.
+    /// The number of SUBSCRIBE packets that the backup node has mirrored. Later SUBACKs wait for it.
     pub(super) guarded: u64,
-    /// How many filters these are about.
+    /// The total number of filters in the pending SUBACKs.
     pub(super) granting: usize,
 }
 
-/// A client, connected or away.
+/// The session of a connected or offline client.
 #[derive(Debug)]
 pub(super) struct Client {
     pub(super) who: SubscriberId,
@@ -90,44 +92,45 @@ pub(super) struct Client {
     pub(super) identity: Identity,
     pub(super) permit: Permit,
     permit_version: u64,
-    /// Whether it may read every topic of its filters, so that messages need no check. `None` until that is known.
+    /// Whether the client may read every topic of its filters, so that messages need no access check. `None`
+    /// if this must be recomputed.
     is_covered: Option<bool>,
     pub(super) connection: Option<Connection>,
-    /// For how many seconds it is kept without a connection.
+    /// The Session Expiry Interval in seconds.
     pub(super) session_expiry: u32,
     pub(super) ends_at: Option<Instant>,
     pub(super) will: Option<Will>,
     pub(super) will_at: Option<Instant>,
-    /// Until when it is waited for, though its time is up.
+    /// The end of the grace period that follows an expired timer.
     pub(super) last_chance: Option<Instant>,
-    /// What it is entered with among the timers.
+    /// The time under which the client is registered in `Clients::timers`.
     pub(super) timer: Option<Instant>,
-    /// Whether it is in the queue of those that have something to be sent.
+    /// Whether the client is in `Clients::ready`.
     pub(super) is_ready: bool,
-    /// Whether it is among those that wait for retained messages.
+    /// Whether the client is in `Clients::retained_waiters`.
     pub(super) is_looking: bool,
-    /// While what is retained may still reach this node after its subscribe.
+    /// Set for a short time after a SUBSCRIBE, while retained messages from other nodes may still arrive.
     pub(super) heard: Option<Box<Heard>>,
     pub(super) subscriptions: usize,
-    /// A filter of each shape that it has brought along.
+    /// One filter for each new shape that this client has introduced, to enforce its quota.
     pub(super) shapes: Vec<Filter>,
     pub(super) mailbox: Mailbox,
     pub(super) window: Window,
-    /// What it has of its groups, once it has subscribed to one.
+    /// The share group state, once the client has a shared subscription.
     pub(super) sharing: Option<Box<Sharing>>,
-    /// By the filters that it has subscribed to.
+    /// The cursors of the subscriptions that still have retained messages to send.
     pub(super) retained: BTreeMap<Filter, Cursor>,
-    /// By packet ids.
+    /// The unreleased QoS 2 messages from the client, by packet ID.
     pub(super) received: BTreeMap<u16, Received>,
-    /// When it connected last, in milliseconds since the Unix epoch.
+    /// When the client last connected, in milliseconds since the Unix epoch.
     pub(super) since_unix_ms: u64,
-    /// How often in a row another client took its id.
+    /// The recent consecutive takeovers of this client ID.
     pub(super) run: Option<Run>,
-    /// The node that knows it in case this one dies.
+    /// The backup node that mirrors the session in case this node fails.
     pub(super) guard: Option<NodeId>,
-    /// While its session is on its way to another node.
+    /// Set while the session is migrating to another node.
     pub(super) leaving: Option<Box<Leaving>>,
-    /// While its session is on its way here.
+    /// Set while the session is migrating to this node.
     pub(super) gate: Option<Box<Gate>>,
 }
 
@@ -165,7 +168,7 @@ impl Client {
         }
     }
 
-    /// Puts it into the queue of those that have something to be sent, if it has and nothing is under way.
+    /// Adds the client to `ready` if it has output to send and its connection can be written to.
     pub(super) fn wake(&mut self, ready: &mut VecDeque<SubscriberId>) {
         let link = self.connection.as_ref().filter(|link| !link.is_under_way && !link.is_held);
         let Some(link) = link else { return };
@@ -181,7 +184,7 @@ impl Client {
         }
     }
 
-    /// When time alone changes something for it.
+    /// Returns the client's next deadline: Keep Alive, migration timeout, will delay or session expiry.
     pub(super) fn due(&self) -> Option<Instant> {
         match (&self.connection, &self.leaving) {
             (Some(link), _) => link.patience.map(|patience| link.heard_at + patience),
@@ -190,7 +193,8 @@ impl Client {
         }
     }
 
-    /// Applies rules that have changed to it, and to all that waits for it.
+    /// Recomputes the client's permissions if the rules have changed, and drops the queued messages that it
+    /// may no longer read.
     pub(super) fn follow(&mut self, access: &Access) {
         if self.permit_version == access.version {
             return;
@@ -205,7 +209,7 @@ impl Client {
         }
     }
 
-    /// Takes the identity of its new connection.
+    /// Adopts the identity of a new connection, and drops the messages that this identity may not read.
     pub(super) fn identify(&mut self, identity: Identity, access: &Access) {
         self.identity = identity;
         self.permit_version = access.version.wrapping_sub(1);
@@ -214,26 +218,27 @@ impl Client {
         self.window.retain(|delivery| permit.may_read(&delivery.message.topic));
     }
 
-    /// Whether it may get a message of this topic that matches one of its filters.
+    /// Returns whether the client may receive a message on `topic`, given that the topic matches one of its
+    /// filters.
     pub(super) fn may_get(&self, topic: &TopicName) -> bool {
         self.is_covered == Some(true) || self.permit.may_read(topic)
     }
 
-    /// Notes a filter of which it may read so much.
+    /// Records how much of a new subscription's filter the client may read.
     pub(super) fn covers(&mut self, readable: &Readable) {
         if *readable != Readable::Whole {
             self.is_covered = Some(false);
         }
     }
 
-    /// Its filters have changed otherwise: finds out anew whether it may read them whole.
+    /// Invalidates `is_covered` after an unsubscribe, which may have removed the only partly readable filter.
     pub(super) fn forget_cover(&mut self) {
         if self.is_covered == Some(false) {
             self.is_covered = None;
         }
     }
 
-    /// Finds out whether it may read its filters whole, where that is not known.
+    /// Recomputes `is_covered` if it is unknown.
     pub(super) fn check_cover(&mut self, exchange: &Exchange) {
         if self.is_covered.is_none() {
             let is_whole = |filter: &Filter| self.reads(filter) == Readable::Whole;
@@ -241,7 +246,7 @@ impl Client {
         }
     }
 
-    /// Answers a message, after those before it.
+    /// Acknowledges a message from the client, behind any acknowledgements that are still pending.
     pub(super) fn answer(&mut self, kind: AckKind, id: u16, reason: Reason) {
         let Some(connection) = &mut self.connection else { return };
         if connection.acks.is_empty() {
@@ -251,7 +256,7 @@ impl Client {
         }
     }
 
-    /// Puts out all answers that wait for nothing any more.
+    /// Encodes the pending acknowledgements and SUBACKs that no longer wait for anything.
     pub(super) fn release(&mut self) {
         let Some(connection) = &mut self.connection else { return };
         while let Some((kind, id, reason)) = connection.acks.pop() {
@@ -266,11 +271,11 @@ impl Client {
 }
 
 impl Connection {
-    /// Puts out the answer to a message.
+    /// Encodes an acknowledgement, and updates the number of messages in flight from the client.
     pub(super) fn ack(&mut self, kind: AckKind, id: u16, reason: Reason) {
         let is_done = match kind {
             AckKind::PubRec => reason.is_failure(),
-            // One for an id that is not known ends no message.
+            // A PUBCOMP for an unknown packet ID completes no message.
             AckKind::PubComp => !reason.is_failure(),
             AckKind::PubAck | AckKind::PubRel => true,
         };

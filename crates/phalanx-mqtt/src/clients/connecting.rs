@@ -1,4 +1,4 @@
-//! Clients come, and find what was kept for them.
+//! Handling of CONNECT: accepts or refuses a client and resumes its session.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -17,22 +17,22 @@ use super::{Clients, ConnectionId, Output, Peer};
 use crate::access::Identity;
 use crate::codec::{ConnAck, Connect, PACKET_BYTES_MAX, Reason, Version, connack, refusal};
 
-/// Why a client is not let in.
+/// The reason why the listener refuses a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Refused {
-    /// Its user name or password is wrong.
+    /// The user name or password is wrong.
     BadCredentials,
-    /// It may not connect.
+    /// The client is not authorized to connect.
     NotAuthorized,
-    /// This node takes no clients now.
+    /// This node is not accepting clients at the moment.
     Unavailable,
     /// This node has too many clients.
     Busy,
 }
 
 impl Clients {
-    /// The answer to a client that the listener does not let in. Close the connection after it.
+    /// Encodes the CONNACK for a client that the listener refuses. Close the connection after writing it.
     #[must_use]
     pub fn refusal(connect: &Connect, why: Refused) -> Bytes {
         refuse(
@@ -46,7 +46,7 @@ impl Clients {
         )
     }
 
-    /// A client that has proved who it is comes with the first packet of its connection.
+    /// Handles the CONNECT of an authenticated client.
     pub fn connect(
         &mut self,
         now: Now,
@@ -73,14 +73,14 @@ impl Clients {
         } else if let Some(visitor) = self.arrive(now, visitor) {
             let id = &visitor.connect.client_id;
             if self.shelf.find(id).is_none() {
-                // No other node can know more.
+                // There is no other node to ask, so use this node's mirror of the session if it has one.
                 self.open_ward(now, exchange, id);
             }
             self.serve(now, exchange, visitor, says, None);
         }
     }
 
-    /// A client has what other nodes have kept for it.
+    /// Accepts a pending connection once the migration of its session has finished.
     pub(super) fn admit(
         &mut self,
         now: Now,
@@ -88,7 +88,7 @@ impl Clients {
         visitor: Visitor,
         takeovers: Option<Takeovers>,
     ) {
-        // Much may have changed meanwhile.
+        // Check again, because the state may have changed during the migration.
         if let Some(reason) = self.objection(&visitor.connect, &visitor.from) {
             self.closing.push_back(Output::Close(visitor.connection, refuse(&visitor.connect, reason)));
             return;
@@ -96,17 +96,17 @@ impl Clients {
         self.serve(now, exchange, visitor, ConnAck::default(), takeovers);
     }
 
-    /// A later client of the same id is served elsewhere, or here.
+    /// Refuses a pending connection because a newer one has the same client ID.
     pub(super) fn outdone(&mut self, visitor: &Visitor) {
         self.counted.taken_over += 1;
         let mut out = BytesMut::new();
-        // No refusal has a code for it.
-        let text = "a later client with this id is served: give each client an id of its own";
+        // CONNACK has no reason code for a takeover.
+        let text = "a newer connection has this client ID: give each client a unique ID";
         refusal(&mut out, visitor.connect.version, Reason::SERVER_BUSY, Some(text));
         self.closing.push_back(Output::Close(visitor.connection, out.freeze()));
     }
 
-    /// Gives a client its connection, and what is kept here.
+    /// Resumes or creates the client's session on this node, and attaches the connection to it.
     fn serve(
         &mut self,
         now: Now,
@@ -119,7 +119,7 @@ impl Clients {
         let here = self.shelf.find(&connect.client_id);
         let takeovers = here.and_then(|who| self.take_over(now, exchange, who)).or(takeovers);
         let run = takeovers.and_then(|takeovers| self.note(now, &connect.client_id, from.address, takeovers));
-        // What waits for one user is not for another one that has chosen the same id.
+        // A different user with the same client ID must not inherit the session.
         if let Some(who) = self.shelf.find(&connect.client_id)
             && self
                 .shelf
@@ -144,7 +144,8 @@ impl Clients {
         self.join(now, connection, who, from, connect, says);
     }
 
-    /// Ends the connection of a client for a later one. Says how often that was so lately.
+    /// Closes a client's connection because a new one takes over its session. Returns the updated takeover
+    /// count, or `None` if the client was not connected.
     pub(super) fn take_over(
         &mut self,
         now: Now,
@@ -158,7 +159,7 @@ impl Clients {
         Some(takeovers)
     }
 
-    /// Why a client cannot be served.
+    /// Returns the reason code with which a CONNECT must be refused, if any.
     fn objection(&self, connect: &Connect, from: &Peer) -> Option<Reason> {
         if self.stopping.is_some() {
             return Some(Reason::SERVER_SHUTTING_DOWN);
@@ -177,9 +178,10 @@ impl Clients {
         (!permit.may_publish(&will.topic)).then_some(Reason::NOT_AUTHORIZED)
     }
 
-    /// An id that no client has, and that cannot be guessed from others.
+    /// Generates an unused client ID that cannot be guessed from other IDs.
     fn new_id(&mut self, identity: &Identity) -> String {
-        // A client that has proved its user only can come back with such an id.
+        // Add the user name as a prefix, because a client that authenticated only as a user can reconnect
+        // only with such an ID.
         let owner = identity.user.as_ref().filter(|_| !identity.is_open);
         let begin = owner.map_or_else(|| "auto-".to_owned(), |user| format!("{user}:"));
         loop {
@@ -196,7 +198,7 @@ impl Clients {
         }
     }
 
-    /// What each client is told of the limits here.
+    /// Adds the server's limits to a CONNACK.
     fn greeting(&self, says: ConnAck) -> ConnAck {
         ConnAck {
             receive_maximum: self.settings.window,
@@ -206,7 +208,7 @@ impl Clients {
         }
     }
 
-    /// Gives a client its connection.
+    /// Attaches a connection to a session and queues the CONNACK.
     fn join(
         &mut self,
         now: Now,
@@ -267,7 +269,7 @@ impl Clients {
     }
 }
 
-/// The answer to a client that is not let in.
+/// Encodes a CONNACK that refuses the connection.
 fn refuse(connect: &Connect, reason: Reason) -> Bytes {
     let mut out = BytesMut::new();
     refusal(&mut out, connect.version, reason, None);

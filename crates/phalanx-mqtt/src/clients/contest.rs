@@ -1,4 +1,5 @@
-//! Two clients with one id take its session from each other, again and again, since each comes back at once.
+//! Detection of clients that share a client ID. Each reconnects immediately, so they take over the session
+//! from each other in a loop.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -8,34 +9,35 @@ use serde::{Deserialize, Serialize};
 
 use super::Clients;
 
-/// So many connections that end for a later one make a contest, if they end within this time.
+/// The number of takeovers within `CONFLICT_WINDOW` that is reported as a conflict.
 const TAKEOVERS: u32 = 5;
 const WITHIN: Duration = Duration::from_secs(10);
 
-/// How many contests wait to be told. There are more to come.
+/// The maximum number of unpolled conflicts. More are dropped, because a conflict that persists is reported
+/// again.
 const TOLD_MAX: usize = 100;
 
-/// Clients that take one id from each other: each needs an id of its own.
+/// A report that several clients keep taking over the same client ID. Each client needs a unique ID.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Contested {
-    /// The id.
+    /// The client ID in conflict.
     pub client: String,
-    /// Where the last two came from.
+    /// The addresses of the last two connections that used the ID.
     pub addresses: [SocketAddr; 2],
 }
 
-/// How often in a row a client was taken over, as it goes from node to node with it.
+/// The recent consecutive takeovers of a client ID, in the form that is sent between nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Takeovers {
     count: u32,
-    /// For how long that has been so.
+    /// The time in milliseconds since the first of these takeovers.
     for_ms: u64,
-    /// Where the last one came from that had to go.
+    /// The address of the last connection that was taken over.
     address: SocketAddr,
 }
 
-/// The same at one node.
+/// The recent consecutive takeovers of a client ID, timed by the local clock.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Run {
     count: u32,
@@ -43,7 +45,8 @@ pub(super) struct Run {
 }
 
 impl Run {
-    /// The client is taken over once more.
+    /// Counts one more takeover, of the connection from `address`. Starts a new count if the previous one is
+    /// too old.
     pub(super) fn next(before: Option<Self>, now: Now, address: SocketAddr) -> Takeovers {
         let run = before.filter(|run| now.at.saturating_duration_since(run.since) < WITHIN);
         let since = run.map_or(now.at, |run| run.since);
@@ -53,7 +56,8 @@ impl Run {
 }
 
 impl Clients {
-    /// A client comes for which another one had to go. Says what the next one has to know.
+    /// Records that a new connection took over a client ID, and reports a conflict at the threshold. Returns
+    /// the streak to store in the session.
     pub(super) fn note(
         &mut self,
         now: Now,
@@ -72,7 +76,7 @@ impl Clients {
         Some(Run { count: takeovers.count, since })
     }
 
-    /// The next id that several clients want.
+    /// Returns the next detected client ID conflict.
     pub fn poll_contested(&mut self) -> Option<Contested> {
         self.contested.pop_front()
     }

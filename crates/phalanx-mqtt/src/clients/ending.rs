@@ -1,4 +1,4 @@
-//! Connections end, then wills are published, and then mailboxes end.
+//! The end of a client's life cycle: closing its connection, publishing its will and expiring its session.
 
 use std::time::{Duration, Instant};
 
@@ -10,14 +10,14 @@ use super::{Clients, ConnectionId, Output};
 use crate::codec::{Disconnect, Reason, Will, disconnect};
 
 impl Clients {
-    /// A connection is gone without a word.
+    /// Handles a connection that was lost without a DISCONNECT.
     pub fn lost(&mut self, now: Now, exchange: &mut Exchange, connection: ConnectionId) {
         if let Some(who) = self.shelf.of(connection) {
             self.part(now, exchange, who, true);
         }
     }
 
-    /// Closes the connection of a client, if it has one, and forgets what is kept for it. Says whether there was such a client.
+    /// Disconnects the client with this ID and discards its session. Returns whether the client existed.
     pub fn kick(&mut self, now: Now, exchange: &mut Exchange, id: &str) -> bool {
         let Some(who) = self.shelf.find(id) else { return false };
         self.close(now, exchange, who, Reason::ADMINISTRATIVE_ACTION);
@@ -25,7 +25,8 @@ impl Clients {
         true
     }
 
-    /// When [`handle_timeout`](Self::handle_timeout) is to be called, if nothing happens before.
+    /// Returns when [`handle_timeout`](Self::handle_timeout) must next be called. Any other call may change
+    /// the result.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Instant> {
         let timer = self.timers.first().map(|(at, _)| *at);
@@ -34,7 +35,7 @@ impl Clients {
         others.into_iter().chain([timer, arrivals]).flatten().min()
     }
 
-    /// Time has passed: clients were silent for too long, wills are due, and mailboxes end.
+    /// Runs the timers that are due, such as Keep Alive timeouts, delayed wills and session expiry.
     pub fn handle_timeout(&mut self, now: Now, exchange: &mut Exchange) {
         self.looks_again_at = None;
         self.stop_some(now, exchange);
@@ -73,7 +74,7 @@ impl Clients {
         }
     }
 
-    /// Enters a client for the next moment at which time alone changes something for it.
+    /// Schedules the client's timer for its next deadline.
     pub(super) fn arm(&mut self, who: SubscriberId) {
         let Some(client) = self.shelf.get_mut(who) else { return };
         let next = client.due().map(|at| client.last_chance.map_or(at, |last_chance| at.max(last_chance)));
@@ -87,7 +88,7 @@ impl Clients {
         self.timers.extend(next.map(|at| (at, who)));
     }
 
-    /// A client goes in good order. Then its will is not published, unless it says so.
+    /// Handles a DISCONNECT. The will is discarded if the reason code is a normal disconnection.
     pub(super) fn disconnect(
         &mut self,
         now: Now,
@@ -108,7 +109,7 @@ impl Clients {
         self.closing.push_back(Output::Close(connection, last_words.unwrap_or_default()));
     }
 
-    /// Closes a connection, and says why where the client's version can be told.
+    /// Closes a client's connection. An MQTT 5 client is first sent a DISCONNECT with `reason`.
     pub(super) fn close(&mut self, now: Now, exchange: &mut Exchange, who: SubscriberId, reason: Reason) {
         let Some(link) = self.shelf.get_mut(who).and_then(|client| client.connection.as_mut()) else {
             return;
@@ -119,8 +120,8 @@ impl Clients {
         self.closing.push_back(Output::Close(connection, last_words.unwrap_or_default()));
     }
 
-    /// A client has no connection any more. Gives back the answers that have not gone out: `None` in the middle of a message, after which
-    /// the client would take them for its payload.
+    /// Detaches a client from its connection. Returns the unsent control packets, or `None` in the middle of
+    /// a PUBLISH, where the client would read them as payload.
     pub(super) fn part(
         &mut self,
         now: Now,
@@ -139,7 +140,8 @@ impl Clients {
         link.tail.is_none().then(|| link.out.freeze())
     }
 
-    /// A client is without a connection, for a while already: its will is published, or waits, and its session ends, or waits too.
+    /// Starts the will delay and session expiry of an offline client, or applies them at once if they are
+    /// zero. `since` is the part of the will delay that has already passed.
     pub(super) fn rest(&mut self, now: Now, exchange: &mut Exchange, who: SubscriberId, since: Duration) {
         let Some(client) = self.shelf.get_mut(who) else { return };
         if client.session_expiry == 0 {
@@ -156,7 +158,7 @@ impl Clients {
         self.tell_guard(who);
     }
 
-    /// Nothing is kept for a client any more. Its will does not wait longer than that.
+    /// Discards a client's session. A pending will is published now.
     pub(super) fn end(&mut self, now: Now, exchange: &mut Exchange, who: SubscriberId) {
         exchange.remove_subscriber(who);
         self.publish_will(now, exchange, who);
@@ -186,7 +188,7 @@ impl Clients {
 }
 
 impl Will {
-    /// The message, which does not expire yet.
+    /// Converts the will to a message, without an expiry time.
     pub(super) fn message(&self) -> Message {
         let Self { topic, payload, qos, retain, delay: _, expiry: _, properties } = self.clone();
         Message { topic, payload, qos, retain, expires_at: None, properties }

@@ -1,4 +1,4 @@
-//! Clients as operators see them.
+//! Client information and statistics for operators.
 
 use std::net::SocketAddr;
 
@@ -6,82 +6,84 @@ use super::Clients;
 use super::client::Client;
 use crate::codec::Version;
 
-/// A client, connected or away.
+/// A summary of a connected or offline MQTT client.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ClientInfo {
-    /// Its id.
+    /// The client ID.
     pub id: String,
-    /// Its user name.
+    /// The client's user name, if it has one.
     pub user: Option<String>,
-    /// Where it comes from, and what it speaks. `None` while it is away.
+    /// The client's address and protocol version, or `None` while it is offline.
     pub connection: Option<(SocketAddr, Version)>,
-    /// Since when it is connected, in milliseconds since the Unix epoch.
+    /// When the current connection was established, in milliseconds since the Unix epoch.
     pub connected_unix_ms: Option<u64>,
-    /// For how many seconds it is kept without a connection.
+    /// The Session Expiry Interval: how many seconds the session outlives a connection.
     pub session_expiry: u32,
-    /// How many subscriptions it has.
+    /// The number of subscriptions in the session.
     pub subscriptions: usize,
-    /// How many messages wait for it.
+    /// The number of messages queued for the client.
     pub queued: usize,
-    /// How many bytes they take.
+    /// The total size of the queued messages in bytes.
     pub queued_bytes: usize,
-    /// How many messages it has been sent, and not acknowledged.
+    /// The number of messages sent to the client and not yet acknowledged.
     pub in_flight: usize,
-    /// How many messages it has lost because its queue was full.
+    /// The number of messages dropped because the client's queue was full.
     pub dropped: u64,
 }
 
-/// All clients of a node in figures. Those of messages count since it has started.
+/// Statistics for the MQTT clients of a node. The counters start at zero when the node starts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct ClientsStatus {
-    /// Clients with a connection.
+    /// The number of connected clients.
     pub connected: usize,
-    /// Clients with a connection or a mailbox.
+    /// The number of sessions, whether their clients are connected or offline.
     pub clients: usize,
-    /// Connections that ended because another one came with the same id.
+    /// The number of connections closed because a newer one had the same client ID.
     pub taken_over: u64,
-    /// Connections that ended because of what is no packet.
+    /// The number of connections closed because of a malformed packet.
     pub malformed: u64,
-    /// Sessions that have come from other control nodes.
+    /// The number of sessions that migrated here from other control nodes.
     pub moved: u64,
-    /// Those of them for which something did not come in time.
+    /// The number of session migrations to this node that timed out.
     pub incomplete: u64,
-    /// Clients of control nodes that were gone, whose sessions were opened here, or whose wills were published.
+    /// The number of sessions restored from this node's mirrors after their control node failed, including
+    /// those restored only to publish a will.
     pub reopened: u64,
-    /// Messages from clients.
+    /// The number of messages received from clients.
     pub received: u64,
-    /// Messages to clients.
+    /// The number of messages sent to clients.
     pub sent: u64,
-    /// Messages that went because the queue of their client was full.
+    /// The number of messages dropped because a client's queue was full.
     pub overflowed: u64,
-    /// Messages of QoS 0 for clients that were away.
+    /// The number of QoS 0 messages dropped because their client was offline.
     pub away: u64,
-    /// Messages that were of no use any more before they could be sent.
+    /// The number of messages that expired before they could be sent.
     pub expired: u64,
-    /// Messages that are larger than their client takes.
+    /// The number of messages dropped because they exceeded a client's Maximum Packet Size.
     pub oversized: u64,
-    /// Messages and subscriptions that the rules deny.
+    /// The number of messages and subscriptions denied by access rules.
     pub denied: u64,
-    /// Messages from clients that the cluster could not take.
+    /// The number of messages from clients that the cluster rejected as too large or because a queue was
+    /// full.
     pub refused: u64,
 }
 
 impl Clients {
-    /// The clients after an id, in the order of their ids.
+    /// Returns up to `max` clients in client ID order, starting after the ID `after`.
     #[must_use]
     pub fn list(&self, after: Option<&str>, max: usize) -> Vec<ClientInfo> {
         self.shelf.after(after).take(max).map(info).collect()
     }
 
-    /// The client of an id.
+    /// Returns the client with this client ID, if this node has its session.
     #[must_use]
     pub fn find(&self, id: &str) -> Option<ClientInfo> {
         self.shelf.get(self.shelf.find(id)?).map(info)
     }
 
-    /// All of them in figures.
+    /// Returns the statistics for all clients of this node.
     #[must_use]
     pub fn status(&self) -> ClientsStatus {
         ClientsStatus { connected: self.shelf.connected(), clients: self.shelf.len(), ..self.counted }

@@ -1,4 +1,4 @@
-//! Retained messages that reach this node after their subscribers.
+//! Delivery of retained messages that are replicated to this node just after a client has subscribed.
 
 use std::collections::BTreeSet;
 use std::mem;
@@ -9,17 +9,18 @@ use phalanx_topics::{Delivery, Exchange, Message, Now, TopicName};
 
 use super::Clients;
 
-/// For how long after a subscribe a client also gets what other nodes have retained before, and tell late.
+/// How long after a SUBSCRIBE a client is still sent retained messages that arrive late from other nodes.
 const LATE_MAX: Duration = Duration::from_secs(5);
 
-/// How many topics are remembered for one client. Of more, what is retained may come twice: as it is said, and as retained.
+/// The maximum number of topics tracked per client. On further topics, a message may be delivered twice: live
+/// and as retained.
 const HEARD_MAX: usize = 1_000;
 
-/// What a client has heard since it has subscribed, a moment ago.
+/// Tracks which retained messages a client has received since its recent SUBSCRIBE.
 #[derive(Debug)]
 pub(super) struct Heard {
     until: Instant,
-    /// The topics whose last word it has.
+    /// The topics whose retained message the client already has.
     topics: BTreeSet<TopicName>,
 }
 
@@ -44,10 +45,10 @@ impl Heard {
 }
 
 impl Clients {
-    /// Another node has retained a message, as [`Exchange::poll_retained`] says. It goes to clients that have subscribed a moment ago, unless
-    /// they have the last word of its topic.
+    /// Handles a retained message from another node, as returned by [`Exchange::poll_retained`]. Delivers it
+    /// to recent subscribers that do not have the topic's retained message yet.
     pub fn hear_retained(&mut self, now: Now, exchange: &Exchange, message: &Arc<Message>) {
-        // Before this node knows what is retained, subscribers wait for all of it.
+        // Until the initial sync is done, subscribers wait and then get all retained messages.
         if self.heard_until.is_none_or(|until| until <= now.at) || !exchange.knows_retained() {
             return;
         }

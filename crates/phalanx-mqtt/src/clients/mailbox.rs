@@ -1,22 +1,22 @@
-//! What waits for one client.
+//! The queue of messages for one client.
 
 use std::collections::VecDeque;
 use std::mem::size_of;
 
 use phalanx_topics::Delivery;
 
-/// For how many messages an empty queue keeps its room.
+/// The largest allocation, in messages, that an empty queue keeps.
 const ROOM_KEPT_MAX: usize = 64;
 
-/// Messages that wait for a client, the oldest first. Beyond its caps the oldest go.
+/// The messages queued for a client, oldest first. The oldest are dropped when a limit is exceeded.
 #[derive(Debug, Default)]
 pub(super) struct Mailbox {
     queue: VecDeque<Delivery>,
     bytes: usize,
     dropped: u64,
-    /// How many have gone from the front, whatever for.
+    /// The number of messages ever removed from the front, whether sent or dropped.
     gone: u64,
-    /// Of how many of these the client has heard.
+    /// The number of dropped messages that have been reported to the client.
     told: u64,
 }
 
@@ -25,14 +25,15 @@ fn bytes_of(delivery: &Delivery) -> usize {
 }
 
 impl Mailbox {
-    /// Puts a message at the end. Says how many had to go for it.
+    /// Appends a message. Returns the number of messages that were dropped to make space.
     pub(super) fn push(&mut self, delivery: Delivery, messages_max: usize, bytes_max: usize) -> u64 {
         let bytes = bytes_of(&delivery);
         let before = self.dropped;
         while !self.queue.is_empty() && self.bytes + bytes > bytes_max {
             self.drop_oldest();
         }
-        // One for one: a client that goes away with a long queue does not lose it at once.
+        // Drop only one message per push, so that a long queue is not truncated as soon as the client
+        // disconnects.
         if self.queue.len() >= messages_max {
             self.drop_oldest();
         }
@@ -64,13 +65,14 @@ impl Mailbox {
         self.bytes = self.queue.iter().map(bytes_of).sum();
     }
 
-    /// The messages after so many, counted since its begin, and after how many the first of them comes.
+    /// Returns the queued messages from position `count` on, and the position of the first one returned.
+    /// Positions count from the creation of the queue.
     pub(super) fn after(&self, count: u64) -> (u64, impl Iterator<Item = &Delivery>) {
         let first = count.max(self.gone);
         (first, self.queue.iter().skip((first - self.gone) as usize))
     }
 
-    /// How many there were since its begin.
+    /// Returns the position after the last queued message.
     pub(super) fn end(&self) -> u64 {
         self.gone + self.queue.len() as u64
     }
@@ -87,12 +89,12 @@ impl Mailbox {
         self.bytes
     }
 
-    /// How many have gone that the client has not heard of. From now on it has.
+    /// Returns the number of messages dropped since the last call.
     pub(super) fn take_untold(&mut self) -> u64 {
         self.dropped - std::mem::replace(&mut self.told, self.dropped)
     }
 
-    /// How many have gone because newer ones needed their room.
+    /// Returns the total number of messages dropped to make space for newer ones.
     pub(super) fn dropped(&self) -> u64 {
         self.dropped
     }

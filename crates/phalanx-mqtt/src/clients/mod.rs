@@ -1,4 +1,4 @@
-//! All MQTT clients of a node: their connections, and what waits for them.
+//! The MQTT server state of a node: its clients' connections and sessions.
 
 mod client;
 mod connecting;
@@ -42,33 +42,36 @@ pub use info::{ClientInfo, ClientsStatus};
 pub use moving::ClientQuestion;
 pub use settings::ClientSettings;
 
-/// A connection, as the listener has numbered it. No number is used twice.
+/// Identifies a connection. The listener assigns the IDs and must never reuse one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct ConnectionId(pub u64);
 
-/// Who is at the other end of a connection.
+/// The remote end of a client connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Peer {
-    /// Where it comes from.
+    /// The client's network address.
     pub address: SocketAddr,
-    /// Who it has proved to be.
+    /// The client's authenticated identity.
     pub identity: Identity,
 }
 
-/// What the listener has to do.
+/// An action that the listener must perform on a connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Output {
-    /// The client is served: read its packets. What it has sent with its first one waits until then.
+    /// The client has been accepted: start reading its packets. Packets that it sent after its CONNECT must
+    /// wait until then.
     Admit(ConnectionId),
     /// Write these bytes, then call [`Clients::written`].
     Send(ConnectionId, Bytes),
-    /// Write these bytes, if there are any, and close the connection. What is under way goes out before. The connection is not known here any
-    /// more.
+    /// Finish any write in progress, write these bytes if there are any, and close the connection.
+    /// [`Clients`] has already forgotten it.
     Close(ConnectionId, Bytes),
 }
 
-/// All MQTT clients of a node. A state machine: after each call fetch [`poll_output`](Self::poll_output) and
-/// [`poll_delivery`](Self::poll_delivery) until they give nothing, then [`poll_timeout`](Self::poll_timeout).
+/// The state machine for all MQTT clients of a node.
+///
+/// After each call, drain [`poll_output`](Self::poll_output) and [`poll_delivery`](Self::poll_delivery), then
+/// check [`poll_timeout`](Self::poll_timeout).
 #[derive(Debug)]
 pub struct Clients {
     settings: ClientSettings,
@@ -76,25 +79,26 @@ pub struct Clients {
     ids_given: u64,
     access: Access,
     shelf: Shelf,
-    /// Clients that have something to be sent.
+    /// The clients that have output to send.
     ready: VecDeque<SubscriberId>,
-    /// Those that wait for retained messages: until this node knows them, or until all else has had its turn.
+    /// The clients whose search for retained messages is paused, until this node has synced them or other
+    /// work has run.
     looking: VecDeque<SubscriberId>,
-    /// How many retained topics may still be looked at before that.
+    /// The number of retained topics that may still be examined before yielding to other work.
     looks: usize,
     looks_again_at: Option<Instant>,
-    /// Until when there are clients that have subscribed a moment ago.
+    /// The time until which some recent subscriber accepts late retained messages.
     heard_until: Option<Instant>,
     closing: VecDeque<Output>,
     timers: BTreeSet<(Instant, SubscriberId)>,
     waiting: Waiting,
-    /// Members of groups whose room may have changed.
+    /// The share group members whose capacity may have changed.
     members: Vec<SubscriberId>,
-    /// Those that may not read all topics of their groups.
+    /// The share group members that are denied access to at least one of their groups.
     barred: Vec<SubscriberId>,
-    /// For subscribers that are no clients.
+    /// Deliveries for subscribers that are not MQTT clients.
     others: VecDeque<Delivery>,
-    /// Room that is used again with each message.
+    /// A scratch buffer that is reused for each message.
     deliveries: Vec<Delivery>,
     encoded: Option<output::Encoded>,
     counted: ClientsStatus,
@@ -104,7 +108,8 @@ pub struct Clients {
 }
 
 impl Clients {
-    /// No clients yet. The seed makes the ids of clients that bring none, and is secret.
+    /// Creates the state for a node without clients. `seed` is used to generate IDs for clients that supply
+    /// none, and must be kept secret.
     #[must_use]
     pub fn new(settings: ClientSettings, seed: u64) -> Self {
         Self {
@@ -133,7 +138,7 @@ impl Clients {
         }
     }
 
-    /// A client that is let in has sent bytes that are no whole packet yet: it is not silent.
+    /// Resets the Keep Alive timer of an accepted client that has sent part of a packet.
     pub fn heard(&mut self, now: Now, connection: ConnectionId) {
         let Some(client) = self.shelf.of(connection).and_then(|who| self.shelf.get_mut(who)) else { return };
         client.last_chance = None;
@@ -142,7 +147,7 @@ impl Clients {
         }
     }
 
-    /// A packet of a client that is let in.
+    /// Handles a packet from an accepted client.
     pub fn handle(&mut self, now: Now, exchange: &mut Exchange, connection: ConnectionId, packet: Packet) {
         let Some(who) = self.shelf.of(connection) else { return };
         let Some(client) = self.shelf.get_mut(who) else { return };
@@ -171,7 +176,8 @@ impl Clients {
         }
     }
 
-    /// A client has sent what is no packet: its connection ends. It need not be let in yet.
+    /// Closes the connection of a client that sent a malformed packet. The client need not have been accepted
+    /// yet.
     pub fn malformed(
         &mut self,
         now: Now,
@@ -188,14 +194,15 @@ impl Clients {
         self.closing.push_back(Output::Close(connection, last_words.unwrap_or_default().into()));
     }
 
-    /// Takes the messages for clients out of the list. Clients have even numbers, all other subscribers odd ones.
+    /// Removes the deliveries for MQTT clients from `deliveries` and queues them. MQTT clients have even
+    /// subscriber IDs, and all other subscribers have odd ones.
     pub fn deliver(&mut self, now: Now, deliveries: &mut Vec<Delivery>) {
         for delivery in deliveries.extract_if(.., |delivery| delivery.to.0.is_multiple_of(2)) {
             self.accept(now, delivery);
         }
     }
 
-    /// As [`deliver`](Self::deliver), for what has come from another control node.
+    /// Does the same as [`deliver`](Self::deliver) for messages from the control node `sender`.
     pub fn deliver_from(&mut self, now: Now, sender: &NodeId, deliveries: &mut Vec<Delivery>) {
         if deliveries.is_empty() {
             return;
@@ -213,7 +220,7 @@ impl Clients {
             return;
         };
         if client.leaving.is_none() {
-            // What is on its way keeps its place.
+            // Skip this during a migration, where queued messages must keep their positions.
             client.follow(&self.access);
         }
         if !client.may_get(&delivery.message.topic) {
@@ -249,12 +256,13 @@ impl Clients {
         client.wake(&mut self.ready);
     }
 
-    /// The next message that a client has published for a subscriber that is none. Fetch them after each call that takes an exchange.
+    /// Returns the next message from a client for a subscriber that is not an MQTT client. Drain this after
+    /// each call that takes an [`Exchange`].
     pub fn poll_delivery(&mut self) -> Option<Delivery> {
         self.others.pop_front()
     }
 
-    /// Other nodes have what this receipt is for.
+    /// Handles a receipt that the exchange has settled, and releases the acknowledgements that waited for it.
     pub fn settled(&mut self, _now: Now, receipt: Receipt) {
         self.announced(receipt);
         while let Some(waiter) = self.waiting.take(receipt) {
@@ -276,7 +284,7 @@ impl Clients {
         }
     }
 
-    /// The rules have changed. They hold at once, for what waits already too.
+    /// Replaces the access rules. They take effect immediately, including for queued messages.
     pub fn set_rules(&mut self, rules: Arc<Rules>) {
         self.access = Access { rules, version: self.access.version + 1 };
         for who in std::mem::take(&mut self.barred) {

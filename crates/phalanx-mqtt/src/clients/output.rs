@@ -1,4 +1,5 @@
-//! What clients are sent: one piece at a time, and the next one once that is written.
+//! Encodes the output for clients. Each connection gets one chunk at a time, and the next once that has been
+//! written.
 
 use std::mem;
 use std::sync::Arc;
@@ -14,10 +15,12 @@ use super::{Clients, ClientsStatus, ConnectionId, Output};
 use crate::codec::{AckKind, Outgoing, Reason, SHARED_BYTES_MIN, Version, ack, encode_publish};
 use crate::{WorkerClient, missed};
 
-/// From this many waiting messages on they go before what is retained, so that a long list of that costs none of them.
+/// The queue length at which queued messages take priority over retained ones, so that a long retained
+/// backlog does not overflow the queue.
 const QUEUE_FIRST: usize = 500;
 
-/// The bytes of a message that went to a client alone. They are the same for the next one that wants it like that.
+/// The cached encoding of a QoS 0 message, reused for other clients with the same protocol version and retain
+/// flag.
 #[derive(Debug)]
 pub(super) struct Encoded {
     message: Arc<Message>,
@@ -27,8 +30,8 @@ pub(super) struct Encoded {
 }
 
 impl Clients {
-    /// What a connection is to be sent now, or that it is to be closed. Each has one piece under way at most, until
-    /// [`written`](Self::written): 64 KiB, or one larger message.
+    /// Returns the next action for the listener. A connection has at most one chunk in flight until
+    /// [`written`](Self::written) is called. A chunk is up to 64 KiB, or one larger message.
     pub fn poll_output(&mut self, now: Now, exchange: &mut Exchange) -> Option<Output> {
         self.follow_moves(now, exchange);
         if let Some(output) = self.closing.pop_front() {
@@ -56,13 +59,13 @@ impl Clients {
         None
     }
 
-    /// The next client that may have something to be sent.
+    /// Returns the next client that may have output to send.
     fn next_ready(&mut self, now: Now, exchange: &mut Exchange) -> Option<SubscriberId> {
         self.share(now, exchange);
         self.ready.pop_front().or_else(|| self.next_looking(exchange))
     }
 
-    /// The next client for which there may be retained messages now.
+    /// Returns the next client whose search for retained messages can resume.
     fn next_looking(&mut self, exchange: &Exchange) -> Option<SubscriberId> {
         if self.looking.is_empty() || self.looks == 0 || !exchange.knows_retained() {
             return None;
@@ -74,7 +77,7 @@ impl Clients {
         Some(who)
     }
 
-    /// A connection has taken its piece: it can get the next one.
+    /// Reports that a connection's last chunk has been written, so that it can get the next one.
     pub fn written(&mut self, connection: ConnectionId) {
         let Some(client) = self.shelf.of(connection).and_then(|who| self.shelf.get_mut(who)) else { return };
         if let Some(link) = &mut client.connection {
@@ -84,7 +87,8 @@ impl Clients {
     }
 }
 
-/// For how many seconds a message is still of use. One that is under way again keeps a last second.
+/// Returns the Message Expiry Interval to send. It is at least one second, because an expired message may
+/// still have to be resent.
 fn seconds_left(now: Now, expires_at: Option<Instant>) -> Option<u32> {
     let left = expires_at?.saturating_duration_since(now.at).max(Duration::from_millis(1));
     Some(u32::try_from(left.as_millis().div_ceil(1_000)).unwrap_or(u32::MAX))
@@ -104,7 +108,7 @@ fn outgoing(now: Now, delivery: &Delivery, id: u16, dup: bool) -> Outgoing<'_> {
 }
 
 impl Client {
-    /// The next piece for its connection.
+    /// Encodes the next chunk for the client's connection, if there is anything to send.
     fn fill(
         &mut self,
         now: Now,
@@ -141,7 +145,8 @@ impl Client {
         (!bytes.is_empty()).then_some((id, bytes))
     }
 
-    /// The one message that waits, where nothing in it is for this client alone: its bytes are shared.
+    /// Fast path for a queue with a single QoS 0 message that needs no client-specific fields. Returns its
+    /// encoding, which is shared between clients.
     fn alone(&mut self, encoded: &mut Option<Encoded>, counted: &mut ClientsStatus) -> Option<Bytes> {
         let link = self.connection.as_ref()?;
         let has_more = self.mailbox.len() != 1 || !self.retained.is_empty() || self.window.has_unsent();
@@ -170,7 +175,7 @@ impl Client {
             };
             encode_publish(&mut out, &mut None, link.version, usize::MAX, &publish);
             let bytes = out.freeze();
-            // Others have the message too, or still will.
+            // Cache the encoding only if other deliveries refer to the message.
             if Arc::strong_count(message) > 1 {
                 let (message, version, retain) = (message.clone(), link.version, *retain);
                 *encoded = Some(Encoded { message, version, retain, bytes: bytes.clone() });
@@ -187,7 +192,7 @@ impl Client {
         Some(bytes)
     }
 
-    /// Sends again what the last connection has left, in the same order.
+    /// Resends the packets that were in flight on the previous connection, in their original order.
     fn repeat(&mut self, now: Now, out: &mut BytesMut, counted: &mut ClientsStatus) {
         let Some(link) = &mut self.connection else { return };
         while link.tail.is_none()
@@ -213,7 +218,8 @@ impl Client {
         }
     }
 
-    /// Puts out the next retained message of a new subscription. `false`: there is none, or no room for it, or it is not found yet.
+    /// Encodes the next retained message of a new subscription. Returns `false` if there is none, it does not
+    /// fit, or the search budget is used up.
     fn put_retained(
         &mut self,
         now: Now,
@@ -229,7 +235,7 @@ impl Client {
             && *looks > 0
             && let Some(mut entry) = self.retained.first_entry()
         {
-            // An unsubscribe may have come before the answer to its subscribe.
+            // The client may have unsubscribed before the SUBACK was sent.
             let is_begun = entry.get().place != RetainedPlace::default();
             if !is_begun && exchange.subscription(self.who, entry.key()).is_none() {
                 entry.remove();
@@ -266,7 +272,8 @@ impl Client {
         false
     }
 
-    /// Puts out the next message that waits. `false`: there is none, or no room for it.
+    /// Encodes the next queued message, or drops it if it has expired. Returns `false` if there is none or it
+    /// does not fit.
     fn put_queued(&mut self, now: Now, out: &mut BytesMut, counted: &mut ClientsStatus) -> bool {
         let Some(delivery) = self.mailbox.front() else { return false };
         let is_over = delivery.message.expires_at.is_some_and(|at| at <= now.at);
@@ -283,7 +290,7 @@ impl Client {
         true
     }
 
-    /// Whether a message can go out with this piece.
+    /// Returns whether a delivery fits in the current chunk and the client's in-flight window.
     pub(super) fn can_take(&self, out: &BytesMut, delivery: &Delivery) -> bool {
         let link = self.connection.as_ref().filter(|link| link.tail.is_none());
         let Some(window) = link.map(|link| link.window) else { return false };
@@ -311,7 +318,7 @@ impl Client {
 }
 
 impl Connection {
-    /// Puts out a message, unless it is larger than the client takes.
+    /// Encodes a PUBLISH. Returns `false` if it exceeds the client's Maximum Packet Size.
     fn encode(&mut self, out: &mut BytesMut, mut publish: Outgoing<'_>) -> bool {
         if self.told_max > 0 {
             let known = self.told.get(&publish.message.topic).map(|alias| (*alias, true));
@@ -326,7 +333,7 @@ impl Connection {
     }
 }
 
-/// Whether a piece stays small with this message, or begins with it.
+/// Returns whether a delivery fits in the chunk `out`. An empty chunk accepts any message.
 fn has_room(out: &BytesMut, delivery: &Delivery) -> bool {
     let (bytes, payload) = (delivery.message.bytes(), delivery.message.payload.len());
     let bytes = if payload < SHARED_BYTES_MIN { bytes } else { bytes - payload };

@@ -1,4 +1,4 @@
-//! Messages from clients, and what clients say of messages to them.
+//! Handling of PUBLISH packets from clients, and of their acknowledgements for outgoing messages.
 
 use std::mem;
 use std::time::Duration;
@@ -23,7 +23,7 @@ impl Clients {
         let kind = if qos == Qos::ExactlyOnce { AckKind::PubRec } else { AckKind::PubAck };
         let connection = link.id;
         if qos != Qos::AtMostOnce {
-            // A client of MQTT 3.1.1 is not told of the window: it has as many as there are packet ids.
+            // MQTT 3.1.1 has no Receive Maximum, so only the number of packet IDs limits such a client.
             let window = if link.version == Version::V5 { self.settings.window } else { u16::MAX - 1 };
             let known = client.received.get_mut(&id).filter(|_| qos == Qos::ExactlyOnce);
             link.receiving = link.receiving.saturating_add(u16::from(known.is_none()));
@@ -31,7 +31,7 @@ impl Clients {
                 return self.close(now, exchange, who, Reason::RECEIVE_MAXIMUM_EXCEEDED);
             }
             if let Some(received) = known {
-                // It is here already: only its answer was lost, or is still under way.
+                // This is a duplicate whose PUBREC was lost or is still pending.
                 let is_under_way = received.waiting.is_some() && received.connection == connection;
                 received.connection = connection;
                 let waiting = received.waiting;
@@ -43,7 +43,7 @@ impl Clients {
         }
         if !client.permit.may_publish(&topic) {
             self.counted.denied += 1;
-            // MQTT 3.1.1 has no word for it: the client is told that all is well.
+            // MQTT 3.1.1 has no reason codes, so such a client sees a normal acknowledgement.
             if qos != Qos::AtMostOnce {
                 client.answer(kind, id, Reason::NOT_AUTHORIZED);
                 client.wake(&mut self.ready);
@@ -69,7 +69,7 @@ impl Clients {
         }
     }
 
-    /// Tells a client that the cluster has not taken its message.
+    /// Tells a client that the cluster has rejected its message.
     fn refuse(
         &mut self,
         now: Now,
@@ -82,7 +82,7 @@ impl Clients {
         let is_old = client.connection.as_ref().is_some_and(|link| link.version == Version::V311);
         let is_for_now = matches!(error, PublishError::Full { .. });
         if is_for_now && is_old {
-            // Only a closed connection makes such a client send it again.
+            // Closing the connection is the only way to make an MQTT 3.1.1 client resend.
             return self.close(now, exchange, who, Reason::QUOTA_EXCEEDED);
         }
         let reason = if is_for_now { Reason::QUOTA_EXCEEDED } else { Reason::NOT_ACCEPTED };
@@ -90,7 +90,7 @@ impl Clients {
         client.wake(&mut self.ready);
     }
 
-    /// Publishes a message, and gives clients of this node theirs.
+    /// Publishes a message to the exchange and queues its deliveries to local subscribers.
     pub(super) fn exchange(
         &mut self,
         now: Now,
@@ -108,7 +108,8 @@ impl Clients {
         published
     }
 
-    /// Answers a message once other nodes have it.
+    /// Acknowledges a client's message once the receipt `waiting` is settled, or immediately if there is
+    /// none.
     fn answer(&mut self, now: Now, who: SubscriberId, kind: AckKind, id: u16, waiting: Option<Receipt>) {
         let Some(client) = self.shelf.get_mut(who) else { return };
         match (waiting, &mut client.connection) {
@@ -127,7 +128,7 @@ impl Clients {
 }
 
 impl Connection {
-    /// The topic of a message, which an alias may stand for.
+    /// Resolves the topic of a PUBLISH, and records or looks up its Topic Alias.
     fn topic(&mut self, topic: Option<TopicName>, alias: Option<u16>) -> Result<TopicName, Reason> {
         match (topic, alias) {
             (Some(topic), None) => Ok(topic),
@@ -143,7 +144,7 @@ impl Connection {
 }
 
 impl Client {
-    /// Takes a packet that concerns no other client.
+    /// Handles an acknowledgement or PINGREQ, which affects only this client.
     pub(super) fn handle_ack(&mut self, packet: &Packet) {
         if let Packet::PubAck(Ack { id, .. }) | Packet::PubRec(Ack { id, .. }) = packet {
             self.keep_shared(*id);

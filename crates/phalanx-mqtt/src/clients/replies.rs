@@ -1,4 +1,4 @@
-//! Answers that wait until other nodes have what they answer.
+//! Acknowledgements that are delayed until other nodes have the message or subscription.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
@@ -8,10 +8,12 @@ use phalanx_topics::{Receipt, SubscriberId};
 use super::ConnectionId;
 use super::settings::LAST_CHANCE;
 
-/// For how long a publisher waits until all nodes have its message. Then its connection ends, so that it sends the message again.
+/// How long a publisher waits for all nodes to receive its message. Its connection is then closed, so that it
+/// resends the message.
 const PUBLISH_DEADLINE: Duration = Duration::from_secs(10);
 
-/// The answers of one kind to one client. They go out in the order of what they answer, each once it waits for nothing.
+/// A client's pending acknowledgements of one kind. They are sent in the order of their requests, each once
+/// its receipts are settled.
 #[derive(Debug)]
 pub(super) struct Replies<T> {
     first: u64,
@@ -33,17 +35,17 @@ impl<T> Replies<T> {
         self.queue.len()
     }
 
-    /// The number of the next one.
+    /// Returns the sequence number that the next acknowledgement will get.
     pub(super) fn next(&self) -> u64 {
         self.first + self.queue.len() as u64
     }
 
-    /// Adds an answer that waits for some receipts.
+    /// Appends an acknowledgement that waits for `receipts` receipts.
     pub(super) fn push(&mut self, receipts: usize, reply: T) {
         self.queue.push_back((receipts, reply));
     }
 
-    /// One receipt of an answer is settled.
+    /// Records that one receipt of the acknowledgement with this sequence number is settled.
     pub(super) fn settle(&mut self, number: u64) {
         let index = number.checked_sub(self.first).and_then(|index| usize::try_from(index).ok());
         if let Some((receipts, _)) = index.and_then(|index| self.queue.get_mut(index)) {
@@ -51,7 +53,7 @@ impl<T> Replies<T> {
         }
     }
 
-    /// The next answer that can go out.
+    /// Removes and returns the oldest acknowledgement if all its receipts are settled.
     pub(super) fn pop(&mut self) -> Option<T> {
         let (_, reply) = self.queue.pop_front_if(|(receipts, _)| *receipts == 0)?;
         self.first += 1;
@@ -59,31 +61,32 @@ impl<T> Replies<T> {
     }
 }
 
-/// Which answer waits for a receipt.
+/// The kind of packet whose acknowledgement waits for a receipt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Asked {
-    /// A message; of QoS 2 with its packet id, which outlives the connection.
+    /// A PUBLISH. For QoS 2 this holds the packet ID, which outlives the connection.
     Publish(Option<u16>),
-    /// A subscribe.
+    /// A SUBSCRIBE.
     Subscribe,
 }
 
-/// An answer that waits for a receipt.
+/// Identifies an acknowledgement that waits for a receipt.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Waiter {
     pub(super) who: SubscriberId,
     pub(super) connection: ConnectionId,
     pub(super) asked: Asked,
-    /// Its number among the answers of its kind.
+    /// The sequence number among the connection's acknowledgements of this kind.
     pub(super) number: u64,
 }
 
-/// All answers that wait, by what they wait for.
+/// The pending acknowledgements of all clients, indexed by receipt.
 #[derive(Debug, Default)]
 pub(super) struct Waiting {
     waiters: BTreeMap<(Receipt, u64), Waiter>,
     deadlines: VecDeque<(Instant, (Receipt, u64))>,
-    /// Those whose time is up, and whose receipt may still be on its way through this node.
+    /// The waiters past their deadline. They get a grace period, because this node may just not have
+    /// processed their receipts yet.
     last_chances: VecDeque<(Instant, (Receipt, u64))>,
     count: u64,
 }
@@ -98,7 +101,7 @@ impl Waiting {
         }
     }
 
-    /// One of those that waited for a receipt.
+    /// Removes and returns one waiter for `receipt`.
     pub(super) fn take(&mut self, receipt: Receipt) -> Option<Waiter> {
         let key = *self.waiters.range((receipt, 0)..=(receipt, u64::MAX)).next()?.0;
         let waiter = self.waiters.remove(&key);
@@ -113,7 +116,8 @@ impl Waiting {
         first.into_iter().flatten().map(|(deadline, _)| *deadline).min()
     }
 
-    /// A publisher that has waited for too long. It stays here until its receipt is settled, for when it comes back.
+    /// Returns the next publisher whose wait has timed out. The waiter stays registered until its receipt is
+    /// settled, in case the client reconnects.
     pub(super) fn overdue(&mut self, now: Instant) -> Option<Waiter> {
         while let Some((_, key)) = self.deadlines.pop_front_if(|(deadline, _)| *deadline <= now) {
             self.last_chances.push_back((now + LAST_CHANCE, key));

@@ -1,14 +1,15 @@
-//! How far a client has got with what is retained for a subscription.
+//! A subscription's progress through its retained messages.
 
 use phalanx_topics::{Filter, Qos, RetainedPlace};
 
-/// Gives a client the retained messages of a filter, one after the other, at its own pace.
+/// A cursor that yields a subscription's retained messages one by one, as fast as the client reads them.
 #[derive(Debug)]
 pub(super) struct Cursor {
-    /// The topics that the client may read, as filters. It is at the last one, and takes that off at its end.
+    /// The remaining filters to search, narrowed to the topics that the client may read. The last one is
+    /// current and is popped when it is exhausted.
     pub(super) topics: Vec<Filter>,
     pub(super) qos: Qos,
-    /// The number by which the client knows the filter.
+    /// The Subscription Identifier, if the client set one.
     pub(super) id: Option<u32>,
     pub(super) place: RetainedPlace,
 }

@@ -1,46 +1,51 @@
-//! The limits of one node's clients.
+//! Limits for the MQTT clients of one node.
 
 use std::time::Duration;
 
-/// The most bytes of small packets under way to a connection. One message may be larger.
+/// The maximum size in bytes of a chunk of small packets. A single message may be larger.
 pub(super) const PIECE_BYTES_MAX: usize = 64 << 10;
 
-/// The most bytes of answers that wait for a client that does not read them. Then its connection ends.
+/// The maximum size in bytes of the control packets buffered for a client that does not read. Above it, the
+/// connection is closed.
 pub(super) const REPLIES_BYTES_MAX: usize = 1 << 20;
 
-/// The most filters whose subscribes wait for their answers. Then the client's connection ends.
+/// The maximum number of filters in a client's pending SUBACKs. Above it, the connection is closed.
 pub(super) const FILTERS_WAITING_MAX: usize = 10_000;
 
-/// How many retained topics are looked at before all else has its turn: some hundred microseconds.
+/// The number of retained topics examined before yielding to other work. This takes a few hundred
+/// microseconds.
 pub(super) const LOOKS_MAX: usize = 1_000;
 
-/// How long a client has still when its time is up. The machine may have stood still, and what the client has sent in time waits.
+/// The grace period after a client's deadline. If the machine was paused, packets that the client sent in
+/// time may still be unread.
 pub(super) const LAST_CHANCE: Duration = Duration::from_millis(500);
 
-/// The most aliases of topics on a connection, each way.
+/// The maximum number of Topic Aliases per connection, in each direction.
 pub(super) const TOPIC_ALIASES_MAX: u16 = 128;
 
-/// The longest keep-alive of a client of MQTT 5 in seconds. One that wants a longer one, or none, is told this one.
+/// The maximum Keep Alive of an MQTT 5 client in seconds. A client that asks for more, or for none, gets this
+/// as its Server Keep Alive.
 pub(super) const KEEP_ALIVE_MAX: u16 = 3_600;
 
-/// The limits of one node's clients.
+/// Limits for the MQTT clients of one node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ClientSettings {
-    /// The most clients with a connection or a mailbox.
+    /// The maximum number of sessions, whether their clients are connected or offline.
     pub clients_max: usize,
-    /// The most messages of QoS 1 and 2 under way to a client, and from one.
+    /// The maximum number of QoS 1 and 2 messages in flight per client, in each direction.
     pub window: u16,
-    /// The most messages that wait for a client that is away. One that is connected is held to the bytes alone.
+    /// The maximum number of messages queued for an offline client. A connected client is limited only by
+    /// `queue_bytes_max`.
     pub queue_messages_max: usize,
-    /// The most bytes of messages that wait for a client.
+    /// The maximum total size in bytes of the messages queued for a client.
     pub queue_bytes_max: usize,
-    /// The most subscriptions of a client.
+    /// The maximum number of subscriptions per client.
     pub subscriptions_max: usize,
-    /// The most shapes of filters that a client brings along: where their `+` are, and no filter of another client has them.
-    /// Each makes all messages of the node dearer.
+    /// The maximum number of new filter shapes that one client may introduce. A shape is new if no existing
+    /// filter has `+` at the same positions. Each shape adds a lookup for every message on the node.
     pub shapes_max: usize,
-    /// The longest time that a mailbox is kept for a client that is away.
+    /// The maximum time that the session of an offline client is kept.
     pub session_expiry_max: Duration,
 }
 

@@ -1,4 +1,4 @@
-//! Subscriptions that a client shares with others: which messages of its groups it has, and how many more it can take.
+//! A client's side of shared subscriptions: the messages assigned to it and its capacity for more.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -10,23 +10,23 @@ use super::client::{Access, Client};
 use super::{Clients, ClientsStatus};
 use crate::access::Readable;
 
-/// What a member of groups has of them.
+/// The share group state of one client.
 #[derive(Debug, Default)]
 pub(super) struct Sharing {
-    /// What has not gone out yet.
+    /// The assigned messages that have not been sent yet.
     queue: VecDeque<Shared>,
-    /// The groups of the messages that it has not acknowledged, by packet ids.
+    /// The share group of each unacknowledged message, by packet ID.
     sent: BTreeMap<u16, Filter>,
-    /// Whether it is among those whose room may have changed.
+    /// Whether the client is in `Clients::members`, waiting for its capacity to be reported.
     is_noted: bool,
-    /// The rules that were last applied to its groups.
+    /// The version of the access rules that was last applied to the client's groups.
     version: Option<u64>,
-    /// Groups of which it may not read all topics any more.
+    /// The groups whose topics the client may no longer read in full.
     barred: BTreeSet<Filter>,
 }
 
 impl Clients {
-    /// Tells the exchange how much members can take, and takes what it gives them.
+    /// Reports the members' capacities to the exchange, and queues the messages that it assigns to them.
     pub(super) fn share(&mut self, now: Now, exchange: &mut Exchange) {
         loop {
             let mut back = Vec::new();
@@ -50,12 +50,13 @@ impl Clients {
         }
     }
 
-    /// A client has lost its connection: others get what it has not acknowledged.
+    /// Returns a disconnected client's unacknowledged messages to their share groups, so that other members
+    /// receive them.
     pub(super) fn leave_groups(&mut self, now: Now, exchange: &mut Exchange, who: SubscriberId) {
         if self.shelf.get(who).is_none_or(|client| client.sharing.is_none()) {
             return;
         }
-        // What it was given last would else go before what it was given first.
+        // Collect pending assignments first, or they would be requeued ahead of older messages.
         self.share(now, exchange);
         exchange.set_room(now, who, None);
         if let Some(client) = self.shelf.get_mut(who) {
@@ -63,7 +64,8 @@ impl Clients {
         }
     }
 
-    /// Gives a message to a member. It comes back where the member has got other messages since it was drawn, or rules have changed.
+    /// Queues an assigned message for its member. Returns the message as an error if the member's window has
+    /// filled up or the rules have changed since the assignment.
     fn accept_shared(&mut self, now: Now, exchange: &mut Exchange, shared: Shared) -> Result<(), Shared> {
         let who = shared.delivery.to;
         if let Some(client) = self.shelf.get_mut(who) {
@@ -85,15 +87,15 @@ impl Clients {
 }
 
 impl Client {
-    /// How much of a filter's topics it may read. Of those of a group it is all or none: which member gets a message must not decide
-    /// whether one gets it.
+    /// Returns which of a filter's topics the client may read. For a shared subscription it is all or none,
+    /// because delivery must not depend on which member is picked.
     pub(super) fn reads(&self, filter: &Filter) -> Readable {
         let Some(topics) = filter.shared() else { return self.permit.reads(filter) };
         let readable = self.permit.reads(&topics);
         if readable == Readable::Whole { readable } else { Readable::Nothing }
     }
 
-    /// Its room for messages of groups may have changed.
+    /// Adds the client to `members` if it has shared subscriptions, so that its capacity is reported again.
     pub(super) fn note(&mut self, members: &mut Vec<SubscriberId>) {
         if let Some(sharing) = &mut self.sharing
             && !std::mem::replace(&mut sharing.is_noted, true)
@@ -102,14 +104,16 @@ impl Client {
         }
     }
 
-    /// How many messages of groups it can take: what waits for it already goes first.
+    /// Returns how many more shared messages the client can accept, or `None` if it is offline. Messages that
+    /// are already queued count against its window.
     fn room(&self) -> Option<usize> {
         let waiting = self.sharing.as_ref().map_or(0, |sharing| sharing.queue.len());
         let held = self.window.len() + self.mailbox.len() + waiting;
         Some(self.connection.as_ref()?.window.saturating_sub(held))
     }
 
-    /// Applies rules that have changed to its groups: it is a member, and gets nothing, while it may not read all of their topics.
+    /// Applies changed access rules to the client's groups. A client that may not read all of a group's
+    /// topics stays a member but receives nothing.
     fn bar(&mut self, now: Now, exchange: &mut Exchange, access: &Access, barred: &mut Vec<SubscriberId>) {
         let Some(sharing) = self.sharing.as_mut().filter(|sharing| sharing.version != Some(access.version))
         else {
@@ -132,13 +136,13 @@ impl Client {
         }
     }
 
-    /// It has subscribed to a group.
+    /// Sets up the share group state after the client has made a shared subscription.
     pub(super) fn share(&mut self, members: &mut Vec<SubscriberId>) {
         self.sharing.get_or_insert_default();
         self.note(members);
     }
 
-    /// It has a connection, perhaps with another identity.
+    /// Rechecks group access and capacity after a reconnection, which may have a different identity.
     pub(super) fn come_back(&mut self, members: &mut Vec<SubscriberId>) {
         if let Some(sharing) = &mut self.sharing {
             sharing.version = None;
@@ -146,12 +150,13 @@ impl Client {
         }
     }
 
-    /// Whether a message of its groups waits for it.
+    /// Returns whether a message from a share group is queued for the client.
     pub(super) fn has_shared(&self) -> bool {
         self.sharing.as_ref().is_some_and(|sharing| !sharing.queue.is_empty())
     }
 
-    /// Puts out the next message of its groups. `false`: there is none, or no room for it.
+    /// Encodes the next message from a share group, or drops it if it has expired. Returns `false` if there
+    /// is none or it does not fit.
     pub(super) fn put_shared(&mut self, now: Now, out: &mut BytesMut, counted: &mut ClientsStatus) -> bool {
         let Some(next) = self.sharing.as_ref().and_then(|sharing| sharing.queue.front()) else {
             return false;
@@ -179,14 +184,14 @@ impl Client {
         true
     }
 
-    /// It has acknowledged a message, or taken one of QoS 2: that stays with it.
+    /// Stops tracking a shared message after its PUBACK or PUBREC, so that it is never reassigned.
     pub(super) fn keep_shared(&mut self, id: u16) {
         if let Some(sharing) = &mut self.sharing {
             sharing.sent.remove(&id);
         }
     }
 
-    /// Its connection is gone: takes from it what others of its groups are to get, in the order in which it got that.
+    /// Removes and returns a disconnected client's unacknowledged shared messages, in delivery order.
     pub(super) fn give_up_shared(&mut self) -> Vec<(Filter, Arc<Message>)> {
         let Some(sharing) = &mut self.sharing else { return Vec::new() };
         let mut sent = std::mem::take(&mut sharing.sent);

@@ -1,4 +1,4 @@
-//! All clients of a node, by number, id and connection.
+//! The registry of a node's clients, indexed by subscriber ID, client ID and connection.
 
 #![expect(clippy::disallowed_types, reason = "nothing iterates over the connections")]
 
@@ -11,7 +11,8 @@ use phalanx_topics::SubscriberId;
 use super::ConnectionId;
 use super::client::Client;
 
-/// A place for a client. The number of its uses is part of its client's number, so that a late message finds no other client there.
+/// A slot for one client. Its generation is part of the subscriber ID, so that a late delivery cannot reach a
+/// later occupant.
 #[derive(Debug, Default)]
 struct Place {
     uses: u32,
@@ -26,7 +27,8 @@ pub(super) struct Shelf {
     by_connection: HashMap<ConnectionId, SubscriberId, BuildHasherDefault<NumberHasher>>,
 }
 
-/// Spreads the numbers of connections, which the listener gives one after the other: no client chooses its own.
+/// A fast hasher for connection IDs. The listener assigns them sequentially, so clients cannot provoke
+/// collisions.
 #[derive(Debug, Default)]
 struct NumberHasher(u64);
 
@@ -42,23 +44,23 @@ impl Hasher for NumberHasher {
     }
 
     fn write_u64(&mut self, number: u64) {
-        // The golden ratio: its product has the low bits of a number in its high ones too.
+        // Multiplying by the golden ratio spreads the low bits into the high bits.
         self.0 = (self.0 ^ number).wrapping_mul(0x9E37_79B9_7F4A_7C15);
     }
 }
 
-/// Clients have even numbers.
+/// Returns the slot index in a subscriber ID. The lowest bit is skipped because clients have even IDs.
 fn index_of(who: SubscriberId) -> usize {
     (who.0 >> 1) as u32 as usize
 }
 
 impl Shelf {
-    /// How many clients there are.
+    /// Returns the number of sessions, whether connected or offline.
     pub(super) fn len(&self) -> usize {
         self.by_id.len()
     }
 
-    /// How many of them are connected.
+    /// Returns the number of connected clients.
     pub(super) fn connected(&self) -> usize {
         self.by_connection.len()
     }

@@ -1,5 +1,5 @@
-//! The node stops. Its connections end one after the other, so that its clients do not all come to the other nodes at once. These take the
-//! sessions that last.
+//! Graceful shutdown. Connections are closed in batches so that the clients do not all reconnect to other
+//! nodes at once. Those nodes take over the persistent sessions.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
@@ -10,35 +10,38 @@ use phalanx_topics::{Exchange, Now, SubscriberId};
 use super::Clients;
 use crate::codec::Reason;
 
-/// How long the next clients wait for their turn.
+/// The delay between two batches of clients.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// How many have their turn at one time, at least: 200 a second.
+/// The minimum number of clients per batch, which makes 200 per second.
 const AT_ONCE_MIN: usize = 20;
 
-/// After so many turns all have had theirs, however many there are: 25 seconds.
+/// The maximum number of batches, which limits disconnecting all clients to 25 seconds.
 const TURNS_MAX: usize = 250;
 
-/// How long other nodes are waited for that take nothing.
+/// How long the shutdown waits for other nodes while no session is handed over.
 const STUCK_AFTER: Duration = Duration::from_secs(3);
 
-/// The clients of a node that stops.
+/// The progress of a graceful shutdown.
 #[derive(Debug)]
 pub(super) struct Stopping {
-    /// Those whose turn is still to come.
+    /// The clients that have not been processed yet.
     queue: VecDeque<SubscriberId>,
     at_once: usize,
     next_at: Instant,
-    /// How many clients there were when the last one went, and when that was.
+    /// The number of sessions that remained at the last progress, which was at `progress_at`.
     left: usize,
     went_at: Instant,
     is_stuck: bool,
 }
 
 impl Clients {
-    /// The node stops: lets no client in any more, and closes all connections, 200 a second or within 25 seconds. Wills go out as at any end of
-    /// a connection: at once, unless they wait for the client to come back. Other nodes take the sessions that last, and the wills that wait;
-    /// without another one all connections end at once, and no will waits longer.
+    /// Starts a graceful shutdown. New clients are refused, and existing connections are closed at 200 per
+    /// second, or faster if needed to finish within 25 seconds.
+    ///
+    /// Wills are published as for any closed connection: immediately, unless they have a delay. Other nodes
+    /// take over the persistent sessions and delayed wills. If there is no other node, all connections are
+    /// closed at once, and the wills of offline clients are published without further delay.
     pub fn stop(&mut self, now: Now, exchange: &mut Exchange) {
         let queue: VecDeque<SubscriberId> = self.shelf.after(None).map(|client| client.who).collect();
         let left = queue.len();
@@ -48,7 +51,7 @@ impl Clients {
         self.stop_some(now, exchange);
     }
 
-    /// The next clients of a node that stops have their turn.
+    /// Disconnects the next batch of clients during a shutdown, if it is due.
     pub(super) fn stop_some(&mut self, now: Now, exchange: &mut Exchange) {
         let left = self.shelf.len();
         let Some(stopping) = self.stopping.as_mut().filter(|stopping| stopping.next_at <= now.at) else {
@@ -72,7 +75,7 @@ impl Clients {
         self.give_away(&some);
     }
 
-    /// Other nodes take the sessions of these clients that last.
+    /// Asks the backup nodes of these clients to take over their sessions.
     fn give_away(&mut self, some: &[SubscriberId]) {
         let mut by_guard = BTreeMap::<NodeId, Vec<String>>::new();
         let clients = some.iter().filter_map(|who| self.shelf.get(*who));
@@ -86,18 +89,19 @@ impl Clients {
         }
     }
 
-    /// When the next ones have their turn.
+    /// Returns when the next shutdown batch is due.
     pub(super) fn next_stop(&self) -> Option<Instant> {
         self.stopping.as_ref().filter(|stopping| !stopping.is_stuck).map(|stopping| stopping.next_at)
     }
 
-    /// Whether a node that stops has given all sessions away that others can take.
+    /// Returns whether a stopping node has no sessions left that another node could take over.
     #[must_use]
     pub fn has_given_all(&self) -> bool {
         self.shelf.len() == 0 || !self.has_others()
     }
 
-    /// Whether a node that stops can end: others have all sessions, and all messages of its clients, or take none of them for a while.
+    /// Returns whether the shutdown is complete: other nodes have all sessions and all published messages, or
+    /// the handover has stalled.
     #[must_use]
     pub fn has_parted(&self, exchange: &Exchange) -> bool {
         let Some(stopping) = &self.stopping else { return false };

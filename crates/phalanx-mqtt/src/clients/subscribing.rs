@@ -1,4 +1,4 @@
-//! Which messages clients want.
+//! Handling of SUBSCRIBE and UNSUBSCRIBE packets.
 
 use phalanx_topics::{Exchange, Filter, Now, RetainedPlace, SubscriberId, Subscription};
 
@@ -66,7 +66,7 @@ impl Clients {
             client.heard = Some(Box::new(heard));
         }
         if let Some(link) = &mut client.connection {
-            // Its guard has to know it too.
+            // The SUBACK also waits for the backup node.
             link.granted.push(receipts + 1, Granted { id: subscribe.id, reasons, retained });
         }
         self.tell_guard(who);
@@ -102,7 +102,8 @@ impl Clients {
 }
 
 impl Client {
-    /// Whether it may have a filter, and how much of that.
+    /// Checks a subscription against the client's permissions and quotas. Returns the filter and which of its
+    /// topics the client may read.
     fn grant(
         &mut self,
         exchange: &Exchange,
@@ -118,7 +119,7 @@ impl Client {
             return Err(Reason::QUOTA_EXCEEDED);
         }
         if exchange.is_new_shape(&filter) {
-            // Those that no filter has any more do not count.
+            // Shapes that are no longer in use do not count against the quota.
             self.shapes.retain(|brought| !exchange.is_new_shape(brought));
             if self.shapes.len() >= settings.shapes_max {
                 return Err(Reason::QUOTA_EXCEEDED);

@@ -1,23 +1,23 @@
-//! Messages of QoS 1 and 2 that a client has been sent, and has not acknowledged.
+//! The in-flight window: QoS 1 and 2 messages that were sent to a client and are not fully acknowledged.
 
 use std::collections::VecDeque;
 
 use phalanx_topics::{Delivery, Qos};
 
-/// How many packet ids a session uses in turns.
+/// The size of the block of packet IDs that a session cycles through.
 const IDS: u16 = 64;
 
-/// A message under way.
+/// A message in flight to a client.
 #[derive(Debug)]
 pub(super) struct InFlight {
     pub(super) id: u16,
-    /// `None`: the client has it, and is to forget the id.
+    /// The delivery, or `None` after PUBREC, when only PUBREL and PUBCOMP remain.
     pub(super) delivery: Option<Delivery>,
-    /// Whether it went out on the present connection.
+    /// Whether the packet has been sent on the current connection.
     is_sent: bool,
 }
 
-/// The messages under way to one client, in the order in which they went out first.
+/// The messages in flight to one client, in the order in which they were first sent.
 #[derive(Debug, Default)]
 pub(super) struct Window {
     entries: VecDeque<InFlight>,
@@ -30,40 +30,41 @@ impl Window {
         self.entries.len()
     }
 
-    /// How many went out on the present connection.
+    /// Returns the number of in-flight messages that have been sent on the current connection.
     pub(super) fn sent(&self) -> usize {
         self.entries.len() - self.unsent
     }
 
-    /// Whether some have to go out again before anything new.
+    /// Returns whether any message must be resent before new ones are sent.
     pub(super) fn has_unsent(&self) -> bool {
         self.unsent > 0
     }
 
-    /// Takes ids that were hardly in use before. A client goes on knowing those of QoS 2 that were under way when its node died, and would
-    /// drop a new message that has one of them.
+    /// Switches to a block of packet IDs that the session is unlikely to have used. A client remembers the
+    /// QoS 2 IDs that were in flight when its node failed, and would drop a new message with such an ID as a
+    /// duplicate.
     pub(super) fn begin_anew(&mut self, unix_ms: u64) {
-        // The first block is that of sessions that have never moved.
+        // Skip the first block, which sessions use until they first migrate.
         let block = 1 + unix_ms % u64::from(u16::MAX / IDS);
         self.last_id = block as u16 * IDS;
     }
 
-    /// The id that the next message gets: ids go round in one block.
+    /// Returns the next free packet ID. IDs wrap around within the current block.
     pub(super) fn next_id(&self) -> u16 {
         let begin = self.last_id - self.last_id % IDS;
         let in_block = (1..=IDS).map(|step| begin + (self.last_id - begin + step) % IDS);
-        // The window is smaller, unless a program wants it larger.
+        // The block runs out only if the application configures a larger window. Any free ID is used then.
         let is_free = |id: &u16| *id > 0 && !self.entries.iter().any(|entry| entry.id == *id);
         in_block.chain(1..=u16::MAX).find(is_free).unwrap_or(1)
     }
 
-    /// A message goes out for the first time.
+    /// Adds a message that has been sent for the first time.
     pub(super) fn push(&mut self, id: u16, delivery: Delivery) {
         self.last_id = id;
         self.entries.push_back(InFlight { id, delivery: Some(delivery), is_sent: true });
     }
 
-    /// A message that was under way from another node goes out again.
+    /// Adds a message that was in flight on another node and must be resent.
     pub(super) fn restore(&mut self, id: u16, delivery: Option<Delivery>) {
         self.last_id = id;
         self.entries.push_back(InFlight { id, delivery, is_sent: false });
@@ -74,7 +75,7 @@ impl Window {
         self.entries.iter().map(|entry| (entry.id, entry.delivery.as_ref()))
     }
 
-    /// The connection is gone: all go out again on the next one.
+    /// Marks all messages for resending on the next connection.
     pub(super) fn park(&mut self) {
         self.unsent = self.entries.len();
         for entry in &mut self.entries {
@@ -82,12 +83,12 @@ impl Window {
         }
     }
 
-    /// The next one that has to go out again.
+    /// Returns the next message that must be resent.
     pub(super) fn first_unsent(&self) -> Option<&InFlight> {
         if self.unsent == 0 { None } else { self.entries.iter().find(|entry| !entry.is_sent) }
     }
 
-    /// It goes out again.
+    /// Marks the message with packet ID `id` as resent.
     pub(super) fn sent_again(&mut self, id: u16) {
         if let Some(entry) = self.entries.iter_mut().find(|entry| entry.id == id && !entry.is_sent) {
             entry.is_sent = true;
@@ -95,13 +96,14 @@ impl Window {
         }
     }
 
-    /// Forgets messages that are not to go out again. What the client has stays until it has forgotten the id.
+    /// Drops the messages for which `keep` returns `false`. Entries that only await PUBCOMP always stay.
     pub(super) fn retain(&mut self, mut keep: impl FnMut(&Delivery) -> bool) {
         self.entries.retain(|entry| entry.delivery.as_ref().is_none_or(&mut keep));
         self.unsent = self.entries.iter().filter(|entry| !entry.is_sent).count();
     }
 
-    /// Takes messages out that others are to get. What the client has stays until it has forgotten the id.
+    /// Removes and returns the messages whose packet IDs `is_taken` selects, for reassignment. Entries that
+    /// only await PUBCOMP always stay.
     pub(super) fn take(&mut self, is_taken: impl Fn(u16) -> bool) -> Vec<(u16, Delivery)> {
         let entries = std::mem::take(&mut self.entries).into_iter();
         let (taken, left): (Vec<InFlight>, Vec<InFlight>) =
@@ -111,12 +113,13 @@ impl Window {
         taken.into_iter().filter_map(|entry| Some((entry.id, entry.delivery?))).collect()
     }
 
-    /// The client has a message of QoS 1, or refuses one: it is done.
+    /// Removes the message with this packet ID and QoS, after a PUBACK or a rejection. Returns whether it was
+    /// in flight.
     pub(super) fn finish(&mut self, id: u16, qos: Qos) -> bool {
         self.remove(id, |entry| entry.delivery.as_ref().is_some_and(|delivery| delivery.qos == qos))
     }
 
-    /// The client has a message of QoS 2. Says whether it was under way.
+    /// Handles a PUBREC. Returns whether a QoS 2 message with this packet ID is in flight.
     pub(super) fn received(&mut self, id: u16) -> bool {
         let Some(entry) = self.entries.iter_mut().find(|entry| entry.id == id) else { return false };
         if entry.delivery.as_ref().is_some_and(|delivery| delivery.qos != Qos::ExactlyOnce) {
@@ -126,7 +129,7 @@ impl Window {
         true
     }
 
-    /// The client has forgotten the id of a message of QoS 2.
+    /// Handles a PUBCOMP, which frees the packet ID. Returns whether it was expected.
     pub(super) fn completed(&mut self, id: u16) -> bool {
         self.remove(id, |entry| entry.delivery.is_none())
     }
@@ -159,7 +162,7 @@ mod tests {
         for id in (1..IDS).chain(2..9) {
             assert_eq!(window.next_id(), id);
             window.push(id, delivery.clone());
-            // The first one stays.
+            // Leave the first message in flight.
             assert!(id == 1 || window.finish(id, qos));
         }
         assert_eq!(window.len(), 1);
@@ -167,7 +170,7 @@ mod tests {
             window.begin_anew(unix_ms);
             assert!(window.next_id() > IDS, "{unix_ms}");
         }
-        // More than one block has.
+        // Put more messages in flight than one block has IDs.
         for count in 1..=3 * IDS {
             assert_eq!(window.len(), usize::from(count));
             window.push(window.next_id(), delivery.clone());

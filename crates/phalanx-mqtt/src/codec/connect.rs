@@ -1,4 +1,4 @@
-//! The first packet of a connection.
+//! Decoding of CONNECT packets.
 
 use bytes::Bytes;
 use phalanx_topics::Qos;
@@ -8,28 +8,29 @@ use super::properties::{self, MessageProperties, once, pair, topic};
 use super::reader::Reader;
 use super::{Connect, Reason, Version, Will};
 
-/// The longest id of a client in bytes. It has to fit into topics.
+/// The maximum length of a client ID in bytes. The ID must fit into topic names.
 const CLIENT_ID_BYTES_MAX: usize = 512;
 
-/// Which version a CONNECT is of. It may be cut off after its level.
+/// Reads the protocol name and level of a CONNECT, which may be truncated after them. For an unsupported
+/// version, the inner error is the version in which to encode the refusal.
 pub(super) fn version(reader: &mut Reader<'_>) -> Parsed<Result<Version, Version>> {
     let (name, level) = (reader.binary()?, reader.u8()?);
     match (name, level) {
         (b"MQTT", 4) => Ok(Ok(Version::V311)),
         (b"MQTT", 5) => Ok(Ok(Version::V5)),
-        // A client of an earlier version understands the answer of 3.1.1, a later one that of 5. Bridges of mosquitto set the highest bit, and
-        // try again without it once they hear so.
+        // Older clients understand a 3.1.1 refusal, and newer ones an MQTT 5 refusal. Mosquitto bridges set
+        // the highest bit, and retry without it when they are refused.
         (b"MQIsdp", _) | (b"MQTT", 0..4 | 0x84) => Ok(Err(Version::V311)),
         (b"MQTT", _) => Ok(Err(Version::V5)),
-        _ => malformed("a connection does not begin with MQTT"),
+        _ => malformed("the protocol name in CONNECT is not MQTT"),
     }
 }
 
-/// Reads what follows the version.
+/// Reads the rest of a CONNECT, after its protocol level.
 pub(super) fn read(version: Version, reader: &mut Reader<'_>) -> Parsed<Connect> {
     let flags = reader.u8()?;
     if flags & 1 != 0 {
-        return malformed("a reserved flag is set");
+        return malformed("the reserved flag in CONNECT is set");
     }
     let clean_start = flags & 0x02 != 0;
     let mut connect = Connect {
@@ -54,20 +55,20 @@ pub(super) fn read(version: Version, reader: &mut Reader<'_>) -> Parsed<Connect>
     if client_id.len() > CLIENT_ID_BYTES_MAX {
         return Err(Fault {
             reason: Reason::CLIENT_ID_NOT_VALID,
-            what: "the client id has more than 512 bytes",
+            what: "the client ID is longer than 512 bytes",
         });
     }
     client_id.clone_into(&mut connect.client_id);
     if flags & 0x04 != 0 {
         connect.will = Some(read_will(version, flags, reader)?);
     } else if flags & 0x38 != 0 {
-        return malformed("there is no will, but flags for one");
+        return malformed("Will QoS or Will Retain is set without the Will Flag");
     }
     let (has_user, has_password) = (flags & 0x80 != 0, flags & 0x40 != 0);
     if has_user {
         connect.user = Some(reader.text()?.to_owned());
     } else if has_password && version == Version::V311 {
-        return malformed("there is a password without a user name");
+        return malformed("CONNECT has a password but no user name");
     }
     if has_password {
         connect.password = Some(Bytes::copy_from_slice(reader.binary()?));
@@ -91,10 +92,10 @@ fn read_properties(connect: &mut Connect, reader: &mut Reader<'_>) -> Parsed<()>
         _ => Ok(false),
     })?;
     if receive_maximum == Some(0) || connect.maximum_packet_size == Some(0) {
-        return forbidden("a client takes no message, or no packet");
+        return forbidden("Receive Maximum or Maximum Packet Size is 0");
     }
     if proof.is_some() && connect.authentication_method.is_none() {
-        return forbidden("there is a proof without its method");
+        return forbidden("CONNECT has Authentication Data but no Authentication Method");
     }
     connect.session_expiry = session_expiry.unwrap_or(0);
     connect.receive_maximum = receive_maximum.unwrap_or(u16::MAX);
@@ -111,7 +112,7 @@ fn read_will(version: Version, flags: u8, reader: &mut Reader<'_>) -> Parsed<Wil
             _ => said.take(id, reader),
         })?;
     }
-    let Some(qos) = qos(flags >> 3) else { return malformed("the QoS of a will is 3") };
+    let Some(qos) = qos(flags >> 3) else { return malformed("the Will QoS is 3") };
     Ok(Will {
         topic: topic(reader.text()?)?,
         payload: Bytes::copy_from_slice(reader.binary()?),
@@ -123,7 +124,7 @@ fn read_will(version: Version, flags: u8, reader: &mut Reader<'_>) -> Parsed<Wil
     })
 }
 
-/// The lowest two bits as a QoS.
+/// Converts the lowest two bits to a QoS. Returns `None` for the invalid value 3.
 pub(super) fn qos(bits: u8) -> Option<Qos> {
     match bits & 3 {
         0 => Some(Qos::AtMostOnce),

@@ -1,4 +1,4 @@
-//! Cuts what a connection brings into packets.
+//! Splits a client's byte stream into packets.
 
 use std::mem;
 
@@ -9,47 +9,48 @@ use super::malformed::{Fault, Parsed, forbidden, malformed};
 use super::reader::{self, Reader};
 use super::{Ack, Disconnect, Malformed, Packet, Reason, Version, connect, properties, publish, subscribe};
 
-/// The largest packet of a client that is not let in yet.
+/// The maximum packet size in bytes before a client has been accepted.
 pub const CONNECT_BYTES_MAX: usize = 64 << 10;
 
-/// The largest packet that is no message.
+/// The maximum size in bytes of any packet other than PUBLISH.
 pub const OTHER_BYTES_MAX: usize = 256 << 10;
 
-/// The largest packet.
+/// The maximum size in bytes of a PUBLISH packet, and thus of any packet.
 pub const PACKET_BYTES_MAX: usize = MESSAGE_BYTES_MAX;
 
-/// Up to this many bytes a payload is copied. A larger one may keep the memory that it was read into.
+/// The payload size up to which payloads are copied. A larger one may take over the read buffer.
 const COPIED_BYTES_MAX: usize = 32 << 10;
 
-/// A client that takes packets of this size is told in words what is wrong.
+/// The smallest Maximum Packet Size at which a client is sent Reason Strings.
 const WORDS_BYTES_MIN: u32 = 256;
 
-/// Makes packets of what one connection brings.
+/// Decodes the packets that a client sends on one connection.
 #[derive(Debug, Default)]
 pub struct Decoder {
     version: Option<Version>,
     is_accepted: bool,
     takes_text: bool,
-    /// Where the client published last.
+    /// The topic of the client's last PUBLISH, cached to avoid parsing it again.
     last_topic: Option<TopicName>,
 }
 
 impl Decoder {
-    /// For a new connection.
+    /// Creates a decoder for a new connection.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// The client is let in: it may send more than its CONNECT.
+    /// Records that the client has been accepted, which raises the packet size limit.
     pub fn accepted(&mut self) {
         self.is_accepted = true;
     }
 
-    /// Takes the next packet off `bytes`. `None`: more bytes have to come.
+    /// Removes the next packet from the front of `bytes`. Returns `None` if more bytes are needed.
     ///
     /// # Errors
-    /// [`Malformed`] is what ends the connection.
+    ///
+    /// Returns [`Malformed`] if the client violated the protocol. The connection must then be closed.
     pub fn decode(&mut self, bytes: &mut BytesMut) -> Result<Option<Packet>, Malformed> {
         self.next(bytes).map_err(|Fault { reason, what }| {
             let Self { version, is_accepted, takes_text, .. } = *self;
@@ -60,19 +61,19 @@ impl Decoder {
     fn next(&mut self, bytes: &mut BytesMut) -> Parsed<Option<Packet>> {
         let Some(&first) = bytes.first() else { return Ok(None) };
         if (first == 0x10) != self.version.is_none() {
-            return forbidden("the first packet, and no other one, is a CONNECT");
+            return forbidden("CONNECT must be the first packet and must be sent only once");
         }
         let length = match reader::variable(bytes.get(1..).unwrap_or_default()) {
             Some(Some((length, digits))) => (length as usize, 1 + digits),
             Some(None) => return Ok(None),
-            None => return malformed("the length of a packet has more than four bytes"),
+            None => return malformed("the Remaining Length has more than four bytes"),
         };
         let (length, head) = length;
         let total = head + length;
         if total > self.limit(first) {
             return Err(Fault {
                 reason: Reason::PACKET_TOO_LARGE,
-                what: "a packet is larger than this server takes",
+                what: "the packet exceeds the server's maximum packet size",
             });
         }
         let Some(body) = bytes.get(head..total) else { return Ok(None) };
@@ -90,7 +91,7 @@ impl Decoder {
         }
         let packet = other(version, first, &mut reader)?;
         if !reader.is_empty() {
-            return malformed("a packet has more bytes than it should");
+            return malformed("the packet has trailing bytes");
         }
         bytes.advance(total);
         Ok(Some(packet))
@@ -109,22 +110,22 @@ impl Decoder {
             Ok(version) => version,
             Err(understood) => {
                 self.version = Some(understood);
-                let what = "this server speaks MQTT 3.1.1 and 5";
+                let what = "this server supports only MQTT 3.1.1 and 5";
                 return Err(Fault { reason: Reason::UNSUPPORTED_VERSION, what });
             }
         };
         self.version = Some(version);
         let connect = connect::read(version, reader)?;
         if !reader.is_empty() {
-            return malformed("a packet has more bytes than it should");
+            return malformed("the packet has trailing bytes");
         }
         self.takes_text = connect.maximum_packet_size.is_none_or(|bytes| bytes >= WORDS_BYTES_MIN);
         Ok(Packet::Connect(Box::new(connect)))
     }
 }
 
-/// Takes a packet off, and gives back the payload at its end. That may wait for long: so it shares its memory with no other packet, and takes
-/// up at least half of it.
+/// Removes a packet of `total` bytes and returns its last `length` bytes, the payload. A payload may be
+/// queued for a long time, so it shares its allocation with no other packet and fills at least half of it.
 pub(super) fn take_payload(bytes: &mut BytesMut, total: usize, length: usize) -> Bytes {
     let start = total - length;
     if length <= COPIED_BYTES_MAX || length < bytes.capacity() / 2 {
@@ -151,12 +152,12 @@ fn other(version: Version, first: u8, reader: &mut Reader<'_>) -> Parsed<Packet>
         0xE0 => Packet::Disconnect(disconnect(version, reader)?),
         0xF0 if version == Version::V5 => {
             let reason = if reader.is_empty() { Reason::SUCCESS } else { Reason(reader.u8()?) };
-            // No method is known here, so what the packet says beside has no reader.
+            // No authentication method is supported, so the rest of the packet is ignored.
             reader.take(reader.len())?;
             Packet::Auth(reason)
         }
-        0x20 | 0x90 | 0xB0 | 0xD0 => return forbidden("a client sends a packet that only servers send"),
-        _ => return malformed("a packet has an unknown type, or reserved flags"),
+        0x20 | 0x90 | 0xB0 | 0xD0 => return forbidden("only servers may send this packet type"),
+        _ => return malformed("the packet has an unknown type or invalid flags"),
     })
 }
 
@@ -173,7 +174,7 @@ fn reason(version: Version, reader: &mut Reader<'_>) -> Parsed<Reason> {
     match (reader.is_empty(), version) {
         (true, _) => Ok(Reason::SUCCESS),
         (false, Version::V5) => Ok(Reason(reader.u8()?)),
-        (false, Version::V311) => malformed("a packet has more bytes than it should"),
+        (false, Version::V311) => malformed("the packet has trailing bytes"),
     }
 }
 

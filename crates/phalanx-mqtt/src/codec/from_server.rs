@@ -1,4 +1,4 @@
-//! What servers send, as a client reads it. Only MQTT 5.
+//! Client-side decoding of the packets that an MQTT 5 server sends.
 
 use bytes::{Buf, BytesMut};
 use phalanx_topics::{MESSAGE_BYTES_MAX, TopicName};
@@ -9,32 +9,33 @@ use super::reader::{self, Reader};
 use super::reply::AckKind;
 use super::{Ack, Publish, Reason, Version, properties, publish};
 
-/// The largest packet that a client takes: the largest message, and what the packet says around it.
+/// The maximum packet size that the client accepts: the largest message plus packet overhead.
 const BYTES_MAX: usize = MESSAGE_BYTES_MAX + (64 << 10);
 
-/// A packet of a server.
+/// A packet received from the server.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum FromServer {
     ConnAck(LetIn),
     Publish(Publish),
     Ack(AckKind, Ack),
-    /// How the filters of a subscribe went.
+    /// A SUBACK, with its packet ID and one reason code per filter.
     SubAck(u16, Vec<Reason>),
     Pong,
     Disconnect(Reason),
 }
 
-/// The answer to a CONNECT.
+/// The fields of a CONNACK that the client uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct LetIn {
     pub(crate) session_present: bool,
     pub(crate) reason: Reason,
-    /// How many messages of QoS 1 and 2 the server takes at a time.
+    /// The server's Receive Maximum: how many unacknowledged QoS 1 and 2 messages it accepts.
     pub(crate) receive_maximum: u16,
     pub(crate) packet_bytes_max: usize,
 }
 
-/// Takes the next packet off `bytes`. `None`: more bytes have to come. An error says what is wrong with them.
+/// Removes the next packet from the front of `bytes`. Returns `None` if more bytes are needed, or an error
+/// that describes a protocol violation.
 pub(crate) fn read(
     bytes: &mut BytesMut,
     last_topic: &mut Option<TopicName>,
@@ -47,11 +48,11 @@ fn next(bytes: &mut BytesMut, last_topic: &mut Option<TopicName>) -> Parsed<Opti
     let (length, head) = match reader::variable(bytes.get(1..).unwrap_or_default()) {
         Some(Some((length, digits))) => (length as usize, 1 + digits),
         Some(None) => return Ok(None),
-        None => return malformed("the length of a packet has more than four bytes"),
+        None => return malformed("the Remaining Length has more than four bytes"),
     };
     let total = head + length;
     if total > BYTES_MAX {
-        return malformed("a packet is larger than any message");
+        return malformed("the packet exceeds the client's maximum packet size");
     }
     let Some(body) = bytes.get(head..total) else { return Ok(None) };
     let mut reader = Reader::new(body);
@@ -66,7 +67,7 @@ fn next(bytes: &mut BytesMut, last_topic: &mut Option<TopicName>) -> Parsed<Opti
     Ok(Some(packet))
 }
 
-/// Reads what is no message. What a later server says besides is left unread.
+/// Reads any packet other than PUBLISH. Trailing bytes, which a newer server may add, are ignored.
 fn other(first: u8, reader: &mut Reader<'_>) -> Parsed<FromServer> {
     Ok(match first {
         0x20 => FromServer::ConnAck(let_in(reader)?),
@@ -82,7 +83,7 @@ fn other(first: u8, reader: &mut Reader<'_>) -> Parsed<FromServer> {
         }
         0xD0 => FromServer::Pong,
         0xE0 => FromServer::Disconnect(reason(reader)?),
-        _ => return forbidden("a server sends a packet that only clients send, or none at all"),
+        _ => return forbidden("the packet type is unknown or may only be sent by clients"),
     })
 }
 

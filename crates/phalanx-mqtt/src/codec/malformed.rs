@@ -1,10 +1,10 @@
-//! Bytes that no client may send.
+//! Errors for malformed packets and protocol violations.
 
 use bytes::{Bytes, BytesMut};
 
 use super::{Reason, Version, reply};
 
-/// What a parser says of bytes that it cannot take.
+/// A parse error: an MQTT reason code and a description.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Fault {
     pub(super) reason: Reason,
@@ -13,23 +13,23 @@ pub(super) struct Fault {
 
 pub(super) type Parsed<T> = Result<T, Fault>;
 
-/// A fault for bytes that are no packet.
+/// Returns a Malformed Packet error, for bytes that cannot be parsed.
 pub(super) fn malformed<T>(what: &'static str) -> Parsed<T> {
     Err(Fault { reason: Reason::MALFORMED, what })
 }
 
-/// A fault for a packet that the standard forbids here.
+/// Returns a Protocol Error, for a packet that parses but that the specification forbids.
 pub(super) fn forbidden<T>(what: &'static str) -> Parsed<T> {
     Err(Fault { reason: Reason::PROTOCOL_ERROR, what })
 }
 
-/// A client has sent what is no packet, or one that is not allowed: its connection ends.
+/// A client sent a malformed packet or violated the protocol. Its connection must be closed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("the client broke the protocol: {what} (reason {:#04x})", .reason.0)]
+#[error("the client violated the MQTT protocol: {what} (reason code {:#04x})", .reason.0)]
 pub struct Malformed {
-    /// The standard's code for it.
+    /// The MQTT reason code for the error.
     pub reason: Reason,
-    /// What is wrong.
+    /// A description of the error, which is also sent as the Reason String.
     pub what: &'static str,
     pub(super) version: Option<Version>,
     pub(super) is_accepted: bool,
@@ -37,7 +37,8 @@ pub struct Malformed {
 }
 
 impl Malformed {
-    /// What the client is told before its connection is closed. Empty where its version has no words for it.
+    /// Returns the CONNACK or DISCONNECT to send before closing the connection. The result is empty if the
+    /// client's protocol version is unknown or cannot express the error.
     #[must_use]
     pub fn last_words(&self) -> Bytes {
         let mut out = BytesMut::new();

@@ -1,4 +1,4 @@
-//! The packets of MQTT 3.1.1 and 5 as bytes: what clients send is decoded, what they are sent is encoded.
+//! The codec for MQTT 3.1.1 and MQTT 5 control packets.
 
 mod connect;
 mod decoder;

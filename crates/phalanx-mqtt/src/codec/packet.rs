@@ -1,4 +1,4 @@
-//! What clients send.
+//! The decoded packets that clients send.
 
 use std::fmt;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use phalanx_topics::{Filter, Properties, Qos, TopicName};
 
 use super::Reason;
 
-/// The version of the protocol that a client speaks.
+/// The MQTT protocol version of a client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Version {
     /// MQTT 3.1.1.
@@ -17,66 +17,66 @@ pub enum Version {
     V5,
 }
 
-/// A packet of a client.
+/// A control packet received from a client.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Packet {
-    /// The first one of a connection.
+    /// CONNECT: the first packet of a connection.
     Connect(Box<Connect>),
-    /// A message.
+    /// PUBLISH: an application message.
     Publish(Publish),
-    /// A message of QoS 1 has arrived.
+    /// PUBACK: the client has received a QoS 1 message.
     PubAck(Ack),
-    /// A message of QoS 2 has arrived.
+    /// PUBREC: the client has received a QoS 2 message.
     PubRec(Ack),
-    /// The client forgets the packet id of a message of QoS 2 that it has sent.
+    /// PUBREL: the client releases the packet ID of a QoS 2 message that it sent.
     PubRel(Ack),
-    /// The client has forgotten the packet id of a message of QoS 2 that it has got.
+    /// PUBCOMP: the client completes the exchange for a QoS 2 message that it received.
     PubComp(Ack),
-    /// It wants the messages of filters.
+    /// SUBSCRIBE: the client subscribes to topic filters.
     Subscribe(Subscribe),
-    /// It wants them no more.
+    /// UNSUBSCRIBE: the client removes subscriptions.
     Unsubscribe(Unsubscribe),
-    /// It is there.
+    /// PINGREQ: a keep-alive ping.
     PingReq,
-    /// It goes.
+    /// DISCONNECT: the client is closing the connection.
     Disconnect(Disconnect),
-    /// A step of a proof, which MQTT 5 knows.
+    /// AUTH: a step of MQTT 5 enhanced authentication.
     Auth(Reason),
 }
 
-/// How a client introduces itself.
+/// The contents of a CONNECT packet.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Connect {
-    /// What it speaks.
+    /// The client's protocol version.
     pub version: Version,
-    /// Its id; empty where it wants one.
+    /// The client ID, or an empty string if the server should assign one.
     pub client_id: String,
-    /// Whether it begins without what an earlier connection has left.
+    /// The Clean Start flag (Clean Session in MQTT 3.1.1): whether to discard any existing session.
     pub clean_start: bool,
-    /// For how many seconds it may be silent; 0 for ever.
+    /// The Keep Alive interval in seconds. 0 disables it.
     pub keep_alive: u16,
-    /// For how many seconds its session lasts after the connection; `u32::MAX` for ever.
+    /// The Session Expiry Interval in seconds. `u32::MAX` means that the session never expires.
     pub session_expiry: u32,
-    /// How many messages of QoS 1 and 2 it takes at a time.
+    /// The Receive Maximum: how many unacknowledged QoS 1 and 2 messages the client accepts.
     pub receive_maximum: u16,
-    /// The largest packet that it takes.
+    /// The Maximum Packet Size in bytes that the client accepts, if it set one.
     pub maximum_packet_size: Option<u32>,
-    /// How many aliases of topics it takes.
+    /// The Topic Alias Maximum: how many aliases the server may define for the client.
     pub topic_alias_maximum: u16,
-    /// Whether it asks where to have answers sent.
+    /// Whether the client requests Response Information, a prefix for its response topics.
     pub wants_response_information: bool,
-    /// How it would prove who it is, beside a password.
+    /// The Authentication Method, if the client wants enhanced authentication.
     pub authentication_method: Option<String>,
-    /// Its user name.
+    /// The user name, if the client sent one.
     pub user: Option<String>,
-    /// Its password.
+    /// The password, if the client sent one.
     pub password: Option<Bytes>,
-    /// What is published when it is lost.
+    /// The Will Message, which is published if the connection ends unexpectedly.
     pub will: Option<Will>,
 }
 
 impl fmt::Debug for Connect {
-    /// Without the password.
+    /// Omits the password.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Connect")
             .field("version", &self.version)
@@ -89,109 +89,110 @@ impl fmt::Debug for Connect {
     }
 }
 
-/// What a client has published when its connection is lost.
+/// A Will Message, which the server publishes if a client's connection ends unexpectedly.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Will {
-    /// Where.
+    /// The topic to publish the will to.
     pub topic: TopicName,
-    /// What.
+    /// The payload of the will.
     pub payload: Bytes,
-    /// How hard the cluster tries.
+    /// The QoS to publish the will with.
     pub qos: Qos,
-    /// Whether it is retained.
+    /// Whether the will is published as a retained message.
     pub retain: bool,
-    /// For how many seconds the client may be away before.
+    /// The Will Delay Interval: how many seconds the client has to reconnect before the will is published.
     pub delay: u32,
-    /// For how many seconds it is of use.
+    /// The Message Expiry Interval in seconds, counted from when the will is published.
     pub expiry: Option<u32>,
-    /// What else it says.
+    /// The MQTT 5 properties to publish the will with.
     pub properties: Option<Arc<Properties>>,
 }
 
-/// A message as a client sends it.
+/// The contents of a PUBLISH packet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Publish {
-    /// Its packet id; 0 with QoS 0.
+    /// The packet ID, or 0 for QoS 0.
     pub id: u16,
-    /// Whether it may have been sent before.
+    /// The DUP flag: whether this may be a resend.
     pub dup: bool,
-    /// How hard the cluster tries.
+    /// The QoS of the message.
     pub qos: Qos,
-    /// Whether it is retained.
+    /// The RETAIN flag: whether to store the message as its topic's retained message.
     pub retain: bool,
-    /// Its topic. Without one the alias stands for it.
+    /// The topic name, or `None` if `alias` identifies the topic.
     pub topic: Option<TopicName>,
-    /// The number that stands for the topic from now on, or did so before.
+    /// The Topic Alias. With `topic` it defines the alias, and without it refers to an earlier definition.
     pub alias: Option<u16>,
-    /// For how many seconds it is of use.
+    /// The Message Expiry Interval in seconds.
     pub expiry: Option<u32>,
-    /// What else it says.
+    /// The MQTT 5 properties that are forwarded to subscribers.
     pub properties: Option<Arc<Properties>>,
-    /// What it says.
+    /// The application data.
     pub payload: Bytes,
 }
 
-/// A packet that answers another one.
+/// The contents of a PUBACK, PUBREC, PUBREL or PUBCOMP packet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Ack {
-    /// The id of that one.
+    /// The ID of the packet that is acknowledged.
     pub id: u16,
-    /// How it went.
+    /// The reason code, which is always success in MQTT 3.1.1.
     pub reason: Reason,
 }
 
-/// A client wants the messages of filters.
+/// The contents of a SUBSCRIBE packet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Subscribe {
-    /// Its packet id.
+    /// The packet ID, which the SUBACK repeats.
     pub id: u16,
-    /// The number by which the client knows these filters.
+    /// The Subscription Identifier for all filters in the packet.
     pub subscription_id: Option<u32>,
-    /// Which ones, and how.
+    /// The requested topic filters and their options.
     pub filters: Vec<Wanted>,
 }
 
-/// One filter of a [`Subscribe`].
+/// One topic filter of a [`Subscribe`] packet, with its subscription options.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Wanted {
-    /// Which; or why there is no such one here.
+    /// The topic filter, or the reason code to reject it with if it is invalid.
     pub filter: Result<Filter, Reason>,
-    /// At most so.
+    /// The maximum QoS at which the client wants to receive messages.
     pub qos: Qos,
-    /// Whether it does without what it has published itself.
+    /// The No Local option: whether the client's own messages are withheld from it.
     pub no_local: bool,
-    /// Whether messages keep their mark that they are retained.
+    /// The Retain As Published option: whether forwarded messages keep their retain flag.
     pub retain_as_published: bool,
-    /// Whether it wants what is retained.
+    /// The Retain Handling option: when the client is sent retained messages.
     pub retain_handling: RetainHandling,
 }
 
-/// When a subscriber gets what is retained.
+/// The Retain Handling option, which decides whether a SUBSCRIBE triggers the sending of retained messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum RetainHandling {
-    /// With each subscribe.
+    /// Send retained messages on every SUBSCRIBE.
     #[default]
     Always,
-    /// When the subscription is new.
+    /// Send retained messages only if the subscription did not already exist.
     WhenNew,
-    /// Never.
+    /// Do not send retained messages on SUBSCRIBE.
     Never,
 }
 
-/// A client wants the messages of filters no more.
+/// The contents of an UNSUBSCRIBE packet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Unsubscribe {
-    /// Its packet id.
+    /// The packet ID, which the UNSUBACK repeats.
     pub id: u16,
-    /// Which ones; or why there is no such one here.
+    /// The topic filters to unsubscribe from. An invalid one is replaced by the reason code to reject it
+    /// with.
     pub filters: Vec<Result<Filter, Reason>>,
 }
 
-/// A client goes.
+/// The contents of a DISCONNECT packet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Disconnect {
-    /// Why.
+    /// The reason code for disconnecting.
     pub reason: Reason,
-    /// For how many seconds its session lasts, where that has changed.
+    /// The new Session Expiry Interval in seconds, if the client changes it.
     pub session_expiry: Option<u32>,
 }

@@ -1,4 +1,4 @@
-//! The properties of MQTT 5 that clients send.
+//! Decoding of MQTT 5 properties.
 
 use std::sync::Arc;
 
@@ -9,10 +9,12 @@ use super::Reason;
 use super::malformed::{Fault, Parsed, forbidden, malformed};
 use super::reader::Reader;
 
-/// The most user properties of one packet. Each takes ten times as much memory as it may have bytes.
+/// The maximum number of User Properties in one packet. A decoded property can take ten times its encoded
+/// size in memory.
 pub const USER_PROPERTIES_MAX: usize = 1_000;
 
-/// Reads a section of properties, each by `take`, which says whether the packet may have it.
+/// Reads a property section. `take` reads the value of each property and returns whether the packet may
+/// contain it.
 pub(super) fn read<'a>(
     reader: &mut Reader<'a>,
     mut take: impl FnMut(u8, &mut Reader<'a>) -> Parsed<bool>,
@@ -22,13 +24,13 @@ pub(super) fn read<'a>(
     while !section.is_empty() {
         let id = section.u8()?;
         if !take(id, &mut section)? {
-            return malformed("a property is unknown, or not allowed in this packet");
+            return malformed("a property is unknown or not allowed in this packet");
         }
     }
     Ok(())
 }
 
-/// Reads those of a packet that has none but a text for people and user properties.
+/// Skips a property section that may contain only a Reason String and User Properties.
 pub(super) fn skip(reader: &mut Reader<'_>) -> Parsed<()> {
     let mut text = None;
     read(reader, |id, reader| match id {
@@ -38,30 +40,30 @@ pub(super) fn skip(reader: &mut Reader<'_>) -> Parsed<()> {
     })
 }
 
-/// Notes a property that a packet has once.
+/// Stores the value of a property, and fails if the property has already occurred in the packet.
 pub(super) fn once<T>(place: &mut Option<T>, value: T) -> Parsed<bool> {
-    if place.replace(value).is_some() { forbidden("a property is there twice") } else { Ok(true) }
+    if place.replace(value).is_some() { forbidden("a property occurs more than once") } else { Ok(true) }
 }
 
 pub(super) fn pair<'a>(reader: &mut Reader<'a>) -> Parsed<(&'a str, &'a str)> {
     Ok((reader.text()?, reader.text()?))
 }
 
-/// A topic that is to be one.
+/// Parses a topic name, and maps a failure to the Topic Name Invalid reason code.
 pub(super) fn topic(text: &str) -> Parsed<TopicName> {
     TopicName::new(text).map_err(|error| {
         let what = match error {
-            TopicError::Empty => "a topic is empty",
-            TopicError::TooLong { .. } => "a topic has more than 1,024 bytes",
-            TopicError::TooDeep => "a topic has more than 32 levels",
-            TopicError::Wildcard => "a topic has a wildcard",
-            _ => "a topic is not valid",
+            TopicError::Empty => "a topic name is empty",
+            TopicError::TooLong { .. } => "a topic name is longer than 1,024 bytes",
+            TopicError::TooDeep => "a topic name has more than 32 levels",
+            TopicError::Wildcard => "a topic name contains a wildcard",
+            _ => "a topic name is invalid",
         };
         Fault { reason: Reason::TOPIC_NOT_VALID, what }
     })
 }
 
-/// What a message or a will says beside its payload.
+/// Collects the properties of a PUBLISH or a will while they are decoded.
 #[derive(Default)]
 pub(super) struct MessageProperties {
     properties: Properties,
@@ -70,7 +72,7 @@ pub(super) struct MessageProperties {
 }
 
 impl MessageProperties {
-    /// Takes one that messages and wills may both have.
+    /// Reads a property that both PUBLISH packets and wills may have. Returns `false` for any other property.
     pub(super) fn take(&mut self, id: u8, reader: &mut Reader<'_>) -> Parsed<bool> {
         if id == 0x02 {
             return once(&mut self.expiry, reader.u32()?);

@@ -1,4 +1,4 @@
-//! Messages, from clients and to them.
+//! Decoding and encoding of PUBLISH packets.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use phalanx_topics::{Message, Properties, Qos, TopicName};
@@ -10,35 +10,36 @@ use super::reader::{Reader, text};
 use super::reply::{put_text, put_variable, variable_len};
 use super::{Publish, Reason, Version};
 
-/// Reads all but the payload, which is what the reader has left. Most publishers name the same topic again: `last` spares its making.
+/// Reads a PUBLISH up to its payload, which stays in `reader`. `last` caches the previous topic, because most
+/// publishers repeat it.
 pub(super) fn read(
     version: Version,
     flags: u8,
     last: &mut Option<TopicName>,
     reader: &mut Reader<'_>,
 ) -> Parsed<Publish> {
-    let Some(qos) = qos(flags >> 1) else { return malformed("the QoS of a message is 3") };
+    let Some(qos) = qos(flags >> 1) else { return malformed("the QoS of a PUBLISH is 3") };
     let dup = flags & 0x08 != 0;
     if dup && qos == Qos::AtMostOnce {
-        return malformed("a message of QoS 0 is marked as sent again");
+        return malformed("a QoS 0 PUBLISH has the DUP flag set");
     }
     let name = reader.binary()?;
     let id = if qos == Qos::AtMostOnce { 0 } else { reader.packet_id()? };
     let (mut said, mut alias) = (MessageProperties::default(), None);
     if version == Version::V5 {
         properties::read(reader, |id, reader| match id {
-            0x0B => forbidden("a client sends a subscription id with a message"),
+            0x0B => forbidden("a PUBLISH from a client must not have a Subscription Identifier"),
             0x23 => once(&mut alias, reader.u16()?),
             _ => said.take(id, reader),
         })?;
     }
     if alias == Some(0) {
-        return Err(Fault { reason: Reason::TOPIC_ALIAS_NOT_VALID, what: "the alias of a topic is 0" });
+        return Err(Fault { reason: Reason::TOPIC_ALIAS_NOT_VALID, what: "the Topic Alias is 0" });
     }
     let topic = match alias {
         Some(_) if name.is_empty() => None,
         None if name.is_empty() && version == Version::V5 => {
-            return forbidden("a message has neither a topic nor an alias");
+            return forbidden("a PUBLISH has neither a topic name nor a Topic Alias");
         }
         _ => match last.as_ref().filter(|last| last.as_str().as_bytes() == name) {
             Some(last) => Some(last.clone()),
@@ -58,26 +59,27 @@ pub(super) fn read(
     })
 }
 
-/// A message for a client.
+/// The fields of a PUBLISH packet to encode.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Outgoing<'a> {
     pub(crate) message: &'a Message,
     pub(crate) qos: Qos,
     pub(crate) retain: bool,
     pub(crate) dup: bool,
-    /// The packet id, which counts from QoS 1 on.
+    /// The packet ID. Ignored for QoS 0.
     pub(crate) id: u16,
     pub(crate) subscriptions: &'a [u32],
-    /// For how many seconds it is still of use.
+    /// The remaining Message Expiry Interval in seconds.
     pub(crate) expiry: Option<u32>,
-    /// The number that stands for the topic, and whether the client knows it already.
+    /// The Topic Alias, and whether the receiver already knows it.
     pub(crate) alias: Option<(u16, bool)>,
 }
 
-/// From this size on a payload is not copied for each client.
+/// The size from which a payload is shared between clients instead of being copied for each.
 pub(crate) const SHARED_BYTES_MIN: usize = 32 << 10;
 
-/// Puts a message at the end of `out`, unless its packet is larger than `limit`. A large payload goes to `tail`, and follows `out`.
+/// Appends a PUBLISH to `out`, or returns `false` if the packet would exceed `limit`. A large payload is put
+/// in `tail` instead, and must be sent right after `out`.
 pub(crate) fn encode_publish(
     out: &mut BytesMut,
     tail: &mut Option<Bytes>,

@@ -1,8 +1,8 @@
-//! Reads the parts that packets are made of.
+//! Decoding of MQTT's primitive data types.
 
 use super::malformed::{Parsed, malformed};
 
-/// Bytes of a packet that are still to be read.
+/// A cursor over the unread bytes of a packet.
 #[derive(Clone, Copy)]
 pub(super) struct Reader<'a>(&'a [u8]);
 
@@ -21,7 +21,7 @@ impl<'a> Reader<'a> {
 
     pub(super) fn take(&mut self, bytes: usize) -> Parsed<&'a [u8]> {
         let Some((taken, rest)) = self.0.split_at_checked(bytes) else {
-            return malformed("a packet ends in the middle of a field");
+            return malformed("the packet ends in the middle of a field");
         };
         self.0 = rest;
         Ok(taken)
@@ -29,7 +29,7 @@ impl<'a> Reader<'a> {
 
     fn array<const N: usize>(&mut self) -> Parsed<[u8; N]> {
         let Some((taken, rest)) = self.0.split_first_chunk::<N>() else {
-            return malformed("a packet ends in the middle of a number");
+            return malformed("the packet ends in the middle of an integer");
         };
         self.0 = rest;
         Ok(*taken)
@@ -47,32 +47,32 @@ impl<'a> Reader<'a> {
         self.array().map(u32::from_be_bytes)
     }
 
-    /// A byte that is 0 or 1.
+    /// Reads a byte that must be 0 or 1.
     pub(super) fn flag(&mut self) -> Parsed<bool> {
         match self.u8()? {
             0 => Ok(false),
             1 => Ok(true),
-            _ => super::malformed::forbidden("a property that is 0 or 1 has another value"),
+            _ => super::malformed::forbidden("a boolean property is neither 0 nor 1"),
         }
     }
 
-    /// A packet id, which is never 0.
+    /// Reads a packet ID, which must not be 0.
     pub(super) fn packet_id(&mut self) -> Parsed<u16> {
         match self.u16()? {
-            0 => malformed("a packet id is 0"),
+            0 => malformed("the packet ID is 0"),
             id => Ok(id),
         }
     }
 
-    /// A number of one to four bytes, in its shortest form.
+    /// Reads a Variable Byte Integer, which must use its shortest encoding.
     pub(super) fn variable(&mut self) -> Parsed<u32> {
         match variable(self.0) {
             Some(Some((value, bytes))) if bytes == 1 || value >= 1 << (7 * (bytes - 1)) => {
                 self.0 = self.0.get(bytes..).unwrap_or_default();
                 Ok(value)
             }
-            Some(_) => malformed("a number of variable length is cut off, or not in its shortest form"),
-            None => malformed("a number of variable length has more than four bytes"),
+            Some(_) => malformed("a Variable Byte Integer is truncated or not minimally encoded"),
+            None => malformed("a Variable Byte Integer has more than four bytes"),
         }
     }
 
@@ -86,16 +86,17 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// Bytes as a text, which has neither surrogates nor NUL.
+/// Validates an MQTT string: UTF-8 without surrogates or NUL characters.
 pub(super) fn text(bytes: &[u8]) -> Parsed<&str> {
     match std::str::from_utf8(bytes) {
         Ok(text) if !bytes.contains(&0) => Ok(text),
-        Ok(_) => malformed("a text has a NUL character"),
-        Err(_) => malformed("a text is not in UTF-8"),
+        Ok(_) => malformed("a string contains a NUL character"),
+        Err(_) => malformed("a string is not valid UTF-8"),
     }
 }
 
-/// A number of variable length and how many bytes it has. `Some(None)` while bytes are missing, `None` if it is none.
+/// Decodes a Variable Byte Integer into its value and encoded length. Returns `Some(None)` if more bytes are
+/// needed, and `None` if it is longer than four bytes.
 pub(super) fn variable(bytes: &[u8]) -> Option<Option<(u32, usize)>> {
     let mut value = 0;
     for index in 0..4 {

@@ -1,66 +1,66 @@
-//! What a packet says about the one that it answers.
+//! MQTT 5 reason codes.
 
-/// A reason code of MQTT 5. From 0x80 on it is a failure.
+/// An MQTT 5 reason code. Values from 0x80 upwards indicate failure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Reason(pub u8);
 
 impl Reason {
-    /// Done, or an orderly end.
+    /// The operation succeeded, or the disconnection is normal.
     pub const SUCCESS: Self = Self(0x00);
-    /// A client goes, and wants its will published.
+    /// The client is disconnecting and wants its will to be published.
     pub const DISCONNECT_WITH_WILL: Self = Self(0x04);
-    /// No subscriber matched.
+    /// The client had no subscription to the filter in its UNSUBSCRIBE.
     pub const NO_SUBSCRIPTION: Self = Self(0x11);
-    /// A failure without a code of its own.
+    /// An error that no other reason code describes.
     pub const UNSPECIFIED: Self = Self(0x80);
-    /// Bytes that are no packet.
+    /// The packet could not be parsed.
     pub const MALFORMED: Self = Self(0x81);
-    /// A packet that is not allowed here.
+    /// The packet is well formed but violates the protocol.
     pub const PROTOCOL_ERROR: Self = Self(0x82);
-    /// This server cannot take it, now or later.
+    /// The packet is valid, but this server will never accept it (Implementation Specific Error).
     pub const NOT_ACCEPTED: Self = Self(0x83);
-    /// The version is neither 3.1.1 nor 5.
+    /// The protocol version is neither 3.1.1 nor 5.
     pub const UNSUPPORTED_VERSION: Self = Self(0x84);
-    /// The client may not have this id.
+    /// The client ID is not allowed.
     pub const CLIENT_ID_NOT_VALID: Self = Self(0x85);
-    /// The user name or the password is wrong.
+    /// The user name or password is wrong.
     pub const BAD_CREDENTIALS: Self = Self(0x86);
-    /// No rule allows it.
+    /// The client is not authorized to perform the operation.
     pub const NOT_AUTHORIZED: Self = Self(0x87);
-    /// The node does not serve now.
+    /// The node is not serving clients at the moment.
     pub const SERVER_UNAVAILABLE: Self = Self(0x88);
-    /// The node has too much to do.
+    /// The node is overloaded.
     pub const SERVER_BUSY: Self = Self(0x89);
-    /// The node stops.
+    /// The node is shutting down.
     pub const SERVER_SHUTTING_DOWN: Self = Self(0x8B);
-    /// The node does not know this kind of proof.
+    /// The node does not support the requested Authentication Method.
     pub const BAD_AUTHENTICATION_METHOD: Self = Self(0x8C);
-    /// The client was silent for too long.
+    /// No packet arrived from the client within 1.5 times its Keep Alive.
     pub const KEEP_ALIVE_TIMEOUT: Self = Self(0x8D);
-    /// Another connection has this client's id now.
+    /// Another connection with the same client ID has taken over the session.
     pub const SESSION_TAKEN_OVER: Self = Self(0x8E);
-    /// The filter is not accepted.
+    /// The topic filter is invalid.
     pub const FILTER_NOT_VALID: Self = Self(0x8F);
-    /// The topic is not accepted.
+    /// The topic name is invalid.
     pub const TOPIC_NOT_VALID: Self = Self(0x90);
-    /// The packet id is taken.
+    /// The packet ID is already in use.
     pub const PACKET_ID_IN_USE: Self = Self(0x91);
-    /// The packet id is not known.
+    /// No exchange with this packet ID is in progress.
     pub const PACKET_ID_NOT_FOUND: Self = Self(0x92);
-    /// More messages are under way than the receiver takes.
+    /// More messages are in flight than the receiver's Receive Maximum allows.
     pub const RECEIVE_MAXIMUM_EXCEEDED: Self = Self(0x93);
-    /// The alias is 0, too high, or names no topic.
+    /// The Topic Alias is 0, above the maximum, or undefined.
     pub const TOPIC_ALIAS_NOT_VALID: Self = Self(0x94);
-    /// The packet is larger than the receiver takes.
+    /// The packet exceeds the receiver's Maximum Packet Size.
     pub const PACKET_TOO_LARGE: Self = Self(0x95);
-    /// A limit is reached.
+    /// A quota or limit of the server has been exceeded.
     pub const QUOTA_EXCEEDED: Self = Self(0x97);
     /// An operator has closed the connection.
     pub const ADMINISTRATIVE_ACTION: Self = Self(0x98);
-    /// Shared subscriptions are not served.
+    /// The server does not support shared subscriptions.
     pub const SHARED_NOT_SUPPORTED: Self = Self(0x9E);
 
-    /// Whether it says that something has failed.
+    /// Returns whether the reason code indicates failure.
     #[must_use]
     pub fn is_failure(self) -> bool {
         self.0 >= 0x80

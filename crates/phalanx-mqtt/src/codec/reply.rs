@@ -1,4 +1,4 @@
-//! What clients are sent beside messages.
+//! Encoding of the server's packets other than PUBLISH.
 
 use bytes::{BufMut, BytesMut};
 
@@ -13,7 +13,7 @@ pub(super) fn variable_len(value: usize) -> usize {
     }
 }
 
-/// Writes a number below 2^28, as all lengths here are.
+/// Writes a Variable Byte Integer. `value` must be below 2^28, as all lengths here are.
 pub(super) fn put_variable(out: &mut BytesMut, mut value: usize) {
     while value >= 0x80 {
         out.put_u8(value as u8 | 0x80);
@@ -26,31 +26,33 @@ pub(super) fn put_text(out: &mut BytesMut, text: &str) {
     put_binary(out, text.as_bytes());
 }
 
-/// Writes bytes with their length. What comes from other nodes may be longer than a client can be told: it is cut off.
+/// Writes bytes with a two-byte length prefix. Data from other nodes may be longer than the prefix allows,
+/// and is then truncated.
 pub(super) fn put_binary(out: &mut BytesMut, bytes: &[u8]) {
     let bytes = bytes.get(..usize::from(u16::MAX)).unwrap_or(bytes);
     out.put_u16(bytes.len() as u16);
     out.put_slice(bytes);
 }
 
-/// Which packet answers one of a message.
+/// The type of an acknowledgement packet in a QoS 1 or 2 exchange. The value is the packet's first byte.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[expect(clippy::enum_variant_names, reason = "the names of the standard")]
+#[expect(clippy::enum_variant_names, reason = "these are the names in the MQTT specification")]
 pub(crate) enum AckKind {
-    /// To a message of QoS 1.
+    /// Acknowledges a QoS 1 PUBLISH.
     PubAck = 0x40,
-    /// To a message of QoS 2.
+    /// Acknowledges a QoS 2 PUBLISH.
     PubRec = 0x50,
-    /// To a PUBREC.
+    /// Responds to a PUBREC.
     PubRel = 0x62,
-    /// To a PUBREL.
+    /// Responds to a PUBREL.
     PubComp = 0x70,
 }
 
 pub(crate) fn ack(out: &mut BytesMut, version: Version, kind: AckKind, id: u16, reason: Reason) {
     let [high, low] = id.to_be_bytes();
     if out.capacity() == 0 {
-        // Most go out alone: what is full becomes `Bytes` as it is.
+        // Most acknowledgements are sent alone, and an exactly full buffer converts to `Bytes` without
+        // another allocation.
         *out = BytesMut::with_capacity(4);
     }
     if version == Version::V311 || reason == Reason::SUCCESS {
@@ -64,7 +66,7 @@ pub(crate) fn ping_response(out: &mut BytesMut) {
     out.put_slice(&[0xD0, 0]);
 }
 
-/// How each filter of a subscribe went: the QoS that was granted, or a failure.
+/// Encodes a SUBACK with the granted QoS or a failure code for each filter.
 pub(crate) fn suback(out: &mut BytesMut, version: Version, id: u16, reasons: &[Reason]) {
     let section = usize::from(version == Version::V5);
     out.put_u8(0x90);
@@ -75,7 +77,7 @@ pub(crate) fn suback(out: &mut BytesMut, version: Version, id: u16, reasons: &[R
     out.extend(reasons.iter().map(code));
 }
 
-/// How each filter of an unsubscribe went. MQTT 3.1.1 is not told.
+/// Encodes an UNSUBACK with a reason code for each filter. MQTT 3.1.1 omits the codes.
 pub(crate) fn unsuback(out: &mut BytesMut, version: Version, id: u16, reasons: &[Reason]) {
     let reasons = if version == Version::V5 { reasons } else { &[] };
     let section = usize::from(version == Version::V5);
@@ -86,7 +88,7 @@ pub(crate) fn unsuback(out: &mut BytesMut, version: Version, id: u16, reasons: &
     out.extend(reasons.iter().map(|reason| reason.0));
 }
 
-/// Why the connection ends, which MQTT 3.1.1 is not told.
+/// Encodes a DISCONNECT. Writes nothing for MQTT 3.1.1, where servers do not send this packet.
 pub(crate) fn disconnect(out: &mut BytesMut, version: Version, reason: Reason, text: Option<&str>) {
     if version == Version::V311 {
         return;
@@ -106,7 +108,7 @@ fn put_reason(out: &mut BytesMut, text: Option<&str>) {
     }
 }
 
-/// What a client that is let in has to know.
+/// The fields of the CONNACK for an accepted client.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct ConnAck {
     pub(crate) session_present: bool,
@@ -147,7 +149,7 @@ pub(crate) fn connack(out: &mut BytesMut, version: Version, says: &ConnAck) {
         section.put_u8(0x1A);
         put_text(&mut section, text);
     }
-    // There are shared subscriptions.
+    // Shared Subscription Available.
     section.put_slice(&[0x2A, 1]);
     out.put_u8(0x20);
     put_variable(out, 2 + variable_len(section.len()) + section.len());
@@ -156,7 +158,8 @@ pub(crate) fn connack(out: &mut BytesMut, version: Version, says: &ConnAck) {
     out.put_slice(&section);
 }
 
-/// The CONNACK for a client that is not let in. MQTT 3.1.1 has five reasons, and is closed without a word for others.
+/// Encodes a CONNACK that refuses a connection. MQTT 3.1.1 has only five return codes, so nothing is written
+/// for other reasons.
 pub(crate) fn refusal(out: &mut BytesMut, version: Version, reason: Reason, text: Option<&str>) {
     if version == Version::V5 {
         let properties = text.map_or(0, |text| 3 + text.len());

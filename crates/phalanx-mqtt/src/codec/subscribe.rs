@@ -1,4 +1,4 @@
-//! Which filters a client wants, and which no more.
+//! Decoding of SUBSCRIBE and UNSUBSCRIBE packets.
 
 use phalanx_topics::Filter;
 
@@ -8,7 +8,8 @@ use super::properties::{self, once, pair};
 use super::reader::Reader;
 use super::{Reason, RetainHandling, Subscribe, Unsubscribe, Version, Wanted};
 
-/// The most filters of one packet. Each costs more than its bytes say.
+/// The maximum number of topic filters in one packet. A filter costs far more to process than its size
+/// suggests.
 pub const FILTERS_MAX: usize = 1_000;
 
 pub(super) fn read(version: Version, reader: &mut Reader<'_>) -> Parsed<Subscribe> {
@@ -22,14 +23,14 @@ pub(super) fn read(version: Version, reader: &mut Reader<'_>) -> Parsed<Subscrib
         })?;
     }
     if subscription_id == Some(0) {
-        return forbidden("a subscription id is 0");
+        return forbidden("the Subscription Identifier is 0");
     }
     let mut filters = Vec::new();
     while !reader.is_empty() {
         add(&mut filters, wanted(version, reader)?)?;
     }
     if filters.is_empty() {
-        return forbidden("a subscribe has no filter");
+        return forbidden("a SUBSCRIBE has no topic filter");
     }
     Ok(Subscribe { id, subscription_id, filters })
 }
@@ -38,24 +39,27 @@ fn wanted(version: Version, reader: &mut Reader<'_>) -> Parsed<Wanted> {
     let (text, options) = (reader.text()?, reader.u8()?);
     let reserved = if version == Version::V5 { 0xC0 } else { 0xFC };
     let Some(qos) = qos(options).filter(|_| options & reserved == 0) else {
-        return malformed("the options of a filter have reserved bits, or QoS 3");
+        return malformed("the subscription options have reserved bits set or request QoS 3");
     };
     let retain_handling = match options >> 4 {
         0 => RetainHandling::Always,
         1 => RetainHandling::WhenNew,
         2 => RetainHandling::Never,
-        _ => return forbidden("the retain handling of a filter is 3"),
+        _ => return forbidden("the Retain Handling option is 3"),
     };
     let (filter, no_local) = (filter(text), options & 0x04 != 0);
     if no_local && is_shared(text) {
-        return forbidden("a shared subscription has no local");
+        return forbidden("No Local must not be set on a shared subscription");
     }
     Ok(Wanted { filter, qos, no_local, retain_as_published: options & 0x08 != 0, retain_handling })
 }
 
 fn add<T>(filters: &mut Vec<T>, filter: T) -> Parsed<()> {
     if filters.len() == FILTERS_MAX {
-        return Err(Fault { reason: Reason::QUOTA_EXCEEDED, what: "a packet has more than 1,000 filters" });
+        return Err(Fault {
+            reason: Reason::QUOTA_EXCEEDED,
+            what: "the packet has more than 1,000 topic filters",
+        });
     }
     filters.push(filter);
     Ok(())
@@ -80,7 +84,7 @@ pub(super) fn read_unsubscribe(version: Version, reader: &mut Reader<'_>) -> Par
         add(&mut filters, filter(reader.text()?))?;
     }
     if filters.is_empty() {
-        forbidden("an unsubscribe has no filter")
+        forbidden("an UNSUBSCRIBE has no topic filter")
     } else {
         Ok(Unsubscribe { id, filters })
     }

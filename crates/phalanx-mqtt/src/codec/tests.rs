@@ -1,4 +1,4 @@
-//! Packets as bytes, and bytes that are no packets.
+//! Tests of the codec with valid and malformed packets.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use proptest::test_runner::RngSeed;
 use super::reply::{put_text, put_variable};
 use super::*;
 
-/// A packet of these parts.
+/// Builds a packet from its first byte and body.
 fn packet(first: u8, body: &[u8]) -> BytesMut {
     let mut out = BytesMut::new();
     out.put_u8(first);
@@ -27,7 +27,7 @@ fn connect_of(level: u8, flags: u8, rest: &[u8]) -> BytesMut {
     packet(0x10, &body)
 }
 
-/// A decoder whose client is let in.
+/// Returns a decoder whose client has been accepted.
 fn decoder(version: Version) -> Decoder {
     let mut decoder = Decoder::new();
     let mut connect = match version {
@@ -54,7 +54,7 @@ fn a_connect_says_who_comes() {
     put_text(&mut rest, "me");
     put_text(&mut rest, "secret");
     let Ok(Some(Packet::Connect(connect))) = Decoder::new().decode(&mut connect_of(5, 0xEC, &rest)) else {
-        panic!("it is a connect");
+        panic!("expected a CONNECT");
     };
     assert_eq!((connect.client_id.as_str(), connect.keep_alive, connect.session_expiry), ("lamp", 60, 9));
     assert_eq!(connect.password.as_deref(), Some(b"secret".as_slice()));
@@ -81,7 +81,7 @@ fn other_versions_are_refused_in_their_words() {
     let error = Decoder::new().decode(&mut packet(0x10, &body)).unwrap_err();
     assert_eq!(*error.last_words(), [0x20, 2, 0, 1]);
     let error = Decoder::new().decode(&mut connect_of(0x84, 2, &[0, 1, b'a'])).unwrap_err();
-    assert_eq!(*error.last_words(), [0x20, 2, 0, 1], "a bridge of mosquitto");
+    assert_eq!(*error.last_words(), [0x20, 2, 0, 1], "a Mosquitto bridge");
     let error = Decoder::new().decode(&mut connect_of(6, 2, &[0, 0, 0])).unwrap_err();
     assert_eq!(*error.last_words(), [0x20, 3, 0, 0x84, 0]);
 }
@@ -126,17 +126,17 @@ fn what_the_standard_forbids_is_refused_with_its_code() {
         (Version::V5, 0x30, &[0, 1, b'#', 0], Reason::TOPIC_NOT_VALID),
         (Version::V5, 0x30, &[0, 0, 0], Reason::PROTOCOL_ERROR),
         (Version::V5, 0x30, &[0, 0, 3, 0x23, 0, 0], Reason::TOPIC_ALIAS_NOT_VALID),
-        // Properties: twice, unknown, from servers only, cut off, 2 for a flag.
+        // Properties: duplicate, unknown, server-only, truncated, and a flag with the value 2.
         (Version::V5, 0x30, &[0, 1, b'a', 4, 1, 1, 1, 1], Reason::PROTOCOL_ERROR),
         (Version::V5, 0x30, &[0, 1, b'a', 1, 0x7E], Reason::MALFORMED),
         (Version::V5, 0x30, &[0, 1, b'a', 2, 0x0B, 1], Reason::PROTOCOL_ERROR),
         (Version::V5, 0x30, &[0, 1, b'a', 9, 1, 1], Reason::MALFORMED),
         (Version::V5, 0x30, &[0, 1, b'a', 2, 1, 2], Reason::PROTOCOL_ERROR),
-        // Texts with NUL, a surrogate, or no UTF-8.
+        // Strings with a NUL, a surrogate, or invalid UTF-8.
         (Version::V311, 0x30, &[0, 1, 0], Reason::MALFORMED),
         (Version::V311, 0x30, &[0, 3, 0xED, 0xA0, 0x80], Reason::MALFORMED),
         (Version::V311, 0x30, &[0, 1, 0xFF], Reason::MALFORMED),
-        // Too long; a packet of servers; one that only version 5 has.
+        // Trailing bytes; a server-only packet; a packet that exists only in MQTT 5.
         (Version::V311, 0xC0, &[0], Reason::MALFORMED),
         (Version::V311, 0xD0, &[], Reason::PROTOCOL_ERROR),
         (Version::V311, 0xF0, &[], Reason::MALFORMED),
@@ -153,7 +153,7 @@ fn a_filter_that_is_not_served_is_told_so_alone() {
         body.put_u8(1);
     }
     let Ok(Some(Packet::Subscribe(subscribe))) = decode(Version::V5, 0x82, &body) else {
-        panic!("it is one")
+        panic!("expected a SUBSCRIBE")
     };
     let filters: Vec<_> =
         subscribe.filters.iter().map(|wanted| wanted.filter.as_ref().err().copied()).collect();
@@ -182,7 +182,7 @@ fn a_packet_has_so_many_filters() {
     }
 }
 
-/// All packets of these pieces, and what ended them.
+/// Decodes a stream that arrives in `chunks`. Returns its packets and the error that ended it, if any.
 fn decode_all<'a>(pieces: impl IntoIterator<Item = &'a [u8]>) -> (Vec<Packet>, Option<Malformed>) {
     let (mut decoder, mut read, mut packets) = (decoder(Version::V311), BytesMut::new(), Vec::new());
     for piece in pieces {
@@ -210,14 +210,14 @@ fn a_payload_keeps_little_memory_beside_its_own() {
             read.reserve(READ);
             read.put_slice(piece);
             while let Some(packet) = decoder.decode(&mut read).unwrap() {
-                let Packet::Publish(publish) = packet else { panic!("it is one") };
+                let Packet::Publish(publish) = packet else { panic!("expected a PUBLISH") };
                 payloads.push(publish.payload);
             }
         }
         assert!(read.is_empty() && payloads.len() == 5);
         for payload in payloads {
             assert_eq!(payload.len(), length);
-            // No other packet has a part of the same memory.
+            // The conversion succeeds only if no other packet shares the allocation.
             let memory = payload.try_into_mut().unwrap();
             assert!(memory.capacity() <= 2 * length + 16, "{} for {length}", memory.capacity());
         }

@@ -1,4 +1,4 @@
-//! What a client sends beside messages and their answers. Only MQTT 5.
+//! Client-side encoding of MQTT 5 packets other than PUBLISH and its acknowledgements.
 
 use bytes::{BufMut, BytesMut};
 use phalanx_topics::{Filter, Qos};
@@ -6,7 +6,7 @@ use phalanx_topics::{Filter, Qos};
 use super::Reason;
 use super::reply::{put_text, put_variable};
 
-/// How a client introduces itself.
+/// The fields of the CONNECT that the client sends.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Hello<'a> {
     pub(crate) id: &'a str,
@@ -31,7 +31,8 @@ pub(crate) fn connect(out: &mut BytesMut, hello: &Hello<'_>) {
     put_text(out, hello.id);
 }
 
-/// Asks for the messages of a filter as they were published, and for what is retained.
+/// Encodes a SUBSCRIBE for `filter` with QoS 2, so that messages keep their published QoS. Retained messages
+/// are requested too.
 pub(crate) fn subscribe(out: &mut BytesMut, id: u16, filter: &Filter) {
     out.put_u8(0x82);
     put_variable(out, 2 + 1 + 2 + filter.as_str().len() + 1);
@@ -45,7 +46,8 @@ pub(crate) fn ping(out: &mut BytesMut) {
     out.put_slice(&[0xC0, 0]);
 }
 
-/// Goes in good order. Unless the session stays, the server forgets the client.
+/// Encodes a normal DISCONNECT. Unless `session_stays` is set, it also sets the Session Expiry Interval to 0,
+/// which ends the session.
 pub(crate) fn goodbye(out: &mut BytesMut, session_stays: bool) {
     if session_stays {
         out.put_slice(&[0xE0, 0]);

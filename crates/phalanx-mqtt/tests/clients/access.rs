@@ -1,4 +1,4 @@
-//! No client gets or says what the rules deny.
+//! Tests that access rules restrict what clients publish and receive.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Clients that send anything at any time.
+//! A property test in which clients send arbitrary packets in any order.
 
 use phalanx_mqtt::{
     Ack, Connect, ConnectionId, Disconnect, Packet, Publish, Reason, RetainHandling, Subscribe, Unsubscribe,
@@ -88,7 +88,7 @@ proptest! {
         let mut node = Node::new();
         let mut last = 0;
         for step in steps {
-            // The newest connections are the ones that are open.
+            // Address connections relative to the newest, since those are the ones that are open.
             let of = |back: u64| ConnectionId(last.max(back + 1) - back);
             match step {
                 Step::Connect(id, is_old, clean, receive_maximum) => {
@@ -107,7 +107,7 @@ proptest! {
                 prop_assert!(info.subscriptions <= 4);
             }
         }
-        // All that is kept ends.
+        // Every session must eventually expire.
         node.pass(100_000_000);
         node.pass(100_000_000);
         let status = node.clients.status();

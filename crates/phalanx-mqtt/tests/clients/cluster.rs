@@ -1,4 +1,4 @@
-//! Some nodes whose questions to each other overtake each other, and are lost.
+//! A simulated cluster whose requests and responses can be reordered and lost.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -11,7 +11,7 @@ use phalanx_topics::Answer;
 use crate::kit::{Node, ack, begin, boot};
 use crate::packets::{Got, Seen};
 
-/// What is on its way between two nodes.
+/// A request or response in transit between two nodes.
 enum Flight {
     OfTopics { from: usize, to: usize, body: Bytes },
     OfClients { from: usize, to: usize, number: u64, body: Bytes },
@@ -22,13 +22,14 @@ enum Flight {
 pub(crate) struct Cluster {
     pub(crate) nodes: Vec<Node>,
     flights: Vec<Flight>,
-    /// Questions about clients that have no answer yet: whom they are for, who has asked, and by which number.
+    /// The session requests that a node has received but not responded to, each with its receiver, sender and
+    /// the sender's request number.
     asked: BTreeMap<u64, (usize, usize, u64)>,
     questions: u64,
     down: BTreeSet<usize>,
-    /// A node that reaches no other one, and perhaps lives.
+    /// The node that is partitioned from all others, if any. It may still be running.
     apart: Option<usize>,
-    /// Of a hundred questions and answers so many are lost.
+    /// The percentage of requests and responses that are lost.
     pub(crate) loss_percent: u64,
     random: u64,
 }
@@ -55,7 +56,7 @@ impl Cluster {
         (self.random >> 33) % below.max(1)
     }
 
-    /// Says who is there.
+    /// Reports the current membership to every running node.
     pub(crate) fn tell(&mut self) {
         let all: Vec<Boot> = (0..self.nodes.len()).map(|at| boot(&name(at))).collect();
         let live: Vec<Boot> = all
@@ -83,18 +84,18 @@ impl Cluster {
         }
     }
 
-    /// A node is cut off, and the others hear of it.
+    /// Partitions a node from the others, and updates the membership.
     pub(crate) fn part(&mut self, at: usize) {
         self.apart = Some(at);
         self.tell();
     }
 
-    /// A node is gone, and no other one has noticed.
+    /// Partitions a node from the others without updating the membership.
     pub(crate) fn cut(&mut self, at: usize) {
         self.apart = Some(at);
     }
 
-    /// All reach each other again.
+    /// Heals the partition, and updates the membership.
     pub(crate) fn join(&mut self) {
         self.apart = None;
         self.tell();
@@ -104,13 +105,13 @@ impl Cluster {
         !self.down.contains(&to) && self.apart.is_none_or(|apart| from != apart && to != apart)
     }
 
-    /// A node is gone, and the others hear of it.
+    /// Kills a node, and updates the membership.
     pub(crate) fn kill(&mut self, at: usize) {
         self.end(at);
         self.tell();
     }
 
-    /// A node is gone, and no other one has noticed until they are [told](Self::tell).
+    /// Kills a node. The others do not notice until [`update_membership`](Self::update_membership) is called.
     pub(crate) fn end(&mut self, at: usize) {
         self.down.insert(at);
         for (_, (_, to, number)) in self.asked.extract_if(.., |_, (asked, ..)| *asked == at) {
@@ -122,7 +123,8 @@ impl Cluster {
         self.down.contains(&at)
     }
 
-    /// Takes what nodes have to say, and does one thing that is on its way. Says whether there was one.
+    /// Collects the nodes' output and delivers one random request or response. Returns `false` if none is in
+    /// transit.
     fn step(&mut self) -> bool {
         for (at, node) in self.nodes.iter_mut().enumerate().filter(|(at, _)| !self.down.contains(at)) {
             node.pump();
@@ -183,7 +185,7 @@ impl Cluster {
         true
     }
 
-    /// Questions about groups arrive at once.
+    /// Delivers all share group requests immediately.
     fn carry_shares(&mut self) {
         for at in 0..self.nodes.len() {
             let now = self.nodes[at].now;
@@ -207,7 +209,7 @@ impl Cluster {
         Some(answer)
     }
 
-    /// So many things happen; where there is nothing to do, time passes.
+    /// Runs `steps` steps. A step with nothing to deliver advances time by 10 ms.
     pub(crate) fn run(&mut self, steps: usize) {
         for _ in 0..steps {
             if !self.step() {
@@ -216,7 +218,7 @@ impl Cluster {
         }
     }
 
-    /// Time passes for all.
+    /// Advances time on all nodes and runs the timers that are due.
     pub(crate) fn pass(&mut self, time: Duration) {
         for node in &mut self.nodes {
             node.now.at += time;
@@ -231,22 +233,22 @@ impl Cluster {
     }
 }
 
-/// A client that goes from node to node, and acknowledges all that comes.
+/// A simulated client that moves between nodes and acknowledges every message.
 pub(crate) struct Device {
     pub(crate) at: usize,
     pub(crate) connection: ConnectionId,
     connect: Connect,
-    /// Whether there was a session, for each connection.
+    /// The Session Present flag of each accepted connection.
     pub(crate) sessions: Vec<bool>,
     pub(crate) got: Vec<Got>,
-    /// Packet ids of QoS 2 that it has not forgotten.
+    /// The QoS 2 packet IDs for which no PUBREL has arrived yet.
     known: BTreeSet<u16>,
     pub(crate) codes: Vec<u8>,
-    /// How many of its subscribes were answered.
+    /// The number of SUBACKs received.
     pub(crate) granted: usize,
 }
 
-/// Whose clients they are: a session is for its own user only, wherever it goes.
+/// Returns the identity of all devices. A session can be resumed only by the same user, on any node.
 fn anna() -> Identity {
     Identity { user: Some("anna".to_owned()), is_open: true }
 }
@@ -270,7 +272,7 @@ impl Device {
         cluster.nodes[self.at].send(self.connection, packet);
     }
 
-    /// Reads all that has come, and answers.
+    /// Reads and acknowledges all packets that have arrived.
     pub(crate) fn read(&mut self, cluster: &mut Cluster) {
         loop {
             let seen = cluster.nodes[self.at].seen(self.connection);

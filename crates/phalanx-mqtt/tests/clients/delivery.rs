@@ -1,4 +1,4 @@
-//! Messages from one client to others.
+//! Tests of message delivery between clients.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -132,7 +132,7 @@ fn a_client_that_takes_aliases_is_told_each_topic_once() {
         let expected =
             [("x", Some(1)), ("y", Some(2)), ("z", None), ("", Some(1)), ("", Some(2)), ("z", None)];
         assert!(got.eq(expected.map(|(topic, alias)| (topic.to_owned(), alias))));
-        // The next connection begins anew.
+        // Aliases do not carry over to the next connection.
         node.lose(reader);
         reader = node.join(Connect { topic_alias_maximum: 2, ..lasting("r") });
     }

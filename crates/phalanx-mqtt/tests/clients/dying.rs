@@ -1,4 +1,4 @@
-//! A client goes from node to node while one of these dies, or stops in order.
+//! Tests in which a client moves between nodes while one of them is killed or shut down gracefully.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -13,31 +13,32 @@ use crate::kit::{hello, lasting, numbered};
 use crate::moving::{subscribe, will};
 use crate::packets::{Got, Seen};
 
-/// How many messages each node's publisher has while the client is on its way, and one more afterwards: a client of version 5 may have so many
-/// under way.
+/// The number of messages per publisher: all but one while the client moves, and one afterwards. This stays
+/// within the server's Receive Maximum.
 const SENT_MAX: u16 = 31;
 
-/// By then all is over that a node which has died leaves behind.
+/// The time within which the cluster recovers from the loss of a node.
 const SETTLED_WITHIN: Duration = Duration::from_secs(15);
 
-/// How a node goes.
+/// How a node is terminated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum End {
     Killed,
     Stopped,
 }
 
-/// What happens to the client and to the nodes.
+/// The client's moves and the node failure in one test case.
 #[derive(Debug, Clone)]
 struct Story {
     seed: u64,
     loss_percent: u64,
-    /// To which node the client goes, how many things happen there, and whether its last connection was lost before.
+    /// For each move: the destination node, the number of steps to run there, and whether the previous
+    /// connection is lost first.
     hops: Vec<(usize, usize, bool)>,
-    /// Which node goes, during which hop, and after how many things of it.
+    /// The node to terminate, the index of the move during which that happens, and the step within that move.
     going: (usize, usize, usize),
     end: End,
-    /// How much happens until the others know it.
+    /// The number of steps until the other nodes detect the failure.
     unnoticed: usize,
 }
 
@@ -56,7 +57,7 @@ fn story(end: End) -> impl Strategy<Value = Story> {
     )
 }
 
-/// A publisher at each node.
+/// A client that publishes numbered QoS 2 messages on one node.
 struct Publisher {
     at: usize,
     connection: ConnectionId,
@@ -93,11 +94,11 @@ struct Run {
     device: Device,
     publishers: Vec<Publisher>,
     going: usize,
-    /// Whether it has begun to go: clients do not come there any more.
+    /// Whether the victim has been terminated, so that the client no longer connects to it.
     is_gone: bool,
-    /// How much happens until the others know that a node is gone.
+    /// The number of steps left until the other nodes detect the failure.
     unnoticed: Option<usize>,
-    /// Whether the client's session may have been at the node that was killed.
+    /// Whether the killed node may have held the client's session, so that messages may be lost.
     may_lack: bool,
 }
 
@@ -128,7 +129,7 @@ impl Run {
         self.device.go(&mut self.cluster, to);
     }
 
-    /// A node goes, and its client goes elsewhere.
+    /// Terminates the victim, and moves the client to another node if it is connected to the victim.
     fn end(&mut self, end: End, unnoticed: usize) {
         let going = self.going;
         self.is_gone = true;
@@ -149,7 +150,7 @@ impl Run {
         }
     }
 
-    /// A node that stops ends once it has nothing left to give.
+    /// Kills the victim once its graceful shutdown is complete.
     fn let_go(&mut self) {
         let node = &self.cluster.nodes[self.going];
         if !self.cluster.is_down(self.going) && node.clients.has_parted(&node.exchange) {
@@ -157,7 +158,8 @@ impl Run {
         }
     }
 
-    /// One of the publishers publishes, some questions and answers arrive, and the client reads, or not.
+    /// Publishes from a random node, delivers a few requests and responses, and sometimes lets the client
+    /// read.
     fn step(&mut self) {
         let from = self.cluster.random(3) as usize;
         self.publishers[from].publish(&mut self.cluster, SENT_MAX - 1);
@@ -175,7 +177,7 @@ impl Run {
         }
     }
 
-    /// All that is under way arrives.
+    /// Runs without message loss until the cluster has recovered.
     fn settle(&mut self) {
         self.cluster.loss_percent = 0;
         let end = self.cluster.nodes[0].now.at + SETTLED_WITHIN;
@@ -184,7 +186,7 @@ impl Run {
             self.let_go();
             self.device.read(&mut self.cluster);
             self.publishers.iter_mut().for_each(|publisher| publisher.read(&mut self.cluster));
-            // A node that has heard of it before, and asks late, may have got its session.
+            // A delayed claim from an earlier connection may have taken the session, so reconnect.
             let at = self.device.at;
             if self.cluster.nodes[at].closed.contains(&self.device.connection) {
                 self.go(at);
@@ -241,7 +243,7 @@ fn follow(story: &Story) -> Result<(), TestCaseError> {
     run.check()
 }
 
-/// One thing after the other happens until the client has heard something.
+/// Steps the cluster until `is_done` holds for the device.
 fn wait_for(cluster: &mut Cluster, device: &mut Device, has_heard: impl Fn(&Device) -> bool) {
     while !has_heard(device) {
         cluster.run(1);
@@ -276,8 +278,8 @@ fn what_a_client_was_told_holds_though_its_node_dies_at_once() {
             cluster.run(20);
             watcher.read(&mut cluster);
         }
-        // One for each connection that has ended without a word.
-        assert_eq!(watcher.got.len(), 1 + at, "its will is known, seed {seed}");
+        // One will for each connection that ended without a DISCONNECT.
+        assert_eq!(watcher.got.len(), 1 + at, "the will is published, seed {seed}");
         device.go(&mut cluster, 2 - at);
         cluster.run(500);
         device.read(&mut cluster);
@@ -298,7 +300,8 @@ fn a_message_after_the_death_of_a_node_is_not_taken_for_an_earlier_one() {
     cluster.run(300);
     (0..5).for_each(|_| publisher.publish(&mut cluster, 5));
     cluster.run(100);
-    // The client has five messages, and its node does not hear of it. So it keeps their packet ids.
+    // The client receives five messages, but its node dies before the PUBREL, so the client keeps their
+    // packet IDs.
     cluster.kill(0);
     device.go(&mut cluster, 2);
     cluster.run(500);

@@ -1,4 +1,4 @@
-//! A node whose clients are tests.
+//! A test node whose clients are driven directly by the tests.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -20,12 +20,12 @@ pub(crate) struct Node {
     seen: BTreeMap<ConnectionId, Vec<Seen>>,
     pub(crate) pieces: Vec<(ConnectionId, Bytes)>,
     pub(crate) closed: BTreeSet<ConnectionId>,
-    /// Connections that take one piece and no more.
+    /// The connections whose writes do not complete, so that they get only one chunk.
     pub(crate) stalled: BTreeSet<ConnectionId>,
     pub(crate) others: Vec<Delivery>,
 }
 
-#[expect(clippy::disallowed_methods, reason = "the one moment from which the test's time begins")]
+#[expect(clippy::disallowed_methods, reason = "the test's manual clock needs a starting instant")]
 pub(crate) fn begin() -> Now {
     Now { at: Instant::now(), unix_ms: 1_800_000_000_000 }
 }
@@ -34,7 +34,7 @@ pub(crate) fn boot(name: &str) -> Boot {
     Boot { node: name.parse::<NodeId>().unwrap(), generation: Generation::from_u64(1) }
 }
 
-/// How a client comes: version 5, open, clean, nothing kept.
+/// Returns an MQTT 5 CONNECT with Clean Start and no session expiry.
 pub(crate) fn hello(id: &str) -> Connect {
     Connect {
         version: Version::V5,
@@ -53,12 +53,12 @@ pub(crate) fn hello(id: &str) -> Connect {
     }
 }
 
-/// A client whose session lasts an hour.
+/// Returns an MQTT 5 CONNECT for a persistent session that expires after an hour.
 pub(crate) fn lasting(id: &str) -> Connect {
     Connect { clean_start: false, session_expiry: 3_600, ..hello(id) }
 }
 
-/// A client of MQTT 3.1.1.
+/// Returns an MQTT 3.1.1 CONNECT.
 pub(crate) fn old(id: &str, clean_start: bool) -> Connect {
     let session_expiry = if clean_start { 0 } else { u32::MAX };
     Connect { version: Version::V311, clean_start, session_expiry, ..hello(id) }
@@ -78,7 +78,7 @@ pub(crate) fn message(topic: &str, payload: impl Into<Bytes>) -> Publish {
     }
 }
 
-/// A message with a packet id.
+/// Returns a PUBLISH with a QoS and a packet ID.
 pub(crate) fn numbered(topic: &str, payload: impl Into<Bytes>, qos: Qos, id: u16) -> Publish {
     Publish { id, qos, ..message(topic, payload) }
 }
@@ -125,7 +125,7 @@ impl Node {
         }
     }
 
-    /// Connects an open client.
+    /// Connects a client that is exempt from access rules.
     pub(crate) fn connect(&mut self, connect: Connect) -> ConnectionId {
         self.connect_as(connect, Identity { user: None, is_open: true })
     }
@@ -140,21 +140,23 @@ impl Node {
         connection
     }
 
-    /// Connects a client, and takes its CONNACK off.
+    /// Connects a client and consumes its CONNACK.
     pub(crate) fn join(&mut self, connect: Connect) -> ConnectionId {
         let connection = self.connect(connect);
         self.take_connack(connection);
         connection
     }
 
-    /// Takes a CONNACK. Says whether there was a session.
+    /// Consumes a successful CONNACK and returns its Session Present flag.
     pub(crate) fn take_connack(&mut self, connection: ConnectionId) -> bool {
-        let seen = self.seen.get_mut(&connection).expect("an answer");
-        let Seen::ConnAck { session, reason: 0, .. } = seen.remove(0) else { panic!("not let in") };
+        let seen = self.seen.get_mut(&connection).expect("the server has sent a packet");
+        let Seen::ConnAck { session, reason: 0, .. } = seen.remove(0) else {
+            panic!("expected a successful CONNACK")
+        };
         session
     }
 
-    /// A client sends a packet, and all that follows is done.
+    /// Handles a packet from a client and processes all resulting output.
     pub(crate) fn send(&mut self, from: ConnectionId, packet: Packet) {
         self.clients.handle(self.now, &mut self.exchange, from, packet);
         self.pump();
@@ -164,10 +166,10 @@ impl Node {
         self.send(from, Packet::Publish(publish));
     }
 
-    /// Subscribes, and gives back the codes.
+    /// Subscribes and returns the reason codes of the SUBACK.
     pub(crate) fn subscribe(&mut self, who: ConnectionId, filters: Vec<Wanted>) -> Vec<u8> {
         self.send(who, Packet::Subscribe(Subscribe { id: 9, subscription_id: None, filters }));
-        let seen = self.seen.get_mut(&who).expect("an answer");
+        let seen = self.seen.get_mut(&who).expect("the server has sent a packet");
         let Seen::SubAck(9, codes) = seen.remove(0) else { panic!("no SUBACK") };
         codes
     }
@@ -177,7 +179,7 @@ impl Node {
         self.pump();
     }
 
-    /// Time passes, and all that is due happens at its time.
+    /// Advances time, running each timer at its deadline.
     pub(crate) fn pass(&mut self, seconds: u64) {
         let end = self.now.at + Duration::from_secs(seconds);
         while let Some(at) = self.clients.poll_timeout().filter(|at| *at <= end) {
@@ -188,7 +190,7 @@ impl Node {
         self.pump();
     }
 
-    /// Time passes while the machine stands still.
+    /// Jumps ahead in time without running timers in between, as if the machine had been paused.
     pub(crate) fn stand_still(&mut self, seconds: u64) {
         self.go_to(self.now.at + Duration::from_secs(seconds));
         self.clients.handle_timeout(self.now, &mut self.exchange);
@@ -201,7 +203,7 @@ impl Node {
         self.now.unix_ms += passed.as_millis() as u64;
     }
 
-    /// Does what a listener does, until there is nothing to do.
+    /// Acts as the listener, processing output until there is none left.
     pub(crate) fn pump(&mut self) {
         while let Some(message) = self.exchange.poll_retained() {
             self.clients.hear_retained(self.now, &self.exchange, &message);
@@ -227,23 +229,27 @@ impl Node {
         self.others.extend(std::iter::from_fn(|| self.clients.poll_delivery()));
     }
 
-    /// A stalled connection takes its pieces again.
+    /// Completes a stalled connection's write, and lets later writes complete too.
     pub(crate) fn resume(&mut self, connection: ConnectionId) {
         self.stalled.remove(&connection);
         self.clients.written(connection);
         self.pump();
     }
 
-    /// What a client has been sent since the last call.
+    /// Returns the packets sent to a client since the last call.
     pub(crate) fn seen(&mut self, connection: ConnectionId) -> Vec<Seen> {
         self.seen.remove(&connection).unwrap_or_default()
     }
 
-    /// The messages among it; there must be nothing else.
+    /// Returns the messages sent to a client since the last call. Panics on any other packet.
     pub(crate) fn got(&mut self, connection: ConnectionId) -> Vec<Got> {
         let seen = self.seen(connection).into_iter();
-        seen.map(|seen| if let Seen::Publish(got) = seen { got } else { panic!("{seen:?} is no message") })
-            .collect()
+        seen.map(
+            |seen| {
+                if let Seen::Publish(got) = seen { got } else { panic!("expected a PUBLISH, got {seen:?}") }
+            },
+        )
+        .collect()
     }
 
     pub(crate) fn texts(&mut self, connection: ConnectionId) -> Vec<String> {

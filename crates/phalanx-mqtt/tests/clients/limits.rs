@@ -1,4 +1,4 @@
-//! What one client can take up, and who feels it.
+//! Tests of per-client limits, and that one client cannot harm others.
 
 use phalanx_mqtt::{ClientSettings, Connect, Packet, Reason, Unsubscribe};
 use phalanx_topics::{Filter, Qos};
@@ -38,7 +38,7 @@ fn a_slow_reader_harms_only_itself() {
         node.publish(publisher, message("x", vec![index; 50_000]));
     }
     assert_eq!(node.got(quick).len(), 200);
-    // One piece is under way, and the newest wait.
+    // One chunk is being written, and the newest messages are queued.
     assert!(node.got(slow).is_empty());
     let info = node.clients.find("s").unwrap();
     assert!(info.queued_bytes <= 4 << 20 && info.queued + info.dropped as usize == 199);
@@ -132,12 +132,12 @@ fn a_client_brings_so_many_shapes_that_no_other_one_has() {
         node.subscribe(who, places.iter().map(|place| wanted(&filter(*place), Qos::AtMostOnce)).collect())
     };
     assert_eq!(subscribe(&mut node, one, &[0, 1, 2, 3, 4, 5, 6, 7, 8, 0]), [0, 0, 0, 0, 0, 0, 0, 0, 0x97, 0]);
-    // What another client has is free, and so is what has no `+`.
+    // Shapes that another client uses, and filters without `+`, do not count.
     assert_eq!(subscribe(&mut node, two, &[8, 7, 6]), [0, 0, 0]);
     assert_eq!(subscribe(&mut node, one, &[8]), [0]);
     let plain = (1..30).map(|levels| wanted(&vec!["x"; levels].join("/"), Qos::AtMostOnce)).collect();
     assert_eq!(node.subscribe(one, plain), [0; 29]);
-    // One that is given back makes room.
+    // Unsubscribing from a shape frees its quota.
     assert_eq!(node.subscribe(one, vec![wanted("+/+", Qos::AtMostOnce)]), [0x97]);
     let filters = vec![Ok(Filter::new(&filter(0)).unwrap())];
     node.send(one, Packet::Unsubscribe(Unsubscribe { id: 1, filters }));
@@ -153,7 +153,7 @@ fn a_client_keeps_to_the_window() {
         node.publish(client, numbered("x", "v", Qos::ExactlyOnce, id));
     }
     assert_eq!(node.seen(client).len(), 32);
-    // To forget what never was makes no room.
+    // A PUBREL for an unknown packet ID does not free a slot.
     node.send(client, Packet::PubRel(ack(99)));
     assert_eq!(node.seen(client), [Seen::PubComp(99, 0x92)]);
     node.publish(client, numbered("x", "v", Qos::AtLeastOnce, 33));

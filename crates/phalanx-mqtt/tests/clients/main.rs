@@ -1,4 +1,4 @@
-//! Clients of one node, with both ends by hand: no sockets, and time passes when a test says so.
+//! Tests of the MQTT server state machine, without sockets and with manual time.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 

@@ -1,4 +1,4 @@
-//! Sessions that follow their clients from node to node.
+//! Tests of session migration between nodes.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ pub(crate) fn subscribe(filter: &str, qos: Qos) -> Packet {
     Packet::Subscribe(Subscribe { id: 9, subscription_id: None, filters: vec![wanted(filter, qos)] })
 }
 
-/// What came from one publisher, without repeats that follow their first copy.
+/// Returns the numeric payloads received from one publisher, in arrival order.
 fn numbers(got: &[Got], publisher: usize) -> Vec<u16> {
     let topic = format!("t/{publisher}");
     got.iter().filter(|got| got.topic == topic).map(|got| got.text().parse().unwrap()).collect()
@@ -43,7 +43,7 @@ fn a_session_waits_for_its_client_at_every_node() {
     }
     assert_eq!(device.sessions, [false, true]);
     assert_eq!(numbers(&device.got, 1), (1..=50).collect::<Vec<_>>());
-    assert_eq!(cluster.nodes[0].clients.status().clients, 0, "nothing stays behind");
+    assert_eq!(cluster.nodes[0].clients.status().clients, 0, "the old node has deleted the session");
     assert_eq!(cluster.nodes[2].clients.status().moved, 1);
 }
 
@@ -58,7 +58,7 @@ fn of_two_clients_with_one_id_the_later_one_is_served() {
     first.read(&mut cluster);
     second.read(&mut cluster);
     assert_eq!((first.codes, second.sessions), (vec![0x8E], vec![true]));
-    // Two at one time, where none was.
+    // Concurrent connections with an ID that has no session yet.
     let mut devices =
         [0, 1, 2].map(|at| Device::new(&mut cluster, at, Connect { clean_start: true, ..hello("e") }));
     cluster.run(2_000);
@@ -69,7 +69,7 @@ fn of_two_clients_with_one_id_the_later_one_is_served() {
     }
     assert_eq!(served, 1);
     let clients = cluster.nodes.iter().map(|node| node.clients.status().clients);
-    assert_eq!(clients.sum::<usize>(), 2, "one of each id");
+    assert_eq!(clients.sum::<usize>(), 2, "one session per client ID");
 }
 
 #[test]
@@ -87,7 +87,7 @@ fn a_node_that_dies_holds_up_no_client() {
         cluster.run(3_000);
         device.read(&mut cluster);
         assert_eq!(device.sessions.len(), 2, "killed after {steps} steps");
-        // A session is whole, or there is none.
+        // The session is either complete or absent.
         let subscriptions = cluster.nodes[1].clients.find("d").unwrap().subscriptions;
         assert_eq!(subscriptions, usize::from(device.sessions[1]), "killed after {steps} steps");
     }
@@ -138,7 +138,7 @@ proptest! {
         for _ in 0..300 {
             cluster.run(20);
             device.read(&mut cluster);
-            // A node that has heard of it before, and asks late, may have got its session.
+            // A delayed claim from an earlier connection may have taken the session, so reconnect.
             if cluster.nodes[device.at].closed.contains(&device.connection) {
                 let at = device.at;
                 device.go(&mut cluster, at);
@@ -182,7 +182,7 @@ fn the_clients_of_a_node_that_dies_are_not_forgotten() {
         lasting.send(&mut cluster, subscribe("t/#", Qos::AtLeastOnce));
         cluster.run(200);
         cluster.kill(0);
-        // One of them is back at once.
+        // One client reconnects immediately.
         devices[0].go(&mut cluster, 1);
         let publisher = Device::new(&mut cluster, 1, hello("p"));
         for _ in 0..130 {
@@ -192,7 +192,11 @@ fn the_clients_of_a_node_that_dies_are_not_forgotten() {
         watcher.read(&mut cluster);
         let mut wills: Vec<&str> = watcher.got.iter().map(|got| got.topic.as_str()).collect();
         wills.sort_unstable();
-        assert_eq!(wills, ["w/b", "w/c"], "each once, and none of a client that is back");
+        assert_eq!(
+            wills,
+            ["w/b", "w/c"],
+            "each will is published once, except that of the reconnected client"
+        );
         publisher.send(&mut cluster, Packet::Publish(numbered("t/1", "1", Qos::AtLeastOnce, 1)));
         cluster.run(200);
         lasting.go(&mut cluster, 1);
@@ -200,13 +204,14 @@ fn the_clients_of_a_node_that_dies_are_not_forgotten() {
         lasting.read(&mut cluster);
         assert_eq!((lasting.sessions, numbers(&lasting.got, 1)), (vec![false, true], vec![1]));
         watcher.read(&mut cluster);
-        assert_eq!(watcher.got.len(), 2, "it came back in time");
+        assert_eq!(watcher.got.len(), 2, "the client reconnected within its will delay");
     }
 }
 
 #[test]
 fn a_client_of_a_dead_node_finds_its_subscriptions_at_once() {
-    // Whether the others have noticed, and whichever node it is that knows them.
+    // Try both surviving nodes, since either may be the backup, both before and after the failure is
+    // detected.
     for (at, is_noticed) in [(1, false), (2, false), (1, true), (2, true)] {
         let mut cluster = Cluster::new(3, 5);
         let mut device = Device::new(&mut cluster, 0, lasting("d"));
@@ -250,7 +255,7 @@ fn a_node_that_stops_gives_its_sessions_to_others() {
         cluster.run(100);
     }
     cluster.run(5_000);
-    assert_eq!(cluster.nodes[0].clients.status().clients, 0, "it has given all away");
+    assert_eq!(cluster.nodes[0].clients.status().clients, 0, "all sessions have been handed over");
     cluster.kill(0);
     for device in &mut devices {
         device.go(&mut cluster, 1);
@@ -274,7 +279,7 @@ fn connections_of_a_node_that_stops_end_one_after_the_other() {
     node.pump();
     assert_eq!(node.closed.len(), 20);
     let late = node.connect(lasting("late"));
-    assert!(node.closed.contains(&late), "no client is let in");
+    assert!(node.closed.contains(&late), "new clients are refused");
     for turn in 2..=5 {
         assert!(!cluster.nodes[0].clients.has_parted(&cluster.nodes[0].exchange));
         cluster.pass(Duration::from_millis(100));
@@ -323,7 +328,11 @@ fn nodes_that_stop_at_one_time_do_not_wait_for_each_other() {
         cluster.run(10);
     }
     assert!(cluster.nodes.iter().all(|node| node.clients.has_parted(&node.exchange)));
-    assert_eq!(cluster.nodes[0].clients.status().clients, 30, "none has gone to and fro");
+    assert_eq!(
+        cluster.nodes[0].clients.status().clients,
+        30,
+        "no session has moved between the stopping nodes"
+    );
 }
 
 #[test]
@@ -366,7 +375,7 @@ fn two_clients_that_take_one_id_from_each_other_are_told_of() {
     let mut cluster = Cluster::new(3, 6);
     let mut told = Vec::new();
     for round in 0..12 {
-        // One here, one there, as each comes back at once.
+        // Alternate between two nodes, as two clients that reconnect immediately would.
         let mut device = Device::new(&mut cluster, round % 2, hello("twin"));
         cluster.run(100);
         device.read(&mut cluster);
@@ -380,5 +389,8 @@ fn two_clients_that_take_one_id_from_each_other_are_told_of() {
         cluster.pass(Duration::from_secs(4));
         cluster.run(100);
     }
-    assert!(cluster.nodes.iter_mut().all(|node| node.clients.poll_contested().is_none()), "it has gone on");
+    assert!(
+        cluster.nodes.iter_mut().all(|node| node.clients.poll_contested().is_none()),
+        "slow takeovers are not a conflict"
+    );
 }

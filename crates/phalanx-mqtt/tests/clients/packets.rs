@@ -1,6 +1,6 @@
-//! What clients are sent, read as a client reads it.
+//! An independent decoder for the packets that the server sends.
 
-/// A packet of the server.
+/// A decoded packet from the server.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Seen {
     ConnAck { session: bool, reason: u8, says: Vec<(u8, Vec<u8>)> },
@@ -15,7 +15,7 @@ pub(crate) enum Seen {
     Disconnect(u8),
 }
 
-/// A message for a client.
+/// A decoded PUBLISH from the server.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Got {
     pub(crate) topic: String,
@@ -73,14 +73,14 @@ fn properties(bytes: &mut &[u8]) -> Vec<(u8, Vec<u8>)> {
             0x0B => number(&mut section).to_be_bytes()[4..].to_vec(),
             0x26 => [text(&mut section), text(&mut section)].join(&b'='),
             0x03 | 0x08 | 0x09 | 0x12 | 0x1A | 0x1F => text(&mut section),
-            _ => panic!("an unknown property {id:#x}"),
+            _ => panic!("unknown property {id:#x}"),
         };
         all.push((id, value));
     }
     all
 }
 
-/// Whether a packet is there as a whole.
+/// Returns whether `bytes` starts with a complete packet.
 fn is_whole(mut bytes: &[u8]) -> bool {
     !bytes.is_empty() && {
         take(&mut bytes, 1);
@@ -88,7 +88,8 @@ fn is_whole(mut bytes: &[u8]) -> bool {
     }
 }
 
-/// Takes whole packets off. No number is ever cut.
+/// Removes and decodes the complete packets at the front of `unread`. Assumes that a Remaining Length is
+/// never split.
 pub(crate) fn read(unread: &mut Vec<u8>, is_five: bool) -> Vec<Seen> {
     let (mut seen, mut bytes) = (Vec::new(), &unread[..]);
     while is_whole(bytes) {

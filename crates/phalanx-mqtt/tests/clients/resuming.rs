@@ -1,4 +1,4 @@
-//! Connections end in the middle of a message.
+//! Tests of connections that are lost in the middle of a QoS 1 or 2 exchange.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -20,7 +20,7 @@ fn a_message_to_a_client_goes_on_where_it_was() {
         node.publish(publisher, numbered("x", "v", Qos::ExactlyOnce, 1));
         let id = node.got(reader)[0].id;
         if step == 0 {
-            // The message may have been lost: it comes again.
+            // The PUBLISH may have been lost, so it is resent.
             node.lose(reader);
             reader = node.join(lasting("r"));
             let again = node.got(reader).remove(0);
@@ -29,7 +29,7 @@ fn a_message_to_a_client_goes_on_where_it_was() {
         node.send(reader, Packet::PubRec(ack(id)));
         assert_eq!(node.seen(reader), [Seen::PubRel(id, 0)]);
         if step == 1 {
-            // The client has it: only the id is to be forgotten.
+            // The client has the message, so only the PUBREL is resent.
             node.lose(reader);
             reader = node.join(lasting("r"));
             assert_eq!(node.seen(reader), [Seen::PubRel(id, 0)]);
@@ -76,7 +76,7 @@ fn a_message_of_a_client_that_sends_it_again_is_published_once() {
             assert_eq!(node.seen(publisher), [Seen::PubComp(1, 0x92)]);
         }
         assert_eq!(node.texts(reader), ["v"]);
-        // The id is free for the next message.
+        // The packet ID is free for the next message.
         node.publish(publisher, publish);
         assert_eq!(node.texts(reader), ["v"]);
     }
@@ -101,19 +101,19 @@ fn what_was_under_way_goes_first_and_in_order() {
     assert!(again.iter().all(|got| got.dup));
 }
 
-/// A client that keeps what the standard wants it to keep.
+/// A client that keeps the session state that the MQTT specification requires.
 #[derive(Default)]
 struct End {
     connection: Option<ConnectionId>,
-    /// Messages that it has begun to send; `None` once it has their PUBREC.
+    /// The client's in-flight messages. An entry becomes `None` once its PUBREC has arrived.
     sending: VecDeque<(u16, Option<Publish>)>,
-    /// Ids of messages that it has got and not forgotten.
+    /// The packet IDs of received messages for which no PUBREL has arrived yet.
     receiving: BTreeSet<u16>,
     got: Vec<String>,
 }
 
 impl End {
-    /// Answers what it has been sent, up to `most` packets. The rest is lost with the connection.
+    /// Responds to at most `limit` received packets and discards the rest, as a lost connection would.
     fn read(&mut self, node: &mut Node, most: usize) {
         let Some(connection) = self.connection else { return };
         for seen in node.seen(connection).into_iter().take(most) {

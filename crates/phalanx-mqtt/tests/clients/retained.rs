@@ -1,4 +1,4 @@
-//! The last words of topics, for subscribers that come later.
+//! Tests of retained messages.
 
 use phalanx_mqtt::{Connect, Packet, Publish, RetainHandling, Unsubscribe, Wanted};
 use phalanx_topics::{Answer, Filter, Qos};
@@ -65,7 +65,7 @@ fn a_long_list_goes_out_at_the_pace_of_the_window_and_outlives_the_connection() 
         let got = node.got(reader);
         assert!((1..=10).contains(&got.len()));
         if topics.len() == 50 {
-            // What is not acknowledged comes again.
+            // Unacknowledged messages are resent.
             node.lose(reader);
             reader = node.join(Connect { receive_maximum: 10, ..lasting("r") });
             let again = node.got(reader);
@@ -86,7 +86,7 @@ fn a_client_that_comes_before_its_node_knows_what_is_retained_gets_it_later() {
     let mut node = Node::new();
     let client = node.join(hello("a"));
     node.publish(client, retain(message("x", "last")));
-    // The node hears nothing of another one that lives.
+    // Add a live peer that never sends its retained messages.
     let known = ["one", "two"].map(boot);
     node.exchange.handle_peers(node.now, &known, &known.clone().map(|boot| boot.node));
     while let Some(question) = node.exchange.poll_question(node.now) {
@@ -96,7 +96,7 @@ fn a_client_that_comes_before_its_node_knows_what_is_retained_gets_it_later() {
     node.subscribe(client, vec![wanted("#", Qos::AtMostOnce)]);
     node.publish(client, message("y", "now"));
     assert_eq!(node.texts(client), ["now"]);
-    // It does not wait for ever.
+    // The initial sync times out.
     for _ in 0..11 {
         node.pass(1);
         node.exchange.handle_timeout(node.now);
@@ -114,7 +114,7 @@ fn a_filter_that_looks_at_all_topics_holds_up_no_other_client() {
     }
     node.publish(other, retain(message("x/last/z", "found")));
     node.subscribe(searcher, vec![wanted("+/+/z", Qos::AtMostOnce)]);
-    assert!(node.got(searcher).is_empty(), "others have their turn");
+    assert!(node.got(searcher).is_empty(), "the scan yields to other clients");
     let mut turns = 0;
     while node.clients.poll_timeout() <= Some(node.now.at) {
         node.send(other, Packet::PingReq);

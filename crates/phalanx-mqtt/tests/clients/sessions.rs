@@ -1,4 +1,4 @@
-//! Who is let in, and what is kept for a client that is away.
+//! Tests of connection handling and persistent sessions.
 
 use phalanx_mqtt::{ClientSettings, Connect, Disconnect, Identity, Packet, Reason, Refused, Version};
 use phalanx_topics::Qos;
@@ -74,7 +74,7 @@ fn a_second_connection_takes_over() {
     assert!(node.take_connack(two));
     assert_eq!(node.seen(one), [Seen::Disconnect(0x8E)]);
     assert!(node.closed.contains(&one));
-    // The late end of the first one does not concern the second.
+    // The late loss of the first connection does not affect the second.
     node.lose(one);
     node.publish(two, message("x", "1"));
     assert_eq!(node.texts(two), ["1"]);
@@ -130,7 +130,7 @@ fn a_client_whose_packets_wait_while_the_machine_stands_still_is_served_on() {
     node.send(lively, Packet::PingReq);
     node.clients.heard(node.now, uploading);
     let back = node.connect(lasting("d"));
-    assert!(node.take_connack(back), "its session has waited, too");
+    assert!(node.take_connack(back), "the session has not expired either");
     node.pass(1);
     assert_eq!(node.closed, [silent].into());
 }

@@ -1,4 +1,4 @@
-//! Answers that wait for other nodes.
+//! Tests of acknowledgements that wait for other nodes.
 
 use phalanx_base::Boot;
 use phalanx_mqtt::{Packet, Publish, Subscribe, Unsubscribe};
@@ -7,12 +7,12 @@ use phalanx_topics::{Answer, Exchange, Filter, Message, Qos, SubscriberId, Subsc
 use crate::kit::{Node, ack, boot, hello, lasting, message, numbered, old, wanted};
 use crate::packets::Seen;
 
-/// A node beside another one, which has a subscriber for `far/#`.
+/// A node and one peer, which has a subscriber for `far/#`.
 struct Pair {
     node: Node,
     me: Boot,
     other: Exchange,
-    /// How many messages that subscriber got.
+    /// The number of messages that the peer's subscriber has received.
     arrived: usize,
 }
 
@@ -32,7 +32,7 @@ impl Pair {
         pair
     }
 
-    /// Both nodes tell each other all that they have to say.
+    /// Delivers requests and responses between the two nodes until there are none left.
     fn talk(&mut self) {
         let now = self.node.now;
         loop {
@@ -55,7 +55,7 @@ impl Pair {
         }
     }
 
-    /// Time passes, in which they talk.
+    /// Advances time, syncing the nodes once per second.
     fn pass(&mut self, seconds: u64) {
         for _ in 0..seconds {
             self.node.pass(1);
@@ -140,7 +140,8 @@ fn a_message_that_comes_again_and_again_has_one_answer_under_way() {
     }
     pair.talk();
     assert_eq!((pair.node.seen(client), pair.arrived), (vec![Seen::PubRec(1, 0)], 1));
-    // It is answered each time once other nodes have it, but not behind a message that waits.
+    // Once other nodes have the message, each duplicate is acknowledged. Those acknowledgements cannot pile
+    // up without limit behind a pending message.
     pair.node.publish(client, numbered("far/1", "v", Qos::ExactlyOnce, 1));
     assert_eq!(pair.node.seen(client), [Seen::PubRec(1, 0)]);
     pair.node.publish(client, numbered("far/1", "v", Qos::AtLeastOnce, 2));
@@ -196,7 +197,7 @@ fn a_retained_message_that_other_nodes_tell_late_comes_to_new_subscribers_once()
         pair.node.send(client, Packet::Subscribe(Subscribe { id: 9, subscription_id: None, filters }));
     };
     subscribe(&mut pair, early);
-    // The other node does not know of the subscriber yet, and so sends it nothing.
+    // The peer does not know of the subscriber yet, so it does not forward the message.
     retain(&mut pair, "x/1");
     pair.talk();
     pair.pass(2);
@@ -211,7 +212,11 @@ fn a_retained_message_that_other_nodes_tell_late_comes_to_new_subscribers_once()
     retain(&mut pair, "x/2");
     pair.talk();
     pair.pass(2);
-    assert_eq!(got(&mut pair, early), [("x/2".to_owned(), false)], "as it is said, and not again");
+    assert_eq!(
+        got(&mut pair, early),
+        [("x/2".to_owned(), false)],
+        "the message is delivered live and not again as retained"
+    );
     subscribe(&mut pair, late);
     pair.talk();
     assert_eq!(got(&mut pair, late).len(), 2);

@@ -1,4 +1,4 @@
-//! Subscriptions that several clients share.
+//! Tests of shared subscriptions.
 
 use phalanx_mqtt::{
     Action, Connect, ConnectionId, Identity, Packet, Publish, Reason, Rule, Rules, Subscribe, Unsubscribe,
@@ -18,7 +18,7 @@ fn join(node: &mut Node, connect: Connect) -> ConnectionId {
     client
 }
 
-/// Publishes messages with these payloads, and takes the answers off.
+/// Publishes a message for each payload, and discards the acknowledgements.
 fn publish(node: &mut Node, from: ConnectionId, qos: Qos, payloads: impl IntoIterator<Item = u16>) {
     for payload in payloads {
         node.publish(from, numbered("plant/7", payload.to_string(), qos, payload));
@@ -40,7 +40,11 @@ fn each_message_goes_to_one_member_of_each_group() {
     }
     let got = members.map(|member| node.texts(member));
     assert_eq!(got, [["0", "3", "6"], ["1", "4", "7"], ["2", "5", "8"]]);
-    assert_eq!(node.texts(other).len(), 18, "once for its group, and once for itself");
+    assert_eq!(
+        node.texts(other).len(),
+        18,
+        "once through the share group and once through the plain subscription"
+    );
     assert_eq!(node.clients.find("d").unwrap().subscriptions, 2);
     assert!(node.exchange.filters(9).contains(&(Filter::new(GROUP).unwrap(), 3)));
 }
@@ -68,9 +72,9 @@ fn a_member_with_a_full_window_gets_nothing_while_another_has_room() {
     publish(&mut node, publisher, Qos::AtLeastOnce, 1..=10);
     assert_eq!((node.got(slow).len(), node.texts(quick).len()), (2, 8));
     publish(&mut node, publisher, Qos::AtLeastOnce, 11..=40);
-    assert_eq!(node.texts(quick).len(), 24, "its window is full too");
+    assert_eq!(node.texts(quick).len(), 24, "the second member's window is full too");
     node.send(slow, Packet::PubAck(ack(1)));
-    assert_eq!(node.texts(slow), ["35"], "what waits goes to the first that has room");
+    assert_eq!(node.texts(slow), ["35"], "a queued message goes to the first member with capacity");
 }
 
 #[test]
@@ -83,10 +87,10 @@ fn a_client_that_does_not_read_holds_up_no_group() {
     for payload in 0..200 {
         node.publish(publisher, message("plant/7", payload.to_string()));
     }
-    // One is being written, and 32 wait behind it.
+    // The stalled member has one message being written and 32 queued behind it.
     assert_eq!(node.texts(reads).len(), 200 - 33);
     node.lose(stuck);
-    assert_eq!(node.texts(reads).len(), 32, "what has not gone out goes elsewhere");
+    assert_eq!(node.texts(reads).len(), 32, "unsent messages are reassigned");
 }
 
 #[test]
@@ -106,7 +110,7 @@ fn what_a_member_has_not_acknowledged_goes_to_another_one_in_order() {
         [("1".to_owned(), false), ("3".to_owned(), false), ("4".to_owned(), false), ("5".to_owned(), false)]
     );
     let back = node.join(lasting("a"));
-    assert!(node.seen(back).is_empty(), "it has nothing left of its group");
+    assert!(node.seen(back).is_empty(), "the reassigned messages are not resent to their first member");
     node.lose(second);
     assert_eq!(node.texts(back), ["1", "3", "4", "5"]);
 }
@@ -144,7 +148,7 @@ fn messages_wait_once_while_no_member_is_connected() {
         got.extend(next.iter().map(|got| got.text().parse::<u16>().unwrap()));
         next.iter().for_each(|got| node.send(one, Packet::PubAck(ack(got.id))));
     }
-    assert_eq!(got, (4..=1_003).collect::<Vec<_>>(), "the newest thousand");
+    assert_eq!(got, (4..=1_003).collect::<Vec<_>>(), "the newest 1,000 messages are kept");
     let other = node.join(lasting("b"));
     assert!(node.seen(other).is_empty());
 }
@@ -168,7 +172,7 @@ fn a_group_needs_the_right_to_read_all_of_its_topics() {
     publish(&mut node, publisher, Qos::AtLeastOnce, [1]);
     assert!(node.seen(client).is_empty());
     allow(&mut node, "plant/#");
-    assert_eq!(node.texts(client), ["1"], "rules hold at once");
+    assert_eq!(node.texts(client), ["1"], "rule changes take effect immediately");
 }
 
 #[test]

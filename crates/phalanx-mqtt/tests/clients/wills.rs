@@ -1,4 +1,4 @@
-//! What is published when a client is lost.
+//! Tests of Will Messages.
 
 use phalanx_mqtt::{Connect, Disconnect, Packet, Reason, Will};
 use phalanx_topics::{Filter, Qos, SubscriberId, Subscription, TopicName};
@@ -62,7 +62,7 @@ fn a_will_waits_for_its_delay_or_the_end_of_the_session() {
     node.pass(11);
     assert_eq!(node.texts(watcher), ["late"]);
 
-    // The session ends before the delay: with its time, and with a clean start.
+    // The session ends before the will delay does: first by expiry, then by Clean Start.
     let short = node.join(will(Connect { session_expiry: 5, ..lasting("short") }, 10));
     node.lose(short);
     node.pass(6);

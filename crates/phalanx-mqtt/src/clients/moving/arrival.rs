@@ -1,4 +1,4 @@
-//! A session on its way here, and what keeps messages from its client so long.
+//! The state of a session that is migrating to this node.
 
 use std::collections::BTreeSet;
 use std::time::Instant;
@@ -12,7 +12,7 @@ use crate::clients::mailbox::Mailbox;
 use crate::clients::{ConnectionId, Peer};
 use crate::codec::Connect;
 
-/// A connection whose client has still to get its session.
+/// A connection whose CONNACK waits for the client's session to be found or migrated.
 #[derive(Debug)]
 pub(in crate::clients) struct Visitor {
     pub(in crate::clients) connection: ConnectionId,
@@ -20,19 +20,20 @@ pub(in crate::clients) struct Visitor {
     pub(in crate::clients) connect: Connect,
 }
 
-/// What keeps messages from a client whose session is on its way here.
+/// Holds back or discards the live messages for a session that is migrating to this node.
 #[derive(Debug, Default)]
 pub(in crate::clients) struct Gate {
-    /// The nodes whose messages the former node passes on, until their marks have come; `None`: it passes on all.
+    /// The nodes whose marks have not arrived yet, and whose messages the old node therefore forwards. `None`
+    /// before marks are requested, when it forwards all messages.
     closed_for: Option<BTreeSet<NodeId>>,
-    /// Whether all subscriptions are here, and what waited until then.
+    /// Whether the old node's subscriptions and queued messages have all arrived.
     pub(super) is_whole: bool,
-    /// What comes after them.
+    /// The messages received after their sender's mark, to be delivered after the migrated ones.
     pub(super) behind: Mailbox,
 }
 
 impl Gate {
-    /// From now on only the messages of these nodes wait for a mark.
+    /// Sets the nodes whose marks are awaited.
     pub(super) fn close_for(&mut self, nodes: BTreeSet<NodeId>) {
         self.closed_for = Some(nodes);
     }
@@ -43,19 +44,20 @@ impl Gate {
         }
     }
 
-    /// Only these nodes live.
+    /// Stops waiting for the marks of nodes that are not in `live`.
     pub(super) fn keep_closed_for(&mut self, live: &BTreeSet<NodeId>) {
         if let Some(closed_for) = &mut self.closed_for {
             closed_for.retain(|node| live.contains(node));
         }
     }
 
-    /// Whether marks are missing.
+    /// Returns whether any mark is still awaited.
     pub(super) fn is_closed(&self) -> bool {
         self.closed_for.as_ref().is_some_and(|closed_for| !closed_for.is_empty())
     }
 
-    /// Keeps a message that this node has to deliver. Says how many had to go for it.
+    /// Buffers a message if its sender's mark has arrived, and otherwise discards it because the old node
+    /// forwards it. Returns the number of buffered messages dropped to make space.
     pub(in crate::clients) fn keep(
         &mut self,
         sender: &NodeId,
@@ -71,65 +73,66 @@ impl Gate {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Step {
-    /// All nodes are asked what they keep.
+    /// Asking all nodes whether they hold the session.
     Claiming,
-    /// What was kept until now comes in parts.
+    /// Fetching the session from the old node, page by page.
     Taking,
-    /// Other nodes have to know that messages are wanted here too.
+    /// Waiting until other nodes know this node's routes for the session's subscriptions.
     Announcing,
-    /// All nodes are asked for a mark.
+    /// Asking all nodes to send a mark.
     Marking,
-    /// What came before the marks comes.
+    /// Fetching the messages that the old node received before the marks.
     Finishing,
-    /// All is here: its guard has to know it.
+    /// Waiting for the backup node to mirror the complete session.
     Guarding,
-    /// The former node has to forget it.
+    /// Waiting for the old node to delete the session.
     Parting,
-    /// All is here but marks of some nodes.
+    /// Waiting for the remaining marks to reach this node.
     Opening,
 }
 
-/// A session on its way here.
+/// The migration of a session to this node.
 #[derive(Debug)]
 pub(super) struct Arrival {
     pub(super) claim: Claim,
-    /// The client, unless only its session comes.
+    /// The connection that waits for the session, or `None` if the session migrates without its client.
     pub(super) visitor: Option<Visitor>,
     pub(super) step: Step,
-    /// How many answers are missing.
+    /// The number of outstanding responses in the current step.
     pub(super) left: usize,
-    /// The nodes that keep something, the one where the client was last at the end.
+    /// The nodes that hold a session for the client, sorted by when the client last connected to them.
     pub(super) kept: Vec<(u64, NodeId)>,
-    /// The connection that had to go for this one.
+    /// The takeover count, if the claim closed another connection.
     pub(super) takeovers: Option<Takeovers>,
-    /// A node that knows something of a session whose own node does not answer, and that node.
+    /// A backup node that has a mirror of the session, and the node that it names as the holder.
     pub(super) guard: Option<(NodeId, NodeId)>,
-    /// The nodes that do not answer.
+    /// The nodes that did not respond.
     pub(super) silent: BTreeSet<NodeId>,
-    /// Those that have put a mark.
+    /// The nodes that have sent a mark.
     pub(super) marks: Vec<NodeId>,
     pub(super) page: u64,
-    /// How often all were asked anew.
+    /// The number of times that the claim has been restarted.
     pub(super) rounds: u32,
-    /// The client here, once something has come.
+    /// The local session, once it exists.
     pub(super) who: Option<SubscriberId>,
-    /// Whether the client was here before, and only gets what waits elsewhere too.
+    /// Whether the session already existed here, so that only the other node's queued messages are merged
+    /// into it.
     pub(super) is_merged: bool,
-    /// Settled once other nodes know its subscriptions.
+    /// The receipt that is settled once other nodes know the session's subscriptions.
     pub(super) known: Option<Receipt>,
-    /// A later client of the same id has come to another node.
+    /// Whether a newer connection with the same client ID has reached another node.
     pub(super) is_outdone: bool,
-    /// Nodes where the client came later. They get the session once it is here.
+    /// Newer claims from other nodes, with their request numbers. They are handled when this migration ends.
     pub(super) later: Vec<(u64, Claim)>,
     pub(super) began_at: Instant,
     pub(super) ends_at: Instant,
 }
 
-/// A question that has no answer yet.
+/// A request that is awaiting its response.
 #[derive(Debug)]
 pub(super) struct Asked {
     pub(super) to: NodeId,
     pub(super) question: Question,
-    /// How often it was asked without an answer.
+    /// The number of times that the request has failed.
     pub(super) failures: u32,
 }

@@ -1,4 +1,5 @@
-//! A client comes here: all other nodes are asked what they keep for it.
+//! The first step of a session migration: asking the other nodes whether they hold a connecting client's
+//! session.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -11,16 +12,16 @@ use super::wire::{self, Claim, MoveId, Question, Reply};
 use super::{ClientQuestion, Moving};
 use crate::clients::Clients;
 
-/// How long a client waits for its session while nothing of it comes. What has come by then is what it gets.
+/// How long an inbound migration may go without progress. The client then gets whatever has arrived.
 pub(super) const ARRIVED_WITHIN: Duration = Duration::from_secs(8);
 
-/// How long a node that does not answer is asked again what it keeps.
+/// How long a claim is retried on a node that does not respond.
 const CLAIMED_WITHIN: Duration = Duration::from_secs(3);
 
-/// How often a node is asked the same again that lives and does not answer.
+/// The maximum number of retries of a request to a live node.
 const FAILURES_MAX: u32 = 50;
 
-/// How often all are asked anew, for one client.
+/// The maximum number of times that a claim is restarted for one client.
 const ROUNDS_MAX: u32 = 5;
 
 impl Moving {
@@ -41,11 +42,12 @@ impl Clients {
         self.moving.arrivals.get_mut(number)
     }
 
-    /// A client has connected for which nothing is kept here, and perhaps elsewhere. Gives it back where no other node can be asked.
+    /// Starts a migration for a connecting client whose session is not available on this node. Returns the
+    /// connection if there is no other node to ask.
     pub(in crate::clients) fn arrive(&mut self, now: Now, visitor: Visitor) -> Option<Visitor> {
         let id = visitor.connect.client_id.clone();
         if let Some(arrival) = self.arrival_mut(&id) {
-            // The earlier one of two clients with one id goes.
+            // Of two pending connections with the same client ID, the older one is refused.
             let former = arrival.visitor.replace(visitor);
             former.into_iter().for_each(|former| self.outdone(&former));
             return None;
@@ -64,9 +66,10 @@ impl Clients {
         None
     }
 
-    /// Takes what another node keeps for a client: one that is here gets what waits there too, and of another one the whole session comes.
+    /// Migrates a client's session from the node `from`. If the session also exists here, only the queued
+    /// messages are merged.
     pub(super) fn fetch(&mut self, now: Now, id: &str, from: NodeId) {
-        // A node that stops gives sessions away. Of two that stop each would take those of the other one.
+        // A node that is shutting down takes no sessions, or two such nodes would pass them back and forth.
         let Some(me) = self.moving.me.clone().filter(|_| self.stopping.is_none()) else { return };
         let who = self.shelf.find(id);
         let client = who.and_then(|who| self.shelf.get(who));
@@ -77,7 +80,7 @@ impl Clients {
         }
         let claim = Claim {
             of: MoveId { to: me, number: self.moving.number() },
-            // No client has come with it: one that comes anywhere is later.
+            // No client triggered this claim, so any claim by a connecting client must be newer.
             unix_ms: 0,
             client: id.to_owned(),
             user,
@@ -87,7 +90,8 @@ impl Clients {
         self.begin(now, claim, BTreeSet::from([from]), None, who);
     }
 
-    /// The node that keeps a session is gone, or has taken it back, before all was here. Another one knows more now.
+    /// Restarts a migration whose source failed or withdrew the session before it was complete. Another node
+    /// may hold the session by now.
     pub(super) fn ask_anew(&mut self, now: Now, exchange: &mut Exchange, number: u64) {
         let Some(before) = self.moving.arrivals.remove(&number) else { return };
         if let Some(who) = before.who {
@@ -95,7 +99,7 @@ impl Clients {
         }
         let able = self.moving.able().filter(|node| !before.silent.contains(node));
         let others: BTreeSet<NodeId> = able.filter(|_| before.rounds < ROUNDS_MAX).cloned().collect();
-        // Marks for the last try may still come.
+        // Use a new migration ID, because marks for the previous attempt may still arrive.
         let number = self.moving.number();
         let of = MoveId { number, ..before.claim.of.clone() };
         let is_alone = others.is_empty();
@@ -146,7 +150,7 @@ impl Clients {
         self.moving.arrivals.insert(number, arrival);
     }
 
-    /// The answer to a question; `None` where there is none.
+    /// Handles the response to a request, or its failure if `reply` is `None`.
     pub(super) fn handle_reply(
         &mut self,
         now: Now,
@@ -155,7 +159,7 @@ impl Clients {
         reply: Option<Reply>,
     ) {
         if reply.is_none() && self.moving.is_live(&asked.to) && self.may_repeat(now, &asked) {
-            // To ask twice is the same as once.
+            // Requests are idempotent, so a retry is safe.
             return self.moving.ask_again(Asked { failures: asked.failures + 1, ..asked });
         }
         let Asked { to, question, .. } = asked;
@@ -169,17 +173,17 @@ impl Clients {
         }
     }
 
-    /// Whether a question without an answer is asked again.
+    /// Returns whether a failed request should be retried.
     fn may_repeat(&self, now: Now, asked: &Asked) -> bool {
         let of = match &asked.question {
             Question::Claim(claim) => &claim.of,
             Question::Part { of, .. } | Question::Mark { of, .. } => of,
-            // Else the session would stay there too.
+            // Always retry, or the session would remain on the old node too.
             Question::Done(_) | Question::Fetch { .. } => return true,
             Question::Guard { .. } => return false,
         };
         let Some(arrival) = self.moving.arrivals.get(&of.number) else { return false };
-        // Its client waits: one that is dead is found so later.
+        // The client is waiting, so do not wait for the failure detector to declare the node dead.
         let is_late = arrival.step == Step::Claiming && now.at >= arrival.began_at + CLAIMED_WITHIN;
         asked.failures < FAILURES_MAX && !is_late
     }
@@ -195,7 +199,7 @@ impl Clients {
         let Some(arrival) = self.moving.arrivals.get_mut(&number) else { return };
         arrival.left -= 1;
         match reply {
-            // Another node may have named it too.
+            // A node can be asked twice if another node redirects to it, so holders are deduplicated.
             Some(Reply::Ended(takeovers)) => arrival.takeovers = Some(takeovers),
             Some(Reply::Kept { unix_ms, takeovers })
                 if arrival.kept.iter().all(|(_, node)| *node != from) =>
@@ -218,13 +222,14 @@ impl Clients {
         }
     }
 
-    /// It is known which nodes keep something.
+    /// Continues a migration once all nodes have responded to its claim.
     fn all_answered(&mut self, now: Now, exchange: &mut Exchange, number: u64) {
         let Some(arrival) = self.moving.arrivals.get_mut(&number) else { return };
         arrival.kept.sort();
         let (client, guard) = (arrival.claim.client.clone(), arrival.guard.take());
         if arrival.kept.is_empty() && self.shelf.find(&client).is_none() {
-            // Its own node is gone, or does not answer: another one knows its subscriptions, or this one.
+            // If the holder is dead or unreachable, restore the session from its mirror on another node or on
+            // this one.
             let silent = arrival.silent.clone();
             let is_lost = |node: &NodeId| silent.contains(node) || !self.moving.is_live(node);
             if let Some((guard, _)) = guard.filter(|(_, holder)| is_lost(holder)) {

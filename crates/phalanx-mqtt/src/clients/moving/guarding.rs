@@ -1,7 +1,8 @@
-//! What other nodes know of clients in case the node of these dies: wills, and the subscriptions of sessions that last.
+//! Session backups: mirrors of other nodes' wills and persistent subscriptions, for use if those nodes fail.
 //!
-//! Each such client has one *guard*, a node that its id draws among those that live. When a node is gone for a while, the guards of its
-//! clients publish the wills, and open mailboxes for the sessions: what is published from then on waits there.
+//! Each such client has one *backup node*, chosen among the live nodes by hashing its client ID. When a node
+//! has been dead for the grace period, the backup nodes publish its clients' wills and restore their
+//! sessions, which then queue new messages.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -14,28 +15,29 @@ use super::unpacking::Scope;
 use super::wire::{Item, Question, Ward};
 use crate::clients::Clients;
 
-/// How long the clients of a node that is gone have to come back elsewhere before their wills are published.
+/// How long the clients of a dead node have to reconnect elsewhere before their wills are published.
 pub(super) const GRACE: Duration = Duration::from_secs(10);
 
-/// How many clients of other nodes a node knows. Of more it forgets those that come then.
+/// The maximum number of sessions that a node mirrors for others. Further ones are not mirrored.
 const WARDS_MAX: usize = 1_000_000;
 
-/// How many sessions a node that stops gives away with one question.
+/// The maximum number of sessions that a stopping node hands over in one request.
 const FETCHED_MAX: usize = 256;
 
 #[derive(Debug, Default)]
 pub(in crate::clients) struct Guarding {
-    /// What guards have still to hear.
+    /// The pending updates for each backup node of this node's clients.
     pub(super) news: BTreeMap<NodeId, News>,
-    /// Clients of other nodes, by their ids.
+    /// The mirrors of other nodes' sessions by client ID, each with the node that holds the session.
     wards: BTreeMap<String, (Boot, Vec<Item>)>,
-    /// Nodes that do not live, and when their clients are given up.
+    /// The dead nodes, each with the time at which its sessions are restored here.
     lost: BTreeMap<Boot, Instant>,
 }
 
-/// The node that guards a client: another one after a while only where nodes come and go.
+/// Chooses a client's backup node by rendezvous hashing, so that the choice changes only when nodes join or
+/// leave.
 pub(super) fn guard_of<'a>(client: &str, nodes: impl Iterator<Item = &'a NodeId>) -> Option<&'a NodeId> {
-    // FNV-1a. Nothing depends on it that a client could wish for.
+    // FNV-1a is sufficient: a client gains nothing by influencing the choice.
     let mix = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
     let of_client = client.bytes().fold(0xcbf2_9ce4_8422_2325, mix);
     nodes.max_by_key(|node| node.as_str().bytes().fold(of_client, mix).wrapping_mul(0x9E37_79B9_7F4A_7C15))
@@ -46,24 +48,24 @@ impl Guarding {
         self.lost.values().min().copied()
     }
 
-    /// The node of a client, as this one was told.
+    /// Returns the node that holds a client's session, according to this node's mirror.
     pub(super) fn holder(&self, client: &str) -> Option<&Boot> {
         self.wards.get(client).map(|(holder, _)| holder)
     }
 }
 
 impl Item {
-    /// When the client has connected last.
+    /// Returns when the client last connected, if this is the `Session` item.
     fn unix_ms(&self) -> Option<u64> {
         if let Self::Session { unix_ms, .. } = self { Some(*unix_ms) } else { None }
     }
 }
 
 impl Clients {
-    /// Nodes have come or gone: some clients have another guard.
+    /// Reassigns backup nodes after a membership change, and starts the grace period of dead nodes.
     pub(super) fn choose_guards(&mut self, now: Now, before: &BTreeMap<Boot, bool>, has_majority: bool) {
         let all: Vec<SubscriberId> = self.shelf.after(None).map(|client| client.who).collect();
-        // One that has started anew knows nothing.
+        // A node that has restarted has lost its mirrors.
         let stayed = self.moving.peers.keys().filter(|boot| before.contains_key(boot));
         let stayed: BTreeSet<NodeId> = stayed.map(|boot| boot.node.clone()).collect();
         self.moving.guarding.news.retain(|node, _| stayed.contains(node));
@@ -88,7 +90,8 @@ impl Clients {
         }
     }
 
-    /// Another node tells of its clients. Gives those that came there last, and for which something waits elsewhere.
+    /// Applies the mirror updates from `holder`. Returns the clients that last connected to `holder` but also
+    /// have a session on another node, each with that node.
     pub(super) fn guard(
         &mut self,
         now: Now,
@@ -104,7 +107,8 @@ impl Clients {
             }
         }
         for Ward { client, goes_on, items } in wards {
-            // After a partition the client may be at two nodes. The one where it came last takes what waits at the other.
+            // After a network partition, two nodes may hold the session. The one that the client connected to
+            // last takes the other's queued messages.
             match (self.other_holder(holder, &client), items.first().and_then(Item::unix_ms)) {
                 (Some((other, since)), Some(unix_ms)) if since > unix_ms => {
                     if self.moving.me.as_ref().is_some_and(|me| me.node == other) {
@@ -129,7 +133,8 @@ impl Clients {
         elsewhere
     }
 
-    /// Another live node that has a client too, and since when.
+    /// Returns a live node other than `holder` that also holds the client's session, and when the client last
+    /// connected there.
     fn other_holder(&self, holder: &Boot, client: &str) -> Option<(NodeId, u64)> {
         let here = self.shelf.find(client).and_then(|who| self.shelf.get(who));
         if let Some(here) = here.filter(|here| here.leaving.is_none() && here.gate.is_none()) {
@@ -140,11 +145,12 @@ impl Clients {
         is_other.then_some((other.node.clone(), items.first()?.unix_ms()?))
     }
 
-    /// A client has come that is nowhere else. Opens what this node knows of it, if it does.
+    /// Restores a persistent session from this node's mirror, if there is one, for a client that has
+    /// reconnected.
     pub(in crate::clients) fn open_ward(&mut self, now: Now, exchange: &mut Exchange, client: &str) {
         let Some((_, items)) = self.moving.guarding.wards.remove(client) else { return };
         let is_lasting = matches!(items.first(), Some(Item::Session { expiry, .. }) if *expiry > 0);
-        // It is back: its will is of no use any more.
+        // The client has reconnected, so its will is discarded.
         let items = items.into_iter().filter(|item| !matches!(item, Item::Will { .. })).collect();
         if is_lasting {
             self.unpack(now, exchange, None, client, Scope::Whole, items);
@@ -152,7 +158,8 @@ impl Clients {
         }
     }
 
-    /// Opens the mailboxes of nodes that are gone for long enough, and publishes wills.
+    /// Restores the mirrored sessions of nodes whose grace period has ended, and publishes their wills when
+    /// due.
     pub(in crate::clients) fn open_lost(&mut self, now: Now, exchange: &mut Exchange) {
         let due = |guarding: &Guarding| {
             guarding.lost.iter().find(|(_, at)| **at <= now.at).map(|(boot, _)| boot.clone())
@@ -173,17 +180,17 @@ impl Clients {
         }
     }
 
-    /// A client is served here: what this node knew of it in case another one dies is of no use any more.
+    /// Drops the mirror of a client that has connected to this node.
     pub(in crate::clients) fn forget_ward(&mut self, client: &str) {
         self.moving.guarding.wards.remove(client);
     }
 
-    /// Whether other nodes can take sessions.
+    /// Returns whether there is another live node that can take over sessions.
     pub(in crate::clients) fn has_others(&self) -> bool {
         self.moving.able().next().is_some()
     }
 
-    /// This node stops: another one takes what it keeps for these clients.
+    /// Asks `node` to fetch the sessions of `clients`, because this node is shutting down.
     pub(in crate::clients) fn ask_to_fetch(&mut self, node: &NodeId, clients: &[String]) {
         let Some(holder) = self.moving.me.clone() else { return };
         for some in clients.chunks(FETCHED_MAX) {

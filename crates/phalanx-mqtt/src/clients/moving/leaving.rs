@@ -1,4 +1,4 @@
-//! A session leaves for the node where its client has come.
+//! The sending side of a session migration, on the node that holds the session.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -10,25 +10,28 @@ use super::wire::{Claim, MoveId, Reply};
 use crate::clients::Clients;
 use crate::clients::mailbox::Mailbox;
 
-/// After how long without a question a session stays where it is: its client may come again. The other node asks without a pause.
+/// How long an outbound migration may go without a request before it is cancelled. The new node normally
+/// sends requests back to back. The session then stays here, in case the client returns.
 const ABANDONED_AFTER: Duration = Duration::from_secs(10);
 
-/// A session on its way to another node. Nothing of it goes before all of it is there.
+/// The migration of a session to another node. Nothing is deleted here until all of it has arrived there.
 #[derive(Debug)]
 pub(in crate::clients) struct Leaving {
     claim: Claim,
     asked_at: Instant,
-    /// The number of the last part, and where it begins and ends.
+    /// The number of the last page sent. `begin` and `end` are its item positions.
     page: u64,
     begin: u64,
     end: u64,
-    /// The nodes whose marks have come.
+    /// The nodes whose marks have arrived.
     marks: BTreeSet<NodeId>,
-    /// What came behind them. The other node has it too: it counts here only if the session stays.
+    /// The messages received after their sender's mark. The new node gets them too, so they are used only if
+    /// the migration is cancelled.
     behind: Mailbox,
-    /// The question that waits for the marks of some nodes.
+    /// The page request that is waiting for marks, and the nodes whose marks it needs.
     held: Option<(u64, Vec<NodeId>)>,
-    /// Nodes where the client came still later. They wait until the session has gone, and ask there.
+    /// Newer claims from other nodes, with their request numbers. They are redirected to the new node when
+    /// the migration ends.
     later: Vec<(u64, Claim)>,
 }
 
@@ -41,7 +44,8 @@ impl Leaving {
         self.marks.contains(sender)
     }
 
-    /// Keeps a message that came behind a mark. Says how many had to go for it.
+    /// Buffers a message that arrived after its sender's mark. Returns the number of buffered messages
+    /// dropped to make space.
     pub(in crate::clients) fn keep(&mut self, delivery: Delivery, caps: (usize, usize)) -> u64 {
         self.behind.push(delivery, caps.0, caps.1)
     }
@@ -61,14 +65,14 @@ impl Clients {
         self.shelf.get_mut(who)?.leaving.as_deref_mut()
     }
 
-    /// A client has come to another node, which asks what is kept for it here.
+    /// Handles another node's claim for the session of a client.
     pub(super) fn claimed(&mut self, now: Now, exchange: &mut Exchange, question: u64, claim: Claim) {
         if self.moving.gone.contains_key(&claim.of.to) {
-            // Else the session would wait for a node that does not take it.
+            // The claimant is dead, so it would never fetch the session.
             return self.moving.reply(question, &Reply::Nothing);
         }
         if let Some(arrival) = self.arrival_mut(&claim.client) {
-            // Only later ones wait for earlier ones: so none wait for each other.
+            // Only newer claims wait for older ones, which rules out a deadlock.
             if claim.is_after(&arrival.claim) {
                 arrival.later.push((question, claim));
             } else {
@@ -101,7 +105,7 @@ impl Clients {
         self.part_for(now, exchange, question, claim, who);
     }
 
-    /// A client of this node ends its connection here, and its session is kept for the node where it has come.
+    /// Closes the client's connection on this node, and prepares its session for migration to the claimant.
     fn part_for(
         &mut self,
         now: Now,
@@ -112,11 +116,11 @@ impl Clients {
     ) {
         let takeovers = self.take_over(now, exchange, who);
         let nothing = takeovers.map_or(Reply::Nothing, Reply::Ended);
-        // The session of some clients ends with their connection.
+        // A session with no expiry interval has ended with its connection.
         let Some(client) = self.shelf.get_mut(who) else {
             return self.moving.reply(question, &nothing);
         };
-        // A node that takes the sessions of this one, which stops, knows no user yet.
+        // A node that takes over this node's sessions during shutdown does not know their users.
         let is_for_all = self.stopping.is_some() && claim.user.is_none();
         if claim.is_clean || client.identity.user != claim.user && !is_for_all {
             self.end(now, exchange, who);
@@ -139,7 +143,7 @@ impl Clients {
         self.moving.reply(question, &Reply::Kept { unix_ms, takeovers });
     }
 
-    /// The other node asks for a part.
+    /// Handles a request for a page of a migrating session.
     pub(super) fn give(
         &mut self,
         now: Now,
@@ -149,7 +153,7 @@ impl Clients {
         page: u64,
         marks: Option<Vec<NodeId>>,
     ) {
-        // None of a node that is gone comes any more.
+        // Do not wait for marks from dead nodes.
         let marks = marks.map(|mut marks| {
             marks.retain(|node| self.moving.here().any(|here| here == node));
             marks
@@ -161,7 +165,7 @@ impl Clients {
         if page > leaving.page {
             (leaving.page, leaving.begin) = (page, leaving.end);
         }
-        // An earlier question that waits was lost on its way back.
+        // This request replaces any that is still held, whose response would be lost anyway.
         leaving.held = None;
         let has_all =
             marks.as_ref().is_some_and(|marks| marks.iter().all(|node| leaving.marks.contains(node)));
@@ -181,7 +185,7 @@ impl Clients {
         self.arm(who);
     }
 
-    /// A mark has come for which a question may wait.
+    /// Retries the page request that is waiting for marks, if there is one.
     pub(super) fn give_held(&mut self, now: Now, exchange: &Exchange, of: &MoveId) {
         let Some(leaving) = self.leaving_mut(of) else { return };
         let page = leaving.page;
@@ -190,7 +194,7 @@ impl Clients {
         }
     }
 
-    /// All of a session has arrived at the other node.
+    /// Deletes a session that has fully arrived at its new node, and redirects newer claims there.
     pub(super) fn gone(&mut self, now: Now, exchange: &mut Exchange, of: &MoveId) {
         let Some(who) = self.moving.leaving.get(of).copied() else { return };
         let leaving = self.shelf.get_mut(who).and_then(|client| client.leaving.as_mut());
@@ -200,7 +204,7 @@ impl Clients {
         self.forget(now, exchange, who);
     }
 
-    /// Nothing is left of a client here: it is elsewhere, and lives. Its will is not published.
+    /// Deletes a session without publishing its will, because the session continues elsewhere.
     pub(super) fn forget(&mut self, now: Now, exchange: &mut Exchange, who: SubscriberId) {
         if let Some(client) = self.shelf.get_mut(who) {
             client.will = None;
@@ -208,7 +212,8 @@ impl Clients {
         self.end(now, exchange, who);
     }
 
-    /// The other node asks no more, or is gone. The session stays.
+    /// Cancels an outbound migration whose new node has died or stopped sending requests. The session stays
+    /// on this node.
     pub(in crate::clients) fn stay(&mut self, now: Now, exchange: &mut Exchange, of: &MoveId) {
         let Some(who) = self.moving.leaving.get(of).copied() else { return };
         let mut leaving = self.shelf.get_mut(who).and_then(|client| client.leaving.take());
@@ -217,11 +222,11 @@ impl Clients {
         }
         self.let_go(now, exchange, leaving);
         self.arm(who);
-        // The other node may have told it already.
+        // The other node may already have registered as the holder with the backup node.
         self.tell_guard(who);
     }
 
-    /// As [`stay`](Self::stay), where nothing was asked for too long.
+    /// Cancels a client's outbound migration after it has timed out.
     pub(in crate::clients) fn abandoned(&mut self, now: Now, exchange: &mut Exchange, who: SubscriberId) {
         let leaving = self.shelf.get(who).and_then(|client| client.leaving.as_ref());
         if let Some(of) = leaving.map(|leaving| leaving.claim.of.clone()) {
@@ -229,7 +234,7 @@ impl Clients {
         }
     }
 
-    /// A session is not on its way any more: answers all that waited for it.
+    /// Removes an outbound migration and handles the requests that were waiting for it.
     pub(in crate::clients) fn let_go(
         &mut self,
         now: Now,

@@ -1,8 +1,10 @@
-//! Sessions follow their clients: a client that connects here gets what another control node keeps for it.
+//! Session migration: a client that connects to this node gets its session from the control node that holds
+//! it.
 //!
-//! The node where a client comes asks all others (`arriving`). The one that has its session ends the connection there, and gives what is
-//! kept in parts (`leaving`, `parts`). So that no message is lost or comes twice, each control node puts a *mark* between its messages for
-//! these two nodes: what comes before it is for the former one, which passes it on; what comes after it is for the new one.
+//! The new node sends a claim to all others (`claims`). The node that holds the session closes the old
+//! connection and sends the session in pages (`outbound`, `pages`). To avoid losing or duplicating messages,
+//! each control node puts a *mark* in its message streams to both nodes. The old node forwards the messages
+//! before the mark, and the new node delivers those after it.
 
 mod arrival;
 mod arriving;
@@ -28,46 +30,47 @@ use guarding::Guarding;
 pub(super) use leaving::Leaving;
 use wire::{MoveId, Question, Reply};
 
-/// How many nodes are remembered that do not live. Questions of others may still come.
+/// The maximum number of dead nodes that are remembered, because requests that name them may still arrive.
 const GONE_MAX: usize = 256;
 
-/// How long other nodes have to tell that they have the clients of one that is gone.
+/// How long after a node's death other nodes get to report that they now hold its sessions.
 const TOLD_WITHIN: Duration = Duration::from_secs(1);
 
-/// A question about clients to another control node. Its answer goes to [`Clients::handle_answer`].
+/// A request about client sessions to send to another control node. Pass its outcome to
+/// [`Clients::handle_answer`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClientQuestion {
-    /// Which question it is.
+    /// The ID that identifies this request in [`Clients::handle_answer`].
     pub number: u64,
-    /// Whom to ask.
+    /// The control node to send the request to.
     pub to: NodeId,
-    /// What, for its [`Clients::handle_question`].
+    /// The encoded request, for the receiver's [`Clients::handle_question`].
     pub body: Bytes,
 }
 
-/// The sessions on their way from and to this node.
+/// The state of session migrations to and from this node, and of session backups.
 #[derive(Debug, Default)]
 pub(super) struct Moving {
     me: Option<Boot>,
-    /// What was told last of this node, and whether it is with a majority.
+    /// This node's boot and whether it had a majority, as of the last membership update.
     seen: Option<(Boot, bool)>,
-    /// Other control nodes that live, and whether they know of moves: those before 0.1.5 do not.
+    /// The other live control nodes, and whether each supports migration. Versions before 0.1.5 do not.
     peers: BTreeMap<Boot, bool>,
-    /// Those that have lived, and since when they do not.
+    /// The nodes that are no longer alive, each with the time at which that was noticed.
     gone: BTreeMap<Boot, Instant>,
     arrivals: BTreeMap<u64, Arrival>,
     by_client: BTreeMap<String, u64>,
     leaving: BTreeMap<MoveId, SubscriberId>,
-    /// Sessions on their way from here for which a mark has come.
+    /// The outbound migrations for which a mark has arrived.
     marked: BTreeSet<MoveId>,
-    /// Sessions on their way here that can go on.
+    /// The inbound migrations that can advance to their next step.
     ready: BTreeSet<u64>,
     numbers: u64,
     pub(super) guarding: Guarding,
     asked: BTreeMap<u64, Asked>,
     questions: VecDeque<ClientQuestion>,
     replies: VecDeque<(u64, Bytes)>,
-    /// Which node the messages come from that are delivered now; `None`: this one.
+    /// The node whose messages are being delivered, or `None` for this node.
     pub(super) sender: Option<NodeId>,
 }
 
@@ -81,17 +84,17 @@ impl Moving {
         self.replies.push_back((question, wire::encode(reply)));
     }
 
-    /// The other nodes that live and know of moves.
+    /// Returns the other live nodes that support migration.
     fn able(&self) -> impl Iterator<Item = &NodeId> {
         self.peers.iter().filter(|(_, is_able)| **is_able).map(|(boot, _)| &boot.node)
     }
 
-    /// The node that guards a client of this one.
+    /// Returns the backup node for a client of this node.
     pub(super) fn guard_of(&self, client: &str) -> Option<&NodeId> {
         guarding::guard_of(client, self.able())
     }
 
-    /// The nodes that live, this one among them.
+    /// Returns all live nodes, including this one.
     fn here(&self) -> impl Iterator<Item = &NodeId> {
         self.peers.keys().chain(&self.me).map(|boot| &boot.node)
     }
@@ -106,12 +109,13 @@ impl Moving {
         }
     }
 
-    /// Whether a node is gone, and others have told if they have its clients by now.
+    /// Returns whether a node has been dead long enough for other nodes to have reported any sessions that
+    /// they took from it.
     fn is_lost(&self, now: Now, boot: &Boot) -> bool {
         !self.peers.contains_key(boot) && self.gone.get(boot).is_none_or(|at| *at + TOLD_WITHIN <= now.at)
     }
 
-    /// The guard of a client knows it.
+    /// Resumes the inbound migration of `client` if it is waiting for the backup node's acknowledgement.
     fn guard_knows(&mut self, client: &str) {
         let Some(number) = self.by_client.get(client) else { return };
         if self.arrivals.get(number).is_some_and(|arrival| arrival.step == Step::Guarding) {
@@ -123,7 +127,7 @@ impl Moving {
         self.peers.keys().any(|boot| boot.node == *node)
     }
 
-    /// Which node the messages come from that are delivered now.
+    /// Returns the node whose messages are being delivered.
     pub(super) fn sender(&self) -> Option<&NodeId> {
         self.sender.as_ref().or(self.me.as_ref().map(|me| &me.node))
     }
@@ -135,8 +139,8 @@ impl Moving {
 }
 
 impl Clients {
-    /// Which control node this is, which others live, and whether these are most of them. Before the first call each client is served with
-    /// what is kept here.
+    /// Updates the membership: this control node, the live ones, and whether they form a majority. Before the
+    /// first call, clients only get sessions held by this node.
     pub fn handle_peers(
         &mut self,
         now: Now,
@@ -148,7 +152,7 @@ impl Clients {
         let others = live.iter().filter(|boot| boot.node != me.node);
         let known = &self.moving.peers;
         let peers = others.map(|boot| (boot.clone(), known.get(boot).copied().unwrap_or(true))).collect();
-        // Most changes of the view are about something else, and each client would be looked at.
+        // Return early if nothing relevant changed, because the update visits every client.
         let seen = Some((me.clone(), has_majority));
         if self.moving.seen == seen && self.moving.peers == peers {
             return;
@@ -165,12 +169,12 @@ impl Clients {
         self.choose_guards(now, &before, has_majority);
     }
 
-    /// The next question to another node. Any number may be under way.
+    /// Returns the next request to send to another node. Any number can be in flight.
     pub fn poll_question(&mut self) -> Option<ClientQuestion> {
         self.moving.questions.pop_front()
     }
 
-    /// What has become of a question.
+    /// Handles the outcome of the request with this number.
     pub fn handle_answer(&mut self, now: Now, exchange: &mut Exchange, number: u64, answer: &Answer) {
         let Some(asked) = self.moving.asked.remove(&number) else { return };
         let reply = match answer {
@@ -185,8 +189,8 @@ impl Clients {
         self.handle_reply(now, exchange, asked, reply);
     }
 
-    /// A question of another control node. Its answer comes with [`poll_reply`](Self::poll_reply), perhaps later. Says whether it is
-    /// understood; one that is not is of a later version, or nonsense.
+    /// Handles a request from another control node. [`poll_reply`](Self::poll_reply) returns the response,
+    /// possibly later. Returns `false` if the request is malformed or in a newer format.
     #[must_use]
     pub fn handle_question(&mut self, now: Now, exchange: &mut Exchange, number: u64, body: &[u8]) -> bool {
         let Some(question) = wire::decode::<Question>(body) else { return false };
@@ -213,12 +217,13 @@ impl Clients {
         true
     }
 
-    /// The next answer, with the number of its question.
+    /// Returns the next response to send, with the number of the request that it belongs to.
     pub fn poll_reply(&mut self) -> Option<(u64, Bytes)> {
         self.moving.replies.pop_front()
     }
 
-    /// Puts a mark between the messages of this node for two others.
+    /// Puts a mark in this node's message streams to a migration's old and new node. Returns `false` if
+    /// either is unreachable.
     fn mark(&mut self, now: Now, exchange: &mut Exchange, of: &MoveId, former: &NodeId) -> bool {
         let mut deliveries = Vec::new();
         let is_put = exchange.mark(wire::encode(of), &[former.clone(), of.to.node.clone()], &mut deliveries);
@@ -226,7 +231,7 @@ impl Clients {
         is_put
     }
 
-    /// A mark has come: what its sender publishes from now on is for the new node.
+    /// Handles a mark: the sender's later messages are delivered by the migration's new node.
     pub(super) fn marked(&mut self, mark: &[u8]) {
         let Some(of) = wire::decode::<MoveId>(mark) else { return };
         let Some(sender) = self.moving.sender().cloned() else { return };
@@ -242,7 +247,7 @@ impl Clients {
         }
     }
 
-    /// Does what has waited for marks, and for other nodes.
+    /// Advances the migrations that are no longer blocked, and sends pending updates to backup nodes.
     pub(super) fn follow_moves(&mut self, now: Now, exchange: &mut Exchange) {
         while let Some(of) = self.moving.marked.pop_first() {
             self.give_held(now, exchange, &of);

@@ -1,4 +1,4 @@
-//! What is kept for a client, in parts that fit a call.
+//! Serializes a session into pages that each fit in one call.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -8,15 +8,16 @@ use phalanx_topics::{Delivery, Exchange, Message, Now, SubscriberId};
 use super::wire::{Item, Letter};
 use crate::clients::client::Client;
 
-/// How many bytes a part has, unless a single message is larger: a call holds a megabyte.
+/// The target size of a page in bytes, unless a single message is larger. A call holds one megabyte.
 const PART_BYTES_MAX: usize = 512 << 10;
 
-/// How many numbers of subscriptions a message brings along. It matches as many filters of one client seldom.
+/// The maximum number of Subscription Identifiers migrated with a message. A message rarely matches that many
+/// filters of one client.
 const IDS_MAX: usize = 256;
 
 impl Client {
-    /// The items from a place on, as many as one part has, and the place after them. Those before the queue do not change while the client
-    /// has no connection.
+    /// Returns one page of the session's items from position `from` on, and the position after them. The
+    /// items before the message queue do not change while the client is disconnected.
     pub(super) fn items(&self, now: Now, exchange: &Exchange, from: u64) -> (Vec<Item>, u64) {
         let fixed = self.fixed_len();
         let (mut place, mut items, mut bytes) = (from, Vec::new(), 0);
@@ -31,7 +32,7 @@ impl Client {
         let (before, queue) = self.mailbox.after(place.saturating_sub(fixed as u64));
         place = place.max(fixed as u64 + before);
         for delivery in queue {
-            // The first message goes however large it is, and alone.
+            // A message that does not fit starts the next page, where it is sent whatever its size.
             let next = delivery.message.bytes();
             if !items.is_empty() && bytes + next > PART_BYTES_MAX {
                 break;
@@ -42,7 +43,7 @@ impl Client {
         (items, place)
     }
 
-    /// Whether there is nothing from a place on.
+    /// Returns whether the session has no items at or after `position`.
     pub(super) fn is_end(&self, place: u64) -> bool {
         let fixed = self.fixed_len();
         place >= fixed as u64 + self.mailbox.end()
@@ -53,7 +54,8 @@ impl Client {
         1 + will + self.subscriptions + self.received.len() + self.window.len()
     }
 
-    /// What another node has to know to open a mailbox for it.
+    /// Returns the items that a backup node needs to restore the session: its settings, will and
+    /// subscriptions.
     pub(super) fn basics(&self, now: Now, exchange: &Exchange) -> impl Iterator<Item = Item> {
         let seconds_until = |at: Instant| {
             let left = at.saturating_duration_since(now.at).as_millis().div_ceil(1_000);
@@ -110,7 +112,7 @@ impl Letter {
         Self { message: message.to_bytes(now), qos: *qos, ids, retain: *retain }
     }
 
-    /// The message for a client of this node.
+    /// Decodes the message into a delivery for the local subscriber `to`. Returns `None` if it is malformed.
     pub(super) fn open(self, now: Now, to: SubscriberId) -> Option<Delivery> {
         let Self { message, qos, ids, retain } = self;
         let message = Arc::new(Message::from_bytes(now, &message)?);

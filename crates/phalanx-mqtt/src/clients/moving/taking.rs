@@ -1,4 +1,4 @@
-//! What another node has kept for a client comes here, in parts, and then the client is served.
+//! The receiving side of a session migration: fetches the session page by page, then accepts the client.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +12,8 @@ use super::wire::{Question, Reply};
 use crate::clients::Clients;
 
 impl Clients {
-    /// Begins to take what the next node keeps; more than one does after a partition only.
+    /// Starts to fetch the session from the next holder, or finishes if none is left. There are several
+    /// holders only after a network partition.
     pub(super) fn take_next(&mut self, now: Now, exchange: &mut Exchange, number: u64) {
         let Some(arrival) = self.moving.arrivals.get_mut(&number) else { return };
         let Some((_, former)) = arrival.kept.last().cloned() else {
@@ -62,8 +63,9 @@ impl Clients {
         self.moving.ask(from, question);
     }
 
-    /// All is here that a node has kept. This one may die as soon as the client is served: what it has got by then must not come again, and
-    /// its subscriptions must not be lost. So its guard hears of it first, and then the former node forgets it.
+    /// Handles a completely fetched session. This node may fail as soon as the client is accepted, and that
+    /// must neither lose subscriptions nor redeliver messages. So the backup node mirrors the session first,
+    /// and then the old node deletes it.
     fn taken(&mut self, number: u64) {
         let Some(arrival) = self.moving.arrivals.get_mut(&number) else { return };
         arrival.step = Step::Guarding;
@@ -78,7 +80,7 @@ impl Clients {
         self.tell_guard(who);
     }
 
-    /// The guard knows the session: the former node can forget it.
+    /// Tells the old node to delete the session, now that the backup node has mirrored it.
     fn part_with_former(&mut self, number: u64) {
         let Some(arrival) = self.moving.arrivals.get_mut(&number) else { return };
         arrival.step = Step::Parting;
@@ -88,7 +90,7 @@ impl Clients {
         }
     }
 
-    /// The former node has forgotten the session, or is gone.
+    /// Continues a migration after the old node has deleted the session or has died.
     pub(super) fn former_parted(&mut self, now: Now, exchange: &mut Exchange, number: u64, former: &NodeId) {
         let Some(arrival) = self.moving.arrivals.get_mut(&number) else { return };
         if arrival.step == Step::Parting && arrival.kept.pop_if(|(_, node)| node == former).is_some() {
@@ -96,14 +98,16 @@ impl Clients {
         }
     }
 
-    /// A node that had something is gone, or has it no more. What is here of a session counts only where all subscriptions are.
+    /// Handles a holder that failed or no longer has the session. The fetched state is kept only if it
+    /// includes all subscriptions; otherwise the claim restarts.
     fn former_lost(&mut self, now: Now, exchange: &mut Exchange, number: u64, is_silent: bool) {
         let Some(arrival) = self.moving.arrivals.get_mut(&number) else { return };
         let Some((_, former)) = arrival.kept.pop() else { return };
         let gate = arrival.who.and_then(|who| self.shelf.get(who)).and_then(|client| client.gate.as_ref());
         let is_whole = arrival.is_merged || gate.is_some_and(|gate| gate.is_whole);
         if is_whole || is_silent && arrival.step == Step::Finishing {
-            // It may live. What is here must not come again from there.
+            // The old node may still be alive. Tell it to delete the session so that its messages are not
+            // delivered again.
             let question = Question::Done(arrival.claim.of.clone());
             self.moving.ask(former, question);
             self.take_next(now, exchange, number);
@@ -113,7 +117,7 @@ impl Clients {
         }
     }
 
-    /// Other nodes know what they were to know.
+    /// Resumes the migrations that waited for `receipt`, now that other nodes know their subscriptions.
     pub(in crate::clients) fn announced(&mut self, receipt: Receipt) {
         for (number, arrival) in &mut self.moving.arrivals {
             if arrival.known.take_if(|known| *known == receipt).is_some() && arrival.step == Step::Announcing
@@ -123,7 +127,7 @@ impl Clients {
         }
     }
 
-    /// Goes on with a session for which something has come that is no answer.
+    /// Advances a migration that was unblocked by something other than a response.
     pub(super) fn go_on(&mut self, now: Now, exchange: &mut Exchange, number: u64) {
         match self.moving.arrivals.get(&number).map(|arrival| arrival.step) {
             Some(Step::Announcing) => self.ask_for_marks(now, exchange, number),
@@ -133,7 +137,7 @@ impl Clients {
         }
     }
 
-    /// Asks all nodes to put a mark between their messages for the former node and for this one.
+    /// Asks all nodes to put a mark in their message streams to the old node and to this one.
     fn ask_for_marks(&mut self, now: Now, exchange: &mut Exchange, number: u64) {
         let Some(me) = self.moving.me.as_ref().map(|me| me.node.clone()) else { return };
         let able: BTreeSet<NodeId> = self.moving.able().cloned().collect();
@@ -160,7 +164,8 @@ impl Clients {
         self.mark_put(number, from, is_put);
     }
 
-    /// A node has put its mark, or has not: then nothing says which of its messages the former node passes on.
+    /// Records whether `node` has sent its mark. Without a mark, it is unknown which of its messages the old
+    /// node forwards, so the gate opens for it.
     fn mark_put(&mut self, number: u64, node: NodeId, is_put: bool) {
         let Some(arrival) = self.moving.arrivals.get_mut(&number) else { return };
         if is_put {
@@ -181,7 +186,8 @@ impl Clients {
         }
     }
 
-    /// All that can come has come: the client is served.
+    /// Completes an inbound migration once the remaining marks have arrived or timed out, and accepts the
+    /// waiting connection.
     fn arrived(&mut self, now: Now, exchange: &mut Exchange, number: u64) {
         let Some(arrival) = self.moving.arrivals.get_mut(&number) else { return };
         let gate =
@@ -190,7 +196,7 @@ impl Clients {
             && arrival.ends_at > now.at
             && gate.is_closed()
         {
-            // What comes before a mark has come by the former node already.
+            // Wait for the marks: the old node has already forwarded the messages that precede them.
             arrival.step = Step::Opening;
             return;
         }
@@ -205,9 +211,9 @@ impl Clients {
                     self.accept(now, delivery);
                 }
             }
-            // It is on its way to the node where the client has come later.
+            // The session is migrating to the node of the newer connection.
             None if arrival.is_outdone => {}
-            // The node that wanted what is kept here did not take it.
+            // The node that claimed this node's session did not fetch it.
             None => {
                 let here = self.shelf.find(&arrival.claim.client).and_then(|who| self.shelf.get(who));
                 let of = here.and_then(|client| client.leaving.as_ref()).map(|leaving| leaving.of().clone());
@@ -224,7 +230,7 @@ impl Clients {
         }
     }
 
-    /// Ends what has taken too long.
+    /// Ends the inbound migrations that have timed out.
     pub(in crate::clients) fn end_arrivals(&mut self, now: Now, exchange: &mut Exchange) {
         let late = self.moving.arrivals.iter().filter(|(_, arrival)| arrival.ends_at <= now.at);
         for number in late.map(|(number, _)| *number).collect::<Vec<_>>() {
@@ -234,7 +240,8 @@ impl Clients {
                 self.former_lost(now, exchange, number, true);
                 continue;
             }
-            // What has come is what the client gets. The rest would come with all of it once more.
+            // Keep what has arrived and delete the rest. Fetching the rest later would deliver everything
+            // again.
             if !matches!(arrival.step, Step::Claiming | Step::Parting)
                 && let Some((_, former)) = arrival.kept.pop()
             {
@@ -245,7 +252,7 @@ impl Clients {
         }
     }
 
-    /// Nodes have gone: none of their marks comes any more.
+    /// Stops waiting for marks from nodes that have died.
     pub(super) fn forget_senders(&mut self) {
         let live: BTreeSet<NodeId> = self.moving.here().cloned().collect();
         for (number, arrival) in &self.moving.arrivals {

@@ -1,4 +1,5 @@
-//! What guards hear of the clients of this node. Clients wait for it: what one was told of its session holds though this node dies then.
+//! Mirrors this node's sessions to their backup nodes. CONNACK and SUBACK wait for the mirror, so what they
+//! acknowledge survives a failure of this node.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -12,45 +13,47 @@ use super::wire::{Question, Reply, Ward};
 use crate::clients::client::Client;
 use crate::clients::{Clients, ConnectionId, Output};
 
-/// How many bytes one question has, unless a single item is larger.
+/// The target size of a mirror request in bytes, unless a single item is larger.
 const QUESTION_BYTES_MAX: usize = 256 << 10;
 
-/// How long clients wait for a guard that does not answer. If this node dies too, they are forgotten.
+/// How long clients wait for an unresponsive backup node. After that they proceed, and their sessions are
+/// lost if this node fails too.
 const HEARD_WITHIN: Duration = Duration::from_secs(3);
 
-/// What one guard has still to hear.
+/// The pending and in-flight mirror updates for one backup node.
 #[derive(Debug, Default)]
 pub(super) struct News {
     changed: BTreeSet<SubscriberId>,
     gone: BTreeSet<String>,
-    /// How many questions have no answer yet.
+    /// The number of requests in flight.
     asked: usize,
-    /// What it knows once it has answered them.
+    /// The sessions that are mirrored once those requests succeed.
     told: Vec<Told>,
-    /// Whether one of them had no answer.
+    /// Whether any of the current requests has failed.
     has_failed: bool,
-    /// When the first question went out that it has not answered.
+    /// When the oldest unacknowledged request was sent.
     asked_at: Option<Instant>,
-    /// Whether no client waits for it.
+    /// Whether the backup node has timed out, so that clients no longer wait for it.
     is_silent: bool,
 }
 
-/// A client of which a guard is told.
+/// Identifies the state of a session that was sent to a backup node.
 #[derive(Debug, Clone, Copy)]
 struct Told {
     who: SubscriberId,
-    /// Its connection, and how many subscribes had come by it.
+    /// The client's connection, and the number of SUBSCRIBE packets received on it.
     connection: Option<(ConnectionId, u64)>,
 }
 
 impl Client {
-    /// Whether anything of it is of use when its node dies.
+    /// Returns whether the session is complete and has state worth mirroring: an expiry interval or a will.
     fn is_worth_a_guard(&self) -> bool {
         let is_whole = self.gate.as_ref().is_none_or(|gate| gate.is_whole);
         is_whole && (self.session_expiry > 0 || self.will.is_some())
     }
 
-    /// What is known of it once a guard has heard of it as it is now.
+    /// Returns a marker for the session's current state, to be confirmed when the backup node acknowledges
+    /// it.
     fn told(&self) -> Told {
         let connection = self.connection.as_ref().map(|link| (link.id, link.granted.next()));
         Told { who: self.who, connection }
@@ -58,7 +61,8 @@ impl Client {
 }
 
 impl Clients {
-    /// Something has changed of a client that its guard has to know. What it is told of that waits until then.
+    /// Schedules an update of a changed session on its backup node. The client's CONNACK or SUBACK waits for
+    /// that update.
     pub(in crate::clients) fn tell_guard(&mut self, who: SubscriberId) {
         let Some(client) = self.shelf.get_mut(who) else { return };
         let news = &mut self.moving.guarding.news;
@@ -85,7 +89,8 @@ impl Clients {
         }
     }
 
-    /// A guard knows a client as it was then, or is not waited for: what waited for that goes on.
+    /// Releases the CONNACK, SUBACKs and migration that waited for a session state to be mirrored. Also
+    /// called when there is no backup node to wait for.
     fn guard_knows(&mut self, Told { who, connection }: Told) {
         let Some(client) = self.shelf.get_mut(who) else { return };
         if let Some((id, subscribes)) = connection
@@ -104,7 +109,7 @@ impl Clients {
         self.moving.guard_knows(&client.id);
     }
 
-    /// A client is not here any more.
+    /// Schedules the removal of an ended session from its backup node.
     pub(in crate::clients) fn forget_guard(&mut self, client: &Client) {
         if let Some(guard) = &client.guard {
             let news = self.moving.guarding.news.entry(guard.clone()).or_default();
@@ -113,7 +118,7 @@ impl Clients {
         }
     }
 
-    /// Tells the guards what is new, each of them one piece at a time.
+    /// Sends the pending updates to each backup node that has no request in flight.
     pub(super) fn tell_guards(&mut self, now: Now, exchange: &Exchange) {
         let Some(me) = &self.moving.me else { return };
         let mut questions = Vec::new();
@@ -127,7 +132,7 @@ impl Clients {
             {
                 let Some(client) = self.shelf.get(who) else { continue };
                 news.told.push(client.told());
-                // A client may have more filters than one question holds.
+                // A client's subscriptions may need several requests.
                 let mut ward = Ward { client: client.id.to_string(), goes_on: false, items: Vec::new() };
                 for item in client.basics(now, exchange) {
                     bytes += size(&item);
@@ -153,7 +158,8 @@ impl Clients {
         }
     }
 
-    /// A guard has answered, or not: then it is told again.
+    /// Handles a backup node's response to a mirror request. After a failure, the updates are scheduled
+    /// again.
     pub(super) fn guarded(&mut self, now: Now, guard: &NodeId, reply: Option<Reply>, gone: Vec<String>) {
         let Some(news) = self.moving.guarding.news.get_mut(guard) else { return };
         news.asked = news.asked.saturating_sub(1);

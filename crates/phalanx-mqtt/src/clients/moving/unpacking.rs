@@ -1,4 +1,4 @@
-//! What another node has kept for a client becomes a client here.
+//! Rebuilds a local session from the items that another node has sent.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,18 +12,18 @@ use crate::clients::retained::Cursor;
 use crate::clients::{Clients, ConnectionId};
 use crate::codec::Will;
 
-/// What of a client has come from another node.
+/// Which of the received session items to apply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Scope {
-    /// All of it.
+    /// Apply all items.
     Whole,
-    /// Only messages that wait: the rest is here already.
+    /// Apply only the queued messages, because the rest of the session is already here.
     Messages,
 }
 
 impl Clients {
-    /// Gives a client what another node has kept for it; without one the items begin with what makes one. Also says what is settled once
-    /// other nodes know its subscriptions.
+    /// Applies session items to `subscriber`. If that is `None`, the leading `Session` item creates the
+    /// session. Returns the session, and a receipt that is settled once other nodes know its subscriptions.
     pub(super) fn unpack(
         &mut self,
         now: Now,
@@ -81,9 +81,9 @@ impl Clients {
         (who, known)
     }
 
-    /// Makes a client that is away out of what is known of it.
+    /// Creates an offline session from a `Session` item.
     fn reopen(&mut self, now: Now, exchange: &mut Exchange, id: &str, session: &Item) -> SubscriberId {
-        // What is left of an earlier one.
+        // Discard any stale session with the same client ID.
         if let Some(left_behind) = self.shelf.find(id) {
             self.forget(now, exchange, left_behind);
         }
@@ -110,7 +110,7 @@ fn will(message: Message, delay: u32, expiry: Option<u32>) -> Will {
 }
 
 impl Client {
-    /// Subscribes as it was subscribed at another node: no cap counts that did not count there.
+    /// Restores a subscription from another node. Quotas are not checked again.
     fn resume(
         &mut self,
         now: Now,

@@ -1,4 +1,5 @@
-//! What control nodes ask each other about clients, as bytes. A released form never changes: the first byte says which one it is.
+//! The wire format of requests and responses about client sessions. The first byte is the format version, and
+//! a released format never changes.
 
 use bytes::Bytes;
 use phalanx_base::{Boot, NodeId};
@@ -7,32 +8,33 @@ use serde::{Deserialize, Serialize};
 
 use crate::clients::contest::Takeovers;
 
-/// The form of this version.
+/// The format version that this release writes and reads.
 const FORM: u8 = 1;
 
-/// One client's way to a node, as that node has numbered it.
+/// Identifies a session migration by its destination node and a number that this node assigned.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct MoveId {
     pub(crate) to: Boot,
     pub(crate) number: u64,
 }
 
-/// A client has come to a node.
+/// A node's claim for the session of a client.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Claim {
     pub(crate) of: MoveId,
-    /// When it came, by the clock of that node. Of two that come at one time the later one is served.
+    /// When the client connected, by the claimant's clock. Of two concurrent claims, the later one wins.
     pub(crate) unix_ms: u64,
     pub(crate) client: String,
     pub(crate) user: Option<String>,
-    /// Whether it wants nothing of what was.
+    /// Whether the client set Clean Start, so that any existing session is discarded.
     pub(crate) is_clean: bool,
-    /// Whether the node that has the client does not answer: then another one opens what it knows of it.
+    /// Whether the session's holder is unreachable, so that the backup node should restore the session from
+    /// its mirror.
     pub(crate) is_lost: bool,
 }
 
 impl Claim {
-    /// Which of two claims is the later one: the same at all nodes.
+    /// Returns whether this claim is newer than `other`. All nodes agree on this order.
     pub(crate) fn is_after(&self, other: &Self) -> bool {
         (self.unix_ms, &self.of) > (other.unix_ms, &other.of)
     }
@@ -40,66 +42,68 @@ impl Claim {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Question {
-    /// What is kept for this client? The connection that it has ends.
+    /// Asks whether the receiver holds the client's session, and closes the client's connection there.
     Claim(Claim),
-    /// The next part of it; the same once more where the last answer was lost. With the names of nodes that have put a mark, it is the last
-    /// part only once these marks have come.
+    /// Requests a page of the session. Repeating a page number resends that page. `marks` lists the nodes
+    /// that have sent a mark; the last page is not sent until their marks have arrived.
     Part { of: MoveId, page: u64, marks: Option<Vec<NodeId>> },
-    /// All of it has come.
+    /// Reports that the session has fully arrived, so the old node can delete it.
     Done(MoveId),
-    /// Put a mark between your messages for these two.
+    /// Asks the receiver to put a mark in its message streams to the old node `former` and to the new node.
     Mark { of: MoveId, former: NodeId },
-    /// Know these clients of a node in case it dies, and forget others.
+    /// Stores `mirrors` of sessions on `holder`, and removes the mirrors of the clients in `gone`.
     Guard { holder: Boot, wards: Vec<Ward>, gone: Vec<String> },
-    /// This node stops: take what it keeps for these clients.
+    /// Asks the receiver to fetch the sessions of `clients` from `holder`, for example because `holder` is
+    /// shutting down.
     Fetch { holder: Boot, clients: Vec<String> },
 }
 
-/// What a node knows of a client of another one.
+/// The mirror of one session, or a portion of it, as sent to a backup node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Ward {
     pub(crate) client: String,
-    /// Whether more of it was told before.
+    /// Whether `items` continues the mirror from the previous request instead of replacing it.
     pub(crate) goes_on: bool,
     pub(crate) items: Vec<Item>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Reply {
-    /// Nothing is kept here, or not any more.
+    /// The responder does not hold the session, or no longer does.
     Nothing,
-    /// What was kept here is at this node by now.
+    /// The session has migrated to the named node.
     Moved(NodeId),
-    /// A later client of this id has come to another node.
+    /// A newer connection with this client ID has reached another node.
     Later,
-    /// Something is, since the client has come here last.
+    /// The responder holds the session. `unix_ms` is when the client last connected to it.
     Kept { unix_ms: u64, takeovers: Option<Takeovers> },
-    /// Nothing is, and a connection has ended.
+    /// The responder closed the client's connection, and no session remains.
     Ended(Takeovers),
-    /// A part of it.
+    /// One page of the session.
     Part { items: Vec<Item>, is_last: bool },
-    /// It is done; for a mark, whether it is on its way.
+    /// The request was handled. For a `Mark` request, the flag says whether the mark was sent.
     Done(bool),
-    /// Nothing is kept here, but what that node has told of the client in case it dies.
+    /// The responder has only a mirror of the session, which `holder` holds.
     Guarded { holder: Boot },
-    /// They are known. Something is kept for some of them at another node too, as after a partition.
+    /// The mirrors were stored. `elsewhere` lists the clients that also have a session on another node, as
+    /// after a network partition.
     Known { elsewhere: Vec<(String, NodeId)> },
 }
 
-/// Something that is kept for a client.
+/// One element of a serialized session.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Item {
-    /// The client itself: always the first.
+    /// The session's identity and expiry. Always the first item.
     Session {
         user: Option<String>,
         is_open: bool,
-        /// For how many seconds it is kept without a connection, and how many of them are left while it is away.
+        /// The Session Expiry Interval in seconds. `left` is the remainder of it if the client is offline.
         expiry: u32,
         left: Option<u32>,
-        /// When it has connected last.
+        /// When the client last connected, in milliseconds since the Unix epoch.
         unix_ms: u64,
     },
-    /// What it says if it does not come back within so many seconds.
+    /// The will, to be published unless the client reconnects within `delay` seconds.
     Will { message: Bytes, delay: u32, expiry: Option<u32> },
     Subscription {
         filter: String,
@@ -107,18 +111,18 @@ pub(crate) enum Item {
         id: Option<u32>,
         no_local: bool,
         retain_as_published: bool,
-        /// Whether it has still to get what is retained.
+        /// Whether the subscription's retained messages have yet to be sent.
         wants_retained: bool,
     },
-    /// The packet id of a message of QoS 2 that the client has sent, and not forgotten.
+    /// The packet ID of a QoS 2 message from the client that has not been released with PUBREL.
     Received(u16),
-    /// A message under way to the client; `None`: the client has it, and is to forget the id.
+    /// A message in flight to the client. `message` is `None` if only PUBREL and PUBCOMP remain.
     UnderWay { id: u16, message: Option<Letter> },
-    /// A message that waits for it.
+    /// A message queued for the client.
     Waiting(Letter),
 }
 
-/// A message for one client.
+/// A serialized delivery to one client.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Letter {
     pub(crate) message: Bytes,
@@ -129,10 +133,10 @@ pub(crate) struct Letter {
 
 pub(crate) fn encode(message: &impl Serialize) -> Bytes {
     let bytes = postcard::to_extend(message, vec![FORM]);
-    bytes.expect("numbers, bytes and texts always encode").into()
+    bytes.expect("integers, bytes and strings always serialize").into()
 }
 
-/// What was encoded. `None` where it is of a later form, or nonsense.
+/// Decodes the output of [`encode`]. Returns `None` if it is malformed or in a newer format.
 pub(crate) fn decode<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Option<T> {
     match bytes.split_first()? {
         (&FORM, body) => postcard::from_bytes(body).ok(),
@@ -146,7 +150,7 @@ mod tests {
 
     use super::*;
 
-    /// A released form never changes: these are the bytes of version 0.1.5.
+    /// A released format never changes. These are the bytes of version 0.1.5.
     #[test]
     fn the_bytes_are_those_that_were_released() {
         let node = NodeId::new("c").unwrap();
@@ -235,6 +239,6 @@ mod tests {
             assert_eq!(encode(&reply), bytes);
             assert_eq!(decode::<Reply>(&bytes), Some(reply));
         }
-        assert_eq!(decode::<Reply>(&[2, 0]), None, "a later form");
+        assert_eq!(decode::<Reply>(&[2, 0]), None, "a newer format is rejected");
     }
 }
