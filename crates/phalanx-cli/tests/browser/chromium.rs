@@ -1,6 +1,7 @@
-//! A headless Chromium that does what a person does: it looks for a name, clicks and types.
+//! A headless Chromium that acts like a user: it finds elements by accessible name, clicks and types.
 //!
-//! It is told so through two pipes, by its DevTools protocol. No other program can reach it meanwhile.
+//! The tests control the browser with the DevTools protocol over two pipes, so no other process can connect
+//! to it.
 
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
@@ -10,10 +11,10 @@ use tempfile::TempDir;
 
 use crate::agents::eventually;
 
-/// The variable that names the browser, where it is not `chromium` of the path.
+/// The environment variable that names the browser's executable. The default is `chromium` on the `PATH`.
 const SETTING: &str = "PHALANX_TEST_BROWSER";
 
-/// It asks no other machine for anything.
+/// The browser's command-line flags, which keep it from contacting any other machine.
 const FLAGS: [&str; 9] = [
     "--headless",
     "--disable-gpu",
@@ -26,19 +27,20 @@ const FLAGS: [&str; 9] = [
     "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1",
 ];
 
-/// What must have a name for those who cannot see it.
+/// The ARIA roles whose elements must have an accessible name.
 const NAMED: [&str; 10] =
     ["button", "checkbox", "combobox", "dialog", "img", "image", "link", "searchbox", "spinbutton", "table"];
 
-/// It ends when this is dropped.
+/// A browser process, which is killed on drop.
 pub(crate) struct Browser {
     child: Child,
     orders: ChildStdin,
     answers: BufReader<ChildStdout>,
     order: u64,
-    /// The page that is open.
+    /// The DevTools session of the open page.
     session: Option<String>,
-    /// What the scripts of the page, or the rules of its server, have complained of.
+    /// The JavaScript exceptions and browser log entries, such as Content Security Policy violations, seen so
+    /// far.
     pub(crate) complaints: Vec<String>,
     _profile: TempDir,
 }
@@ -47,11 +49,12 @@ impl Browser {
     pub(crate) fn start() -> Self {
         let profile = tempfile::tempdir().unwrap();
         let program = std::env::var(SETTING).unwrap_or_else(|_| "chromium".to_owned());
-        // The browser takes orders at file descriptor 3, and answers at 4: a shell puts them there.
+        // Chromium reads requests from file descriptor 3 and writes responses to 4, so a shell redirects the
+        // pipes there.
         let mut command = Command::new("sh");
         command.args(["-c", "exec \"$@\" 3<&0 4>&1 </dev/null >/dev/null", "sh", &program]).args(FLAGS);
         if rustix::process::getuid().is_root() {
-            // Its sandbox is not made for root.
+            // Chromium's sandbox does not work as root.
             command.arg("--no-sandbox");
         }
         command.arg(format!("--user-data-dir={}", profile.path().display()));
@@ -77,7 +80,8 @@ impl Browser {
         self.try_ask(method, parameters).unwrap_or_else(|error| panic!("{method}: {error}"))
     }
 
-    /// Gives an order, and its answer. What is shown may have changed since it was found: then there is an error.
+    /// Sends a DevTools request and returns its result. Fails, for example, if the element has disappeared
+    /// since it was found.
     fn try_ask(&mut self, method: &str, parameters: &Value) -> Result<Value, String> {
         self.order += 1;
         let mut order = json!({"id": self.order, "method": method, "params": parameters});
@@ -88,7 +92,11 @@ impl Browser {
         loop {
             let mut told = Vec::new();
             self.answers.read_until(0, &mut told).unwrap();
-            assert_eq!(told.pop(), Some(0), "the browser has ended: is it there? {SETTING} may name it");
+            assert_eq!(
+                told.pop(),
+                Some(0),
+                "the browser exited: install chromium, or set {SETTING} to its path"
+            );
             let mut told: Value = serde_json::from_slice(&told).unwrap();
             if told["id"] == self.order {
                 return if told["error"].is_null() {
@@ -103,7 +111,7 @@ impl Browser {
         }
     }
 
-    /// Makes the window so large, and asks for dark pages or light ones.
+    /// Resizes the window and selects the dark or light color scheme.
     pub(crate) fn window(&mut self, width: u32, height: u32, is_dark: bool) {
         let size = json!({"width": width, "height": height, "deviceScaleFactor": 1, "mobile": width < 600});
         self.ask("Emulation.setDeviceMetricsOverride", &size);
@@ -115,7 +123,7 @@ impl Browser {
         self.ask("Page.navigate", &json!({"url": link}));
     }
 
-    /// The value of an expression of JavaScript.
+    /// Evaluates a JavaScript expression in the page and returns its value.
     pub(crate) fn evaluate(&mut self, expression: &str) -> Value {
         let asked = json!({"expression": expression, "awaitPromise": true, "returnByValue": true});
         let mut answer = self.ask("Runtime.evaluate", &asked);
@@ -123,25 +131,25 @@ impl Browser {
         answer["result"]["value"].take()
     }
 
-    /// What is to be read on the page.
+    /// Returns the visible text of the page's `main` element.
     pub(crate) fn text(&mut self) -> String {
         let text = self.evaluate("document.querySelector('main')?.innerText");
         text.as_str().unwrap_or_default().to_owned()
     }
 
-    /// All words of the page, also those for which a narrow window has no room.
+    /// Returns all text of the page's `main` element, including text that a narrow window hides.
     pub(crate) fn contents(&mut self) -> String {
         let text = self.evaluate("document.querySelector('main')?.textContent");
         text.as_str().unwrap_or_default().to_owned()
     }
 
-    /// Waits until the page says something.
+    /// Waits until the page shows this text.
     pub(crate) fn reads(&mut self, words: &str) {
         let is_there = |browser: &mut Self| browser.text().contains(words).then_some(());
-        eventually(&format!("the page says {words:?}"), || is_there(self));
+        eventually(&format!("the page shows {words:?}"), || is_there(self));
     }
 
-    /// The part of the page that has this role and name for those who cannot see it, unless it is disabled.
+    /// Returns the DOM node ID of the first enabled element with this ARIA role and accessible name.
     fn find(&mut self, role: &str, name: &str) -> Option<Value> {
         let document = self.ask("Runtime.evaluate", &json!({"expression": "document"}));
         let asked = json!({"objectId": document["result"]["objectId"], "role": role, "accessibleName": name});
@@ -154,16 +162,16 @@ impl Browser {
         Some(node["backendDOMNodeId"].clone())
     }
 
-    /// Clicks on something as soon as it can be clicked.
+    /// Waits until the element can be clicked, and clicks it.
     pub(crate) fn click(&mut self, role: &str, name: &str) {
         let place = self.point_at(role, name);
         self.mouse("mousePressed", place);
         self.mouse("mouseReleased", place);
     }
 
-    /// Moves the pointer onto something as soon as it is there.
+    /// Waits until the element appears, moves the pointer onto it, and returns the pointer's position.
     pub(crate) fn point_at(&mut self, role: &str, name: &str) -> (f64, f64) {
-        let place = eventually(&format!("the {role} {name:?} is there"), || self.place_of(role, name));
+        let place = eventually(&format!("the {role} {name:?} appears"), || self.place_of(role, name));
         self.mouse("mouseMoved", place);
         place
     }
@@ -174,7 +182,7 @@ impl Browser {
         self.ask("Input.dispatchMouseEvent", &event);
     }
 
-    /// Where its middle is in the window.
+    /// Scrolls the element into view, and returns the window coordinates of its center.
     fn place_of(&mut self, role: &str, name: &str) -> Option<(f64, f64)> {
         let node = self.find(role, name)?;
         self.try_ask("DOM.scrollIntoViewIfNeeded", &json!({"backendNodeId": node})).ok()?;
@@ -183,14 +191,14 @@ impl Browser {
         Some(((corners[0] + corners[4]) / 2.0, (corners[1] + corners[5]) / 2.0))
     }
 
-    /// Writes into a field, in place of what is there.
+    /// Replaces the contents of an input field.
     pub(crate) fn write(&mut self, role: &str, name: &str, text: &str) {
         self.click(role, name);
         self.evaluate("document.activeElement.select()");
         self.ask("Input.insertText", &json!({"text": text}));
     }
 
-    /// What has no name for those who cannot see it, and needs one.
+    /// Returns the roles of the elements that need an accessible name but have none.
     pub(crate) fn unnamed(&mut self) -> Vec<String> {
         let tree = self.ask("Accessibility.getFullAXTree", &json!({}));
         let nodes = tree["nodes"].as_array().unwrap().iter().filter(|node| node["ignored"] == false);
@@ -200,7 +208,7 @@ impl Browser {
         unnamed.map(role).filter(|role| NAMED.contains(&role.as_str())).collect()
     }
 
-    /// What the window shows, as a PNG in base64.
+    /// Returns a screenshot of the window as a base64-encoded PNG.
     pub(crate) fn picture(&mut self) -> String {
         self.ask("Page.captureScreenshot", &json!({"format": "png"}))["data"].as_str().unwrap().to_owned()
     }
@@ -209,9 +217,9 @@ impl Browser {
 impl Drop for Browser {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            eprintln!("---- complaints of the page ----\n{}", self.complaints.join("\n"));
+            eprintln!("---- browser errors ----\n{}", self.complaints.join("\n"));
         }
-        // One that has ended already cannot be killed.
+        // Killing fails if the process has already exited.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }

@@ -1,17 +1,17 @@
-//! The dashboard, used as a person uses it: by clicks, on what has a name.
+//! Tests that use the dashboard as a user does, by clicking on named elements.
 
 use crate::agents::{Place, eventually};
 use crate::chromium::Browser;
 use crate::shop::Shop;
 
-/// Markup that a page would obey if it took words of others for its own.
+/// Markup that runs a script if the page inserts untrusted text without escaping it.
 const MARKUP: &str = "<img src=x onerror=document.title='obeyed'>";
 
-/// Each page of the menu.
+/// The pages in the navigation menu.
 pub(crate) const PAGES: [&str; 9] =
     ["Overview", "Nodes", "Tasks", "Jobs", "Placement", "Metrics", "Data", "Topics", "Discovery"];
 
-/// A task's name as lists have it.
+/// Returns the short form of a task's name, as the dashboard's lists show it.
 fn short(task: &str) -> String {
     let (worker, caller) = task.split_once('@').unwrap();
     format!("{worker}#{}", caller.split_once('#').unwrap().1)
@@ -25,7 +25,10 @@ fn a_person_drains_a_node() {
     let mut browser = Browser::start();
     browser.open(&shop.link);
     browser.reads("Nothing is wrong");
-    assert!(!browser.evaluate("location.href").as_str().unwrap().contains("token"), "it stays in no history");
+    assert!(
+        !browser.evaluate("location.href").as_str().unwrap().contains("token"),
+        "the token must not remain in the browser history"
+    );
     browser.click("link", "Nodes");
     browser.click("link", "worker-1");
     browser.click("button", "Drain…");
@@ -54,7 +57,7 @@ fn a_person_scales_a_job_and_follows_the_log_of_a_task() {
     browser.reads("shop/web is to have 3 tasks.");
     browser.reads("3 instances, 3 running");
 
-    // It writes its next line when the person has seen the one before.
+    // The task prints its second line only after the page has shown the first.
     let task =
         shop.run("worker-1", "echo first; until [ -e go ]; do sleep 0.1; done; echo second; exec sleep 600");
     browser.click("link", "Tasks");
@@ -82,7 +85,7 @@ fn rows_stay_where_a_person_reads_them() {
     browser.point_at("link", &short(&second));
     shop.control.ask(&["task", "kill", &first]).ends_with(0);
     browser.reads("1 gone: update the list");
-    assert!(browser.text().contains("exec sleep 600"), "it stays until the person updates the list");
+    assert!(browser.text().contains("exec sleep 600"), "the row must stay until the user refreshes the list");
     browser.click("button", "1 gone: update the list");
     eventually("the row is gone", || (!browser.text().contains("exec sleep 600")).then_some(()));
     assert!(browser.text().contains("exec sleep 601"));
@@ -102,7 +105,7 @@ fn everything_has_a_name_and_words_of_others_stay_words() {
     browser.reads("<b>bold</b>");
     for page in PAGES {
         browser.click("link", page);
-        eventually("the page is there", || {
+        eventually("the page is shown", || {
             browser.text().starts_with(if page == "Overview" { "media" } else { page }).then_some(())
         });
         assert_eq!(browser.unnamed(), [""; 0], "on the page {page}");
@@ -110,8 +113,8 @@ fn everything_has_a_name_and_words_of_others_stay_words() {
     for (list, one) in [("Nodes", "worker-1"), ("Jobs", "shop/web"), ("Tasks", &short(&task))] {
         browser.click("link", list);
         browser.click("link", one);
-        eventually("the page is there", || browser.text().starts_with(&format!("{list}\n")).then_some(()));
-        assert_eq!(browser.unnamed(), [""; 0], "on the page of {one}");
+        eventually("the page is shown", || browser.text().starts_with(&format!("{list}\n")).then_some(()));
+        assert_eq!(browser.unnamed(), [""; 0], "on the details page of {one}");
     }
     browser.reads(MARKUP);
     let obeyed = browser

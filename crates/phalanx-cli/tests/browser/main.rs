@@ -1,9 +1,9 @@
-//! Web pages in a real browser, at real agents.
+//! Tests of web pages in a real browser, against real agents.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 #[path = "../program/agents.rs"]
-#[allow(dead_code, reason = "the tests of commands need more of it")]
+#[allow(dead_code, reason = "the CLI tests use more of this module")]
 mod agents;
 mod chromium;
 mod dashboard;

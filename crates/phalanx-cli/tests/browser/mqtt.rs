@@ -1,4 +1,4 @@
-//! A page with the library that most pages with MQTT use, at a real agent.
+//! Tests MQTT.js, the most common MQTT library for browsers, against a real agent.
 
 use std::fs;
 use std::process::{Child, Command, Stdio};
@@ -8,19 +8,19 @@ use rcgen::{CertificateParams, KeyPair};
 use crate::agents::{Place, eventually};
 use crate::site::Site;
 
-/// The library, as npm has it.
+/// The npm package of MQTT.js.
 const LIBRARY: &str = "mqtt@5";
 
-/// What people call the browser.
+/// The usual names of the browser's executable.
 const BROWSERS: [&str; 3] = ["chromium", "chromium-browser", "google-chrome"];
 
-/// What begins with these words runs here.
+/// Returns whether `program --version` succeeds on this machine.
 fn runs(program: &str) -> bool {
     let version = Command::new(program).arg("--version").stdout(Stdio::null()).stderr(Stdio::null()).status();
     version.is_ok_and(|status| status.success())
 }
 
-/// The library's build for browsers. None where npm has no way to it.
+/// Downloads the browser build of MQTT.js. Returns `None` if npm cannot fetch it.
 fn library(place: &Place) -> Option<Vec<u8>> {
     let folder = place.path("library");
     fs::create_dir(&folder).unwrap();
@@ -34,7 +34,8 @@ fn library(place: &Place) -> Option<Vec<u8>> {
     Some(fs::read(folder.join("package/dist/mqtt.min.js")).unwrap())
 }
 
-/// Opens a page, which the browser prints when the page is done. It reaches nothing but this machine.
+/// Opens a page in a browser that can reach only this machine, and that prints the DOM when the page has
+/// loaded.
 fn open(browser: &str, place: &Place, page: &str) -> Child {
     let mut command = Command::new(browser);
     command.args([
@@ -57,17 +58,17 @@ fn shown(browser: Child) -> String {
 }
 
 #[test]
-#[ignore = "it loads a package of npm, and needs chromium"]
+#[ignore = "downloads an npm package and needs chromium"]
 fn a_page_publishes_and_subscribes_unless_it_is_of_another_site() {
     let place = Place::new();
     let Some(browser) = BROWSERS.into_iter().find(|browser| runs(browser)) else {
-        return println!("left out: chromium is missing (Debian: apt-get install chromium)");
+        return println!("skipped: chromium is not installed (Debian: apt-get install chromium)");
     };
     if !runs("npm") {
-        return println!("left out: npm is missing (Debian: apt-get install npm)");
+        return println!("skipped: npm is not installed (Debian: apt-get install npm)");
     }
     let Some(library) = library(&place) else {
-        return println!("left out: npm cannot load {LIBRARY}");
+        return println!("skipped: npm cannot download {LIBRARY}");
     };
     let site = Site::start(library);
     let key = KeyPair::generate().unwrap();

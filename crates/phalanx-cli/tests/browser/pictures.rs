@@ -1,4 +1,4 @@
-//! The pictures of the dashboard's manual: taken of a real cluster that has something to do.
+//! Takes the screenshots for the dashboard guide, on a real cluster with a sample workload.
 
 use std::fs;
 use std::path::Path;
@@ -11,17 +11,17 @@ use crate::agents::{Agent, Place, Running, eventually, within};
 use crate::chromium::Browser;
 use crate::shop::{dashboard, run, worker};
 
-/// Pages load quickly where their pictures are small.
+/// The maximum size of a screenshot, so that the guide loads quickly.
 const BYTES_MAX: usize = 60_000;
 
-/// A page has at least so many pixels in height, and of a longer one no more are shown.
+/// The range of screenshot heights, in pixels. Longer pages are cropped.
 const HEIGHT_MIN: u32 = 520;
 const HEIGHT_MAX: u32 = 900;
 
-/// How long the charts take to have something to show.
+/// How long to wait for the charts to collect enough samples.
 const SAMPLED: Duration = Duration::from_secs(150);
 
-/// Gives a PNG a palette.
+/// A JavaScript function that reduces a PNG to a color palette.
 const PALETTE: &str = include_str!("palette.js");
 
 const JOBS: [(&str, &str); 4] = [
@@ -40,11 +40,11 @@ const JOBS: [(&str, &str); 4] = [
     ("watch", "count = \"per-node\"\n[process]\nprogram = \"sh\"\narguments = [\"-c\", \"exec sleep 3600\"]"),
 ];
 
-/// What a task writes whose log is shown: it waits for words, as a real one waits for work.
+/// The script of the task whose log is shown. It prints some progress and then stays idle.
 const FRAMES: &str = "i=0; while [ $i -lt 40 ]; do i=$((i+1)); echo \"frame $i of reel 7 is encoded\"; \
                       [ $((i % 13)) = 0 ] && echo \"frame $i: the colours were out of range\" >&2; done; exec sleep 3600";
 
-/// Three control nodes with nine workers.
+/// A cluster of three control nodes and nine workers.
 struct City<'a> {
     controls: Vec<Agent<'a>>,
     _workers: Vec<Agent<'a>>,
@@ -73,7 +73,7 @@ impl<'a> City<'a> {
         Self { controls, _workers: workers, _subscriber: subscriber }
     }
 
-    /// Gives it something to do. The name of a task whose log is worth a look.
+    /// Starts the sample workload, and returns the name of the task whose log is shown.
     fn work(&self, place: &Place) -> String {
         let control = &self.controls[0];
         for (name, spec) in JOBS {
@@ -87,7 +87,7 @@ impl<'a> City<'a> {
         }
         control.ask(&["publish", "shift-change", "night"]).ends_with(0);
         let task = run(place, "worker-2", FRAMES);
-        eventually("the jobs have their tasks", || {
+        eventually("the jobs are running", || {
             let jobs = control.ask(&["job", "ls", "-o", "json"]).json();
             let runs = |name: &str, count: u64| {
                 jobs.as_array().unwrap().iter().any(|job| job["name"] == name && job["running"] == count)
@@ -98,19 +98,19 @@ impl<'a> City<'a> {
     }
 }
 
-/// A fragment of an address, with a name in it.
+/// Returns the URL fragment of a details page, with `name` percent-encoded as the value of `key`.
 fn fragment(page: &str, key: &str, name: &str) -> String {
     format!("#/{page}?{key}={}", name.replace('/', "%2F").replace('#', "%23"))
 }
 
-/// Makes the window as high as the page, within reason.
+/// Sets the window's height to that of the page, between `HEIGHT_MIN` and `HEIGHT_MAX`.
 fn fit(browser: &mut Browser, width: u32, is_dark: bool) {
     browser.window(width, HEIGHT_MIN, is_dark);
     let height = browser.evaluate("document.documentElement.scrollHeight").as_u64().unwrap();
     browser.window(width, u32::try_from(height).unwrap().min(HEIGHT_MAX), is_dark);
 }
 
-/// Takes a picture, and makes it small enough.
+/// Takes a screenshot, and saves it with the largest palette that keeps it under `BYTES_MAX`.
 fn take(browser: &mut Browser, packer: &mut Browser, file: &Path) {
     let picture = browser.picture();
     let packed = [(128, 30), (48, 150), (24, 400), (12, 800)].into_iter().map(|(colours, apart)| {
@@ -119,11 +119,11 @@ fn take(browser: &mut Browser, packer: &mut Browser, file: &Path) {
         serde_json::from_value::<Vec<u8>>(bytes).unwrap()
     });
     let small = packed.into_iter().find(|bytes| bytes.len() < BYTES_MAX);
-    fs::write(file, small.expect("a palette makes it small")).unwrap();
+    fs::write(file, small.expect("a reduced palette brings the screenshot under the size limit")).unwrap();
 }
 
 #[test]
-#[ignore = "it writes the pictures of docs/guides/dashboard.md"]
+#[ignore = "writes the screenshots of docs/guides/dashboard.md"]
 fn the_pictures_of_the_manual_are_taken() {
     let place = Place::new();
     let city = City::found(&place);
@@ -136,10 +136,10 @@ fn the_pictures_of_the_manual_are_taken() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/guides/dashboard");
     fs::create_dir_all(&folder).unwrap();
     browser.evaluate("location.hash = '#/metrics'");
-    within(SAMPLED, "the charts have a minute", || browser.text().contains("1 min").then_some(()));
+    within(SAMPLED, "the charts have a minute of samples", || browser.text().contains("1 min").then_some(()));
     let pages = [
         ("metrics", "#/metrics".to_owned(), "Memory"),
-        ("overview", "#/".to_owned(), "shows each instance"),
+        ("overview", "#/".to_owned(), "to see each instance"),
         ("nodes", "#/nodes".to_owned(), "12 nodes"),
         ("node", fragment("node", "name", "worker-2"), "frame $i"),
         ("tasks", "#/tasks?all=true".to_owned(), "exited with code 7"),
@@ -155,7 +155,7 @@ fn the_pictures_of_the_manual_are_taken() {
         browser.window(width, HEIGHT_MAX, is_dark);
         for (name, fragment, words) in &pages {
             browser.evaluate(&format!("location.hash = {}", json!(fragment)));
-            eventually("the page is there", || browser.contents().contains(words).then_some(()));
+            eventually("the page is shown", || browser.contents().contains(words).then_some(()));
             fit(&mut browser, width, is_dark);
             take(&mut browser, &mut packer, &folder.join(format!("{name}-{width}.png")));
         }

@@ -1,4 +1,4 @@
-//! A record of the dashboard, opened from a disk: it shows what was, and changes nothing.
+//! Tests a recording of the dashboard: a read-only HTML file that works without a server.
 
 use std::fs;
 use std::path::Path;
@@ -11,7 +11,8 @@ use crate::chromium::Browser;
 use crate::dashboard::PAGES;
 use crate::shop::Shop;
 
-/// The record of a node's cluster, with this report.
+/// Records the dashboard of the cluster behind `socket`, and returns it as an HTML page that includes
+/// `report`.
 fn record(socket: &Path, report: &str) -> String {
     let socket = socket.to_owned();
     let web = Web::through(move || {

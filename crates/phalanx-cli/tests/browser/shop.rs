@@ -1,4 +1,4 @@
-//! A small cluster of real agents with something to do, and its dashboard.
+//! A small cluster of real agents with a sample job, and its dashboard.
 
 use std::fs;
 use std::io::{BufRead, BufReader};
@@ -6,7 +6,7 @@ use std::process::Stdio;
 
 use crate::agents::{Agent, Place, Running, eventually};
 
-/// Two tasks that go on, and say so.
+/// A job with two long-running instances that each print one line.
 const WEB: &str = r#"
 name = "shop/web"
 count = 2
@@ -19,18 +19,18 @@ arguments = ["-c", "echo open; exec sleep 600"]
 healthy-after = "1s"
 "#;
 
-/// The agents and the dashboard; all end when this is dropped.
+/// A control node, its workers and a dashboard. All of their processes are killed on drop.
 pub(crate) struct Shop<'a> {
     place: &'a Place,
     pub(crate) control: Agent<'a>,
     _workers: Vec<Agent<'a>>,
     _dashboard: Running,
-    /// Leads to the dashboard, with its token.
+    /// The dashboard's URL, including its token.
     pub(crate) link: String,
 }
 
 impl<'a> Shop<'a> {
-    /// Starts a control node and workers with these labels.
+    /// Starts a control node, a dashboard, and one worker for each entry of `labels`.
     pub(crate) fn open(place: &'a Place, labels: &[&str]) -> Self {
         let control = place.agent("control-1", &[]);
         let listen = control.listen();
@@ -43,31 +43,31 @@ impl<'a> Shop<'a> {
         Self { place, control, _workers: workers, _dashboard: dashboard, link }
     }
 
-    /// Lets the cluster keep the job `shop/web`.
+    /// Applies the job `shop/web` and waits until it is running.
     pub(crate) fn keep_web(&self) {
         fs::write(self.place.path("web.toml"), WEB).unwrap();
         self.control.ask(&["job", "apply", "web.toml", "--wait"]).ends_with(0);
     }
 
-    /// Runs a script at a worker, and gives the task's name.
+    /// Starts a shell script on a worker, and returns the task's name.
     pub(crate) fn run(&self, worker: &str, script: &str) -> String {
         run(self.place, worker, script)
     }
 
-    /// The state of a node, as the command tells it.
+    /// Returns a node's state, as `phalanx node describe` reports it.
     pub(crate) fn state_of(&self, node: &str) -> String {
         let node = self.control.ask(&["node", "describe", node, "-o", "json"]).json();
         node["state"].as_str().unwrap_or_default().to_owned()
     }
 }
 
-/// Runs a script at a worker, through `control-1`, and gives the task's name.
+/// Starts a shell script on a worker through `control-1`, and returns the task's name.
 pub(crate) fn run(place: &Place, worker: &str, script: &str) -> String {
     let asked = ["task", "run", worker, "--socket", "control-1.sock", "--", "sh", "-c", script];
     place.run(&asked).ends_with(0).out.trim().to_owned()
 }
 
-/// Starts a worker that runs scripts.
+/// Starts a worker that is allowed to run shell scripts.
 pub(crate) fn worker<'a>(place: &'a Place, name: &str, listen: &str, more: &[&str]) -> Agent<'a> {
     let folder = place.path(&format!("{name}.work"));
     fs::create_dir(&folder).unwrap();
@@ -76,7 +76,7 @@ pub(crate) fn worker<'a>(place: &'a Place, name: &str, listen: &str, more: &[&st
     place.agent(name, &[&node[..], &programs, more].concat())
 }
 
-/// Starts `phalanx ui`, and reads the link that it prints.
+/// Starts `phalanx ui`, and returns its process and the URL that it prints.
 pub(crate) fn dashboard(place: &Place, socket: &str) -> (Running, String) {
     let mut dashboard = place.start(&["ui", "--no-open", "--socket", socket], Stdio::null());
     let mut output = BufReader::new(dashboard.child().stdout.take().unwrap());
@@ -85,7 +85,7 @@ pub(crate) fn dashboard(place: &Place, socket: &str) -> (Running, String) {
     assert!(
         link.contains("#token="),
         "{link:?}; {:?}",
-        eventually("its end", || dashboard.child().try_wait().unwrap())
+        eventually("the dashboard exits", || dashboard.child().try_wait().unwrap())
     );
     (dashboard, link.trim().to_owned())
 }

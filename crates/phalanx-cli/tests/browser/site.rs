@@ -1,4 +1,5 @@
-//! A web site of one page, whose browser ends when the page says that it is done.
+//! A web server for one test page. It keeps the page loading, and thus the browser running, until the page
+//! requests `/end`.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::{TcpListener, TcpStream};
@@ -7,24 +8,24 @@ use std::thread;
 
 const PAGE: &str = include_str!("page.html");
 
-/// Whether the page that is shown is done.
+/// Whether the current page has finished, and the condition variable that signals it.
 type Done = (Mutex<bool>, Condvar);
 
-/// It serves until the test ends.
+/// The web server, which runs until the test process exits.
 pub(crate) struct Site {
     pub(crate) port: u16,
     done: Arc<Done>,
 }
 
 impl Site {
-    /// With the library that the page loads.
+    /// Starts the server on a free port. It serves `library` as `/mqtt.js`.
     pub(crate) fn start(library: Vec<u8>) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let port = listener.local_addr().unwrap().port();
         let (done, library) = (Arc::new(Done::default()), Arc::new(library));
         let shared = done.clone();
         thread::spawn(move || {
-            // Browsers open connections that they may not use.
+            // Browsers open connections that they may never use, so each one gets its own thread.
             for stream in listener.incoming().flatten() {
                 let (done, library) = (shared.clone(), library.clone());
                 thread::spawn(move || answer(stream, &done, &library));
@@ -33,13 +34,13 @@ impl Site {
         Self { port, done }
     }
 
-    /// Another page is opened.
+    /// Clears the finished flag before another page is opened.
     pub(crate) fn begin(&self) {
         *self.done.0.lock().unwrap() = false;
     }
 }
 
-/// Answers one request. One that a browser takes back has no answer.
+/// Serves one HTTP request. Returns `None` if the browser cancels it.
 fn answer(mut stream: TcpStream, (is_done, changed): &Done, library: &[u8]) -> Option<()> {
     let mut lines = BufReader::new(stream.try_clone().ok()?).lines();
     let first = lines.next()?.ok()?;

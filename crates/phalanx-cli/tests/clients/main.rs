@@ -1,9 +1,10 @@
-//! Real clients of MQTT at real agents: a hundred of Debian's, spread over three control nodes, of which one is stopped and one killed.
+//! Tests with real MQTT clients from Debian packages. A hundred clients are spread over three control nodes,
+//! one of which is stopped and one killed.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 #[path = "../program/agents.rs"]
-#[allow(dead_code, reason = "the tests of commands need more of it")]
+#[allow(dead_code, reason = "the CLI tests use more of this module")]
 mod agents;
 mod shared;
 mod websocket;
@@ -17,13 +18,14 @@ use agents::{Agent, Place, eventually, within};
 use rustix::process::Signal;
 use serde_json::Value;
 
-/// How long a node that is gone may still count for others.
+/// How long the other nodes may keep routes to a node that has stopped or died.
 const FORGOTTEN_WITHIN: Duration = Duration::from_secs(5);
 
-/// The python of the system, which has the package.
+/// The system's Python interpreter, for which Debian installs the Paho MQTT package.
 const PYTHON: &str = "/usr/bin/python3";
 
-/// Ports that are free now. Who takes one meanwhile makes this fail, and the agent's log says so.
+/// Returns TCP ports that are currently free. If another process takes one first, the test fails and the
+/// agent's log shows why.
 fn free_ports<const N: usize>() -> [u16; N] {
     let held = [(); N].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
     held.map(|socket| socket.local_addr().unwrap().port())
@@ -36,7 +38,7 @@ fn control<'a>(place: &'a Place, node: &str, port: u16) -> Agent<'a> {
     place.agent(node, &[&of_cluster[..], &["--mqtt", &listen, "--mqtt-open"]].concat())
 }
 
-/// Many clients in one process.
+/// A Python process that runs many MQTT clients and takes commands on standard input.
 struct Fleet {
     child: Child,
     orders: ChildStdin,
@@ -58,7 +60,7 @@ impl Fleet {
     fn answer(&mut self) -> Value {
         let mut line = String::new();
         self.answers.read_line(&mut line).unwrap();
-        serde_json::from_str(&line).expect("the clients have ended")
+        serde_json::from_str(&line).expect("the Python clients reply with a line of JSON")
     }
 
     fn ask(&mut self, order: &str) -> Value {
@@ -69,13 +71,13 @@ impl Fleet {
 
 impl Drop for Fleet {
     fn drop(&mut self) {
-        // One that has ended already cannot be killed.
+        // Killing fails if the process has already exited.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 }
 
-/// Ten clients of mosquitto, each a process, that end when they have so many messages.
+/// Starts ten `mosquitto_sub` processes, each of which exits after `count` messages.
 fn listeners(ports: &[u16], count: usize) -> Vec<Child> {
     let start = |at: usize| {
         let port = ports[at % ports.len()].to_string();
@@ -86,19 +88,20 @@ fn listeners(ports: &[u16], count: usize) -> Vec<Child> {
     (0..10).map(start).collect()
 }
 
-/// What a list says as JSON, also where a node that has just gone does not answer.
+/// Returns the JSON output of an `ls` command. Ignores the exit code, because a node that just went down may
+/// not respond.
 fn list(agent: &Agent<'_>, arguments: &[&str]) -> Value {
     serde_json::from_str(&agent.ask(&[arguments, &["ls", "-o", "json"]].concat()).out).unwrap()
 }
 
-/// How many filters other control nodes have subscribers for, as one knows it.
+/// Returns the number of routes that `node` has to subscribers on other control nodes.
 fn routes_of_others(agent: &Agent<'_>, node: &str) -> u64 {
     let said = list(agent, &["topic"]);
     let mut nodes = said["nodes"].as_array().unwrap().iter();
     nodes.find(|told| told["node"] == node).unwrap()["routes_of_others"].as_u64().unwrap()
 }
 
-/// How many clients all nodes have.
+/// Returns the number of MQTT clients in the whole cluster.
 fn clients(agent: &Agent<'_>) -> usize {
     list(agent, &["mqtt"])["clients"].as_array().unwrap().len()
 }
@@ -113,7 +116,7 @@ fn a_hundred_clients_get_what_was_acknowledged_and_no_route_outlives_its_node() 
     agents.iter().for_each(Agent::wait_until_ready);
 
     let listeners = listeners(&ports, 40 * 5);
-    eventually("the clients of mosquitto are there", || (clients(&agents[0]) == 10).then_some(()));
+    eventually("the mosquitto clients are connected", || (clients(&agents[0]) == 10).then_some(()));
     let mut fleet = Fleet::start("fleet.py", &ports, 50);
     assert_eq!(fleet.ask("publish 5")["acknowledged"], 40 * 5 * 2);
     let got = fleet.ask("check");
@@ -126,19 +129,19 @@ fn a_hundred_clients_get_what_was_acknowledged_and_no_route_outlives_its_node() 
         assert_eq!(
             (output.status.code(), lines.len()),
             (Some(0), 200),
-            "each message, and none but repeats beside"
+            "every message must arrive, apart from duplicates"
         );
     }
 
-    assert_eq!(routes_of_others(&agents[0], names[0]), 4, "two filters at each of two other nodes");
+    assert_eq!(routes_of_others(&agents[0], names[0]), 4, "two filters on each of the two other nodes");
     agents[1].signal(Signal::TERM);
     agents[2].signal(Signal::KILL);
     agents[1].ends_with(0);
-    within(FORGOTTEN_WITHIN, "no route leads to a node that is gone", || {
+    within(FORGOTTEN_WITHIN, "the routes to both stopped nodes are removed", || {
         (routes_of_others(&agents[0], names[0]) == 0).then_some(())
     });
     let late = fleet.ask(&format!("publish-at {} 20", ports[0]));
-    assert_eq!(late["acknowledged"], 40, "no publisher waits for a node that is gone");
+    assert_eq!(late["acknowledged"], 40, "publishers must not wait for a node that is gone");
     let got = fleet.ask("check");
     assert_eq!((&got["subscribers"], &got["lacking"], &got["twice"]), (&17.into(), &0.into(), &0.into()));
 }

@@ -1,4 +1,5 @@
-//! Clients at three agents share one subscription. One of them does not read, and one agent is killed.
+//! Tests a shared subscription with clients on three agents, where one client stops reading and one agent is
+//! killed.
 
 use std::fs::{self, File};
 use std::io::{Read, Write};
@@ -13,7 +14,7 @@ use crate::{PYTHON, clients, control, free_ports};
 
 const GROUP: &str = "$share/press/orders/#";
 
-/// A client that writes what it gets into a file, a message a line.
+/// An MQTT client process that writes each received message as a line to a file.
 struct Worker {
     child: Child,
     output: PathBuf,
@@ -45,13 +46,13 @@ impl Worker {
 
 impl Drop for Worker {
     fn drop(&mut self) {
-        // One that has ended already cannot be killed.
+        // Killing fails if the process has already exited.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 }
 
-/// A member that subscribes, and then reads nothing more.
+/// Connects a client that joins the shared subscription and then stops reading.
 fn idler(port: u16) -> TcpStream {
     let mut stream = TcpStream::connect(("127.0.0.1", port)).unwrap();
     let name = [&[0, 5][..], b"idler"].concat();
@@ -65,7 +66,7 @@ fn idler(port: u16) -> TcpStream {
     stream
 }
 
-/// Publishes orders, and waits until all are acknowledged.
+/// Publishes the orders, and waits until all of them are acknowledged.
 fn publish(port: u16, qos: &str, orders: &[String]) {
     let mut command = Command::new("mosquitto_pub");
     command.args(["-p", &port.to_string(), "-q", qos, "-t", "orders/1", "-l"]).stdin(Stdio::piped());
@@ -74,14 +75,15 @@ fn publish(port: u16, qos: &str, orders: &[String]) {
     assert!(child.wait().unwrap().success());
 }
 
-/// Waits until the workers have so many messages, and checks that none was done twice.
+/// Waits until the consumers have received `count` messages in total, and checks that there are no
+/// duplicates.
 fn all_are_done(workers: &[Worker], count: usize) {
-    eventually("the workers have all orders", || {
+    eventually("the consumers have received all orders", || {
         let mut done: Vec<String> = workers.iter().flat_map(Worker::got).collect();
         let total = done.len();
         done.sort();
         done.dedup();
-        assert_eq!(done.len(), total, "none is done twice");
+        assert_eq!(done.len(), total, "no order may be delivered twice");
         (total == count).then_some(())
     });
 }
@@ -101,7 +103,7 @@ fn each_order_is_done_once_though_a_member_does_not_read_and_an_agent_is_killed(
         workers.push(Worker::mosquitto(&place, &format!("mosquitto-{at}"), port));
         workers.push(Worker::paho(&place, &format!("paho-{at}"), port));
     }
-    eventually("all members are there", || (clients(&agents[0]) == 7).then_some(()));
+    eventually("all clients are connected", || (clients(&agents[0]) == 7).then_some(()));
     let listed = agents[0].ask(&["topic", "ls"]).ends_with(0).out;
     assert!(listed.contains(GROUP), "{listed}");
 
@@ -109,11 +111,11 @@ fn each_order_is_done_once_though_a_member_does_not_read_and_an_agent_is_killed(
     for ((port, qos), orders) in ports.into_iter().zip(["1", "2", "1"]).zip(orders.chunks(200)) {
         publish(port, qos, orders);
     }
-    // What it has not acknowledged goes to the others.
+    // The messages that the stalled client has not acknowledged go to the other clients.
     drop(idler);
     all_are_done(&workers, 600);
     let shares: Vec<usize> = workers.iter().map(|worker| worker.got().len()).collect();
-    assert!(shares.iter().all(|share| *share > 30), "the load is spread: {shares:?}");
+    assert!(shares.iter().all(|share| *share > 30), "the load must be spread: {shares:?}");
 
     agents[2].signal(Signal::KILL);
     let late: Vec<String> = (0..60).map(|number| format!("late order {number}")).collect();

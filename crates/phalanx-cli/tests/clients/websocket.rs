@@ -1,4 +1,4 @@
-//! A real client that comes over WebSocket, and what a person reads who opens that port otherwise.
+//! Tests a real MQTT client over WebSocket, and the errors for other protocols on that port.
 
 use std::fs;
 use std::io::{Read, Write};
@@ -10,7 +10,7 @@ use rcgen::{CertificateParams, KeyPair};
 use super::PYTHON;
 use super::agents::Place;
 
-/// What the client says, which publishes to itself.
+/// Runs a WebSocket client that publishes to its own subscription, and returns its output.
 fn client(port: &str, proof: &[&str]) -> String {
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/clients/websocket.py");
     let output = Command::new(PYTHON).args([script, port]).args(proof).output().unwrap();
@@ -46,5 +46,5 @@ fn a_client_comes_over_websocket_with_and_without_tls() {
     assert!(read.ends_with("this port is for MQTT clients that connect over WebSocket.\n"), "{read}");
     let without = Command::new("mosquitto_pub").args(["-p", &open, "-t", "a", "-m", "1"]).output().unwrap();
     assert!(String::from_utf8_lossy(&without.stderr).contains("unavailable"), "{without:?}");
-    control.wait_until_logged("it speaks MQTT without WebSocket: give it the port of mqtt");
+    control.wait_until_logged("it speaks MQTT without WebSocket; point it at the `mqtt` port");
 }

@@ -1,4 +1,4 @@
-//! The commands, as people use them.
+//! Tests of the `phalanx data` commands.
 
 use std::fs;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use crate::agents::{Agent, Place, within};
 
-/// A control node and three workers that keep data.
+/// Starts a control node and three workers that store data.
 fn cluster(place: &Place) -> (Agent<'_>, Vec<Agent<'_>>) {
     let control = place.agent("control", &[]);
     let listen = format!("phalanx://{}", control.listen());
@@ -61,7 +61,7 @@ fn objects_are_written_listed_read_and_removed() {
     assert_eq!(json(&["data", "rm", "-r", "photos/all"])["removed"], 2);
     control.ask(&["data", "rm", "photos", "--set"]).ends_with(0);
     control.ask(&["data", "ls", "photos"]).ends_with(3);
-    within(Duration::from_secs(40), "the disks are free again", || {
+    within(Duration::from_secs(40), "the object files are deleted", || {
         let files = fs::read_dir(place.path("disk-0/objects")).unwrap();
         let files = files.map(|folder| fs::read_dir(folder.unwrap().path()).unwrap().count());
         (files.sum::<usize>() == 0).then_some(())
@@ -92,7 +92,7 @@ fn a_folder_of_another_cluster_is_refused() {
     let data = ["--drivers.data.folder", folder.to_str().unwrap(), "--drivers.data.bytes-max", "1GiB"];
     let mut agent = place.agent("control", &data);
     agent.ends_with(2);
-    assert!(agent.log().contains("is of the cluster other"), "{}", agent.log());
+    assert!(agent.log().contains("belongs to the cluster other"), "{}", agent.log());
 }
 
 #[test]
@@ -118,7 +118,7 @@ fn a_forced_drain_fails_while_replicas_cannot_move() {
     assert!(stopped.err.contains("drain it before you remove its machine"), "{stopped:?}");
     assert_eq!(control.ask(&["data", "get", "results/one"]).ends_with(0).out, "work");
 
-    // A control node that has lost its metadata knows of no replica, but the worker does.
+    // A control node that has lost its metadata does not know about the replica, but the worker does.
     let listen = control.listen();
     drop(control);
     let amnesic = ["agent", "--cluster", "media", "--node", "control", "--secret-file", "secret"];
@@ -129,5 +129,5 @@ fn a_forced_drain_fails_while_replicas_cannot_move() {
         ask(&["node", "describe", "only"]).out.contains("owner").then_some(())
     });
     let refused = ask(&["node", "drain", "only", "--deadline", "100ms"]).ends_with(1);
-    assert!(refused.err.contains("1 parts of results are left"), "{refused:?}");
+    assert!(refused.err.contains("1 shard of results is left"), "{refused:?}");
 }

@@ -1,11 +1,12 @@
-//! A worker's disk damages objects and loses the index: operators see it, and the other replicas repair it.
+//! Tests that corrupt objects and a lost index on a worker's disk are reported, and repaired from the other
+//! replicas.
 
 use std::fs;
 use std::time::Duration;
 
 use crate::agents::{Agent, Place, within};
 
-/// Several of the control node's rounds of repair.
+/// A timeout that covers several of the control node's repair rounds.
 const PATIENCE: Duration = Duration::from_secs(90);
 
 #[test]

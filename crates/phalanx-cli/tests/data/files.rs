@@ -1,4 +1,4 @@
-//! What `put -r` takes, `get -r` gives back; the rest is reported.
+//! Tests that `get -r` restores what `put -r` uploaded, and that both report the files they skip.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -36,7 +36,7 @@ fn long_names_and_linked_directories_survive() {
         control.ask(&["data", "put", &name, "real/x"]).ends_with(0);
     }
     let get = control.ask(&["data", "get", "-r", "s/", "out"]).ends_with(1);
-    for reported in ["s/linked was not copied", "nn was not copied", "2 of 4 listed objects"] {
+    for reported in ["cannot download s/linked", "cannot download s/nn", "2 of 4 listed objects"] {
         assert!(get.err.contains(reported), "{get:?}");
     }
     control.ask(&["data", "get", "-r", "s/empty/", "out"]).ends_with(3);

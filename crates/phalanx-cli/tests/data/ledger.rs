@@ -1,4 +1,4 @@
-//! What writers know of their objects: what each name must have, or may have after a write without an answer.
+//! Tracks the writes of a test, to check afterwards that each object has a content that those writes allow.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -9,10 +9,10 @@ use std::time::Duration;
 use phalanx_data::{DataSet, ObjectDigest, SetName};
 use phalanx_operator::Client;
 
-/// What may stand under a name; `None` for nothing.
+/// The contents that an object may have. `None` means that it may be absent.
 type Possible = BTreeSet<Option<ObjectDigest>>;
 
-/// All writes of a test.
+/// The record of all writes of a test. After a failed write, both the old and the new content are allowed.
 #[derive(Default)]
 pub(crate) struct Ledger {
     names: Mutex<BTreeMap<String, Possible>>,
@@ -21,7 +21,7 @@ pub(crate) struct Ledger {
     pub(crate) is_over: AtomicBool,
 }
 
-/// A set through the first of some nodes that answers.
+/// Opens a data set through the first socket that responds, retrying until one does.
 pub(crate) async fn connect(sockets: &[PathBuf], set: &SetName) -> DataSet {
     loop {
         for socket in sockets {
@@ -35,7 +35,8 @@ pub(crate) async fn connect(sockets: &[PathBuf], set: &SetName) -> DataSet {
     }
 }
 
-/// The bytes of the object of this number: most are small, and some are larger than what travels in a message.
+/// Returns the deterministic content of a writer's `number`th object. Every 16th is large enough to need a
+/// transfer.
 fn content(writer: usize, number: usize) -> Vec<u8> {
     let length = if number.is_multiple_of(16) { 200_000 } else { 100 + number * 7 % 9_000 };
     let mut content = vec![0; length];
@@ -46,7 +47,8 @@ fn content(writer: usize, number: usize) -> Vec<u8> {
 }
 
 impl Ledger {
-    /// Writes objects until they are enough and the test is over. Some overwrite earlier ones, and some are removed.
+    /// Writes until at least `objects` writes are done and `should_stop` is set. Some writes overwrite or
+    /// delete objects.
     pub(crate) async fn write(
         self: Arc<Self>,
         writer: usize,
@@ -59,7 +61,7 @@ impl Ledger {
         while number < objects || !self.is_over.load(Ordering::Relaxed) {
             number += 1;
             let name = match number % 10 {
-                // An earlier one of its own.
+                // Overwrite one of this writer's earlier objects.
                 7 => format!("w{writer}/{}", number / 2),
                 _ => format!("w{writer}/{number}"),
             };
@@ -83,7 +85,7 @@ impl Ledger {
         }
     }
 
-    /// Reads every name, and says which ones have something else than they may have.
+    /// Reads every object, and returns a description of each one whose content the writes do not allow.
     pub(crate) async fn check(&self, data: &DataSet) -> Vec<String> {
         let names = self.names.lock().unwrap().clone();
         let mut wrong = Vec::new();

@@ -1,10 +1,10 @@
-//! Data with copies at real agents: workers and a control node are killed while objects are written, one disk is full, and every object that
-//! was acknowledged is read back.
+//! Tests of replicated object storage on real agents. Workers and a control node are killed during writes,
+//! one disk is full, and every acknowledged object must still be readable.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 #[path = "../program/agents.rs"]
-#[allow(dead_code, reason = "the tests of commands need more of it")]
+#[allow(dead_code, reason = "the CLI tests use more of this module")]
 mod agents;
 mod commands;
 mod damage;
@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use stage::{Losses, Stage};
 
-/// In continuous integration: the same losses in quick succession.
+/// The short variant for CI, which injects the same failures in quick succession.
 #[test]
 fn what_was_acknowledged_outlives_workers_and_a_control_node() {
     let losses = Losses {
@@ -32,7 +32,7 @@ fn what_was_acknowledged_outlives_workers_and_a_control_node() {
 }
 
 #[test]
-#[ignore = "it takes twelve minutes"]
+#[ignore = "takes twelve minutes"]
 fn what_was_acknowledged_outlives_ten_minutes_of_losses() {
     let losses = Losses {
         every: Duration::from_secs(20),

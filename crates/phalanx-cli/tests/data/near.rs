@@ -1,4 +1,5 @@
-//! Programs beside their data: they start where an object is, and have it until they end, whatever becomes of the object and the worker.
+//! Tests of `--near`: a program starts on a worker that holds its object, and can read the object until it
+//! exits, even if the object is replaced or the worker restarts.
 
 use std::fs;
 use std::io::{Read, Write};
@@ -10,7 +11,7 @@ use serde_json::Value;
 
 use crate::agents::{Agent, Place, Said, eventually};
 
-/// Three workers, of which two have each object.
+/// A control node and three workers, with a set that has two replicas.
 struct Stage<'a> {
     place: &'a Place,
     control: Agent<'a>,
@@ -36,13 +37,13 @@ impl<'a> Stage<'a> {
         Self { place, control, workers }
     }
 
-    /// Runs a program by a control node.
+    /// Runs a shell script with `phalanx task run` through the control node.
     fn run(&self, arguments: &[&str], program: &str) -> Said {
         let (begin, end) = (["task", "run", "--socket", "control.sock"], ["--", "sh", "-c", program]);
         self.place.run(&[&begin[..], arguments, &end].concat())
     }
 
-    /// How many bytes have come to workers and gone from them as transfers, and how many pieces of objects were asked for.
+    /// Returns the total number of bytes that the workers have sent and received in transfers.
     fn moved(&self) -> u64 {
         self.workers.iter().flatten().map(transferred).sum()
     }
@@ -51,7 +52,7 @@ impl<'a> Stage<'a> {
         node.strip_prefix("disk-").unwrap().parse().unwrap()
     }
 
-    /// Kills a worker's agent, and starts it anew on its disk.
+    /// Kills a worker's agent, and restarts it with the same data directory.
     fn restart(&mut self, node: &str) {
         let number = Self::number_of(node);
         let mut killed = self.workers[number].take().unwrap();
@@ -61,17 +62,17 @@ impl<'a> Stage<'a> {
         self.workers[number].iter().for_each(Agent::wait_until_ready);
     }
 
-    /// What stands beside the tasks of a worker.
+    /// Returns the number of pinned inputs in a worker's data directory.
     fn beside(&self, node: &str) -> usize {
         fs::read_dir(self.place.path(node).join("beside")).unwrap().count()
     }
 }
 
-/// Where an agent tells its metrics: the system chose the port.
+/// Reads the address of the agent's probe and metrics endpoint from its log, because the OS chooses the port.
 fn probe_of(agent: &Agent<'_>) -> String {
     eventually("the probe is bound", || {
         let log = agent.log();
-        let line = log.lines().find(|line| line.contains("answering probes"))?;
+        let line = log.lines().find(|line| line.contains("serving probes"))?;
         Some(line.split("address=").nth(1)?.split_whitespace().next()?.to_owned())
     })
 }
@@ -91,7 +92,7 @@ fn film(path: &Path, bytes: usize) {
     fs::write(path, content).unwrap();
 }
 
-/// The program waits, and then compares what it has with the file that was written.
+/// A script that waits for the file `go`, and then compares its pinned input with the uploaded file.
 const COMPARE: &str =
     "while [ ! -e go ]; do sleep 0.1; done; cmp \"$PHALANX_DATA\" film.mp4 && echo the same";
 
@@ -101,11 +102,11 @@ fn story(bytes: usize) {
     film(&place.path("film.mp4"), bytes);
     stage.control.ask(&["data", "put", "films/2026/film.mp4", "film.mp4"]).ends_with(0);
     let moved = stage.moved();
-    assert!(moved >= bytes as u64, "it was written: {moved}");
+    assert!(moved >= bytes as u64, "the upload must count as a transfer: {moved}");
 
     let started = stage.run(&["--near", "films/2026/film.mp4", "--keep", "-o", "json"], COMPARE).json();
     let (task, node) = (started["task"].as_str().unwrap(), started["node"].as_str().unwrap());
-    assert_eq!(stage.moved(), moved, "not a byte of it went anywhere");
+    assert_eq!(stage.moved(), moved, "starting the task must not transfer the object");
     assert_eq!(stage.beside(node), 1);
 
     stage.restart(node);
@@ -113,12 +114,12 @@ fn story(bytes: usize) {
     stage.control.ask(&["data", "put", "films/2026/film.mp4", "other.mp4"]).ends_with(0);
     stage.control.ask(&["data", "rm", "films", "--set"]).ends_with(0);
     fs::write(place.path("go"), "").unwrap();
-    let said = eventually("the program has ended", || {
+    let said = eventually("the program has finished", || {
         let said = stage.control.ask(&["task", "logs", task]);
         (said.code == 0 && !said.out.is_empty()).then_some(said)
     });
     assert_eq!(said.out, "the same\n", "{said:?}");
-    eventually("nothing is left beside it", || (stage.beside(node) == 0).then_some(()));
+    eventually("the pinned input is released", || (stage.beside(node) == 0).then_some(()));
 }
 
 #[test]
@@ -127,7 +128,7 @@ fn a_program_has_its_object_until_it_ends() {
 }
 
 #[test]
-#[ignore = "a gigabyte, three times on the disk"]
+#[ignore = "writes a gigabyte to disk three times"]
 fn a_program_has_its_gigabyte_until_it_ends() {
     story(1 << 30);
 }
@@ -149,7 +150,7 @@ fn who_lacks_the_object_runs_nothing_beside_it() {
     let (near, cat) = (["--near", "films/cat.jpg", "--follow"], "cat \"$PHALANX_DATA\"");
     assert_eq!(stage.run(&near, cat).ends_with(0).out, "meow");
     let refused = stage.run(&[&[node][..], &near].concat(), cat).ends_with(1);
-    assert!(refused.err.contains("it does not have it"), "{refused:?}");
+    assert!(refused.err.contains("the worker no longer has it"), "{refused:?}");
     let none = stage.run(&["--near", "films/dog.jpg"], cat).ends_with(3);
     assert!(none.err.contains("there is no object dog.jpg"), "{none:?}");
     stage.run(&["--near", "films"], cat).ends_with(2);
@@ -163,14 +164,14 @@ fn a_job_runs_where_its_object_is() {
                arguments = [\"-c\", \"cat \\\"$PHALANX_DATA\\\"; sleep 600\"]\n";
     fs::write(place.path("cats.toml"), job).unwrap();
     stage.control.ask(&["job", "apply", "cats.toml"]).ends_with(0);
-    eventually("it says what it waits for", || {
+    eventually("the job reports the missing object", || {
         let said = stage.control.ask(&["job", "ls"]);
         said.out.contains("lack the object films/cat.jpg").then_some(())
     });
     fs::write(place.path("cat.jpg"), "meow").unwrap();
     stage.control.ask(&["data", "put", "films/cat.jpg", "cat.jpg"]).ends_with(0);
     let running = |stage: &Stage<'_>| {
-        eventually("it runs", || {
+        eventually("the task is running", || {
             let tasks = stage.control.ask(&["task", "ls", "-o", "json"]).json();
             let task = tasks["tasks"].as_array()?.iter().find(|task| task["state"] == "running")?.clone();
             let logs = stage.control.ask(&["task", "logs", task["task"].as_str()?]);
@@ -179,7 +180,7 @@ fn a_job_runs_where_its_object_is() {
     };
     let task = running(&stage);
     let node = task["node"].as_str().unwrap().to_owned();
-    // It was not kept: the next attempt finds the object beside it as well.
+    // The program is not kept across restarts, so a new attempt starts, and it must get the object too.
     stage.restart(&node);
     running(&stage);
 }

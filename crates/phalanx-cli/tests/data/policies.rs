@@ -1,4 +1,4 @@
-//! Policy changes, and recovery from lost disks and lost metadata.
+//! Tests of policy changes, and of recovery from lost disks and lost metadata.
 
 use std::fs;
 
@@ -84,7 +84,7 @@ fn an_emptied_last_replica_is_unavailable_until_the_loss_is_accepted() {
     drop(first);
     fs::remove_dir_all(place.path("disk-a")).unwrap();
     let _worker = worker(&place, "a");
-    eventually("the worker answers", || {
+    eventually("the worker responds", || {
         (shown(&control, "unavailable")["workers"][0]["filling"] == 64).then_some(())
     });
     control.ask(&["data", "ls", "s"]).ends_with(1);
@@ -109,7 +109,7 @@ fn a_set_is_adopted_after_the_control_node_has_lost_its_directory() {
     assert!(control.ask(&["doctor"]).ends_with(1).out.contains("data-orphaned"));
     control.ask(&["data", "adopt", "other"]).ends_with(3);
     let warnings = control.ask(&["data", "adopt", "s"]).ends_with(0).err;
-    assert!(warnings.contains("--copies 1") && warnings.contains("--change --keep 30days"), "{warnings}");
+    assert!(warnings.contains("--replicas 1") && warnings.contains("--change --keep 30days"), "{warnings}");
     let shown = shown(&control, "healthy");
     assert_eq!((&shown["copies"], &shown["keep_seconds"]), (&json!(1), &Value::Null));
     assert_eq!(control.ask(&["data", "get", "s/kept"]).out, "s/kept");
@@ -138,7 +138,7 @@ fn empty_shards_are_found_after_the_control_node_is_rolled_back() {
     let (first, _old) = (control(&place, "control"), worker(&place, "a"));
     first.ask(&["data", "create", "s", "--copies=1"]).ends_with(0);
     shown(&first, "healthy");
-    // Repeating the command stores the replica sets too.
+    // Repeating the command also persists the replica sets.
     first.ask(&["data", "create", "s", "--copies=1"]).ends_with(0);
     drop(first);
     let store = place.path("control.data/node.redb");

@@ -1,4 +1,5 @@
-//! Three control nodes, six workers in three zones, and what befalls them.
+//! A cluster of three control nodes and six workers in three zones, and the failures that are injected into
+//! it.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -13,19 +14,19 @@ use tokio::time::Instant;
 use crate::agents::{Agent, Place};
 use crate::ledger::{Ledger, connect};
 
-/// How long a set may take until each part has its copies again.
+/// How long the set may take to become fully replicated again.
 const WHOLE_WITHIN: Duration = Duration::from_secs(60);
 
-/// How often it is looked whether they have.
+/// How often the set's replication state is polled.
 const LOOK_INTERVAL: Duration = Duration::from_millis(200);
 
 const WORKERS: usize = 6;
 const WRITERS: usize = 4;
 
-/// The worker whose room is small.
+/// The index of the worker whose disk fills up.
 const FULL: usize = 5;
 
-/// What is lost, and how fast.
+/// The schedule on which workers are killed, and the number of objects to write meanwhile.
 pub(crate) struct Losses {
     pub(crate) every: Duration,
     pub(crate) for_long: Duration,
@@ -34,7 +35,7 @@ pub(crate) struct Losses {
     pub(crate) replace_after: &'static str,
 }
 
-/// A cluster with a set of data.
+/// A cluster with the data set `photos`.
 pub(crate) struct Stage {
     place: &'static Place,
     controls: Vec<Agent<'static>>,
@@ -44,7 +45,7 @@ pub(crate) struct Stage {
 
 impl Stage {
     pub(crate) fn new(replace_after: &str) -> Self {
-        // Agents borrow it, and it goes with the process.
+        // The agents borrow the environment, so it is leaked for the rest of the process.
         let place: &'static Place = Box::leak(Box::new(Place::new()));
         let registry = format!("phalanx://{};discover=registry", place.path("nodes").display());
         let of_cluster = ["--expected-controls", "3", "--discover", &registry];
@@ -61,7 +62,7 @@ impl Stage {
         stage
     }
 
-    /// Starts a worker with the disk that it had.
+    /// Starts a worker, with its existing data directory if it has run before.
     fn worker(&self, number: usize) -> Agent<'static> {
         let folder = self.place.path(&format!("disk-{number}"));
         let labels = format!("disk;zone={}", number % 3);
@@ -82,14 +83,14 @@ impl Stage {
         (0..3).map(|number| self.place.path(&format!("c{number}.sock"))).collect()
     }
 
-    /// Lets writers write while nodes are killed, and then looks at what is there.
+    /// Kills nodes while the writers run, waits for repair, and then verifies every object.
     pub(crate) fn run(mut self, losses: &Losses) {
         let runtime =
             tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
         let (ledger, set): (Arc<Ledger>, SetName) = (Arc::default(), "photos".parse().unwrap());
         let writers: Vec<_> = (0..WRITERS)
             .map(|writer| {
-                // The last control node is the one that is killed.
+                // The writers start on different control nodes. The last control node is killed halfway.
                 let mut sockets = self.sockets();
                 sockets.rotate_left(writer % 3);
                 let objects = losses.objects / WRITERS;
@@ -127,7 +128,7 @@ impl Stage {
         assert_eq!(wrong, Vec::<String>::new(), "{shown:#}");
     }
 
-    /// Waits until each part has its copies, and no other worker has one.
+    /// Waits until every shard is fully replicated and no worker still has a replica to give up.
     fn wait_until_whole(&self) -> Value {
         let begun = Instant::now();
         loop {

@@ -1,4 +1,4 @@
-//! Agents as child processes, and commands with what they say.
+//! Helpers that run agents and CLI commands as child processes.
 
 use std::fs::{self, File};
 use std::net::UdpSocket;
@@ -9,18 +9,18 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
-/// How long anything may take on a busy machine.
+/// The default timeout for a condition, long enough for a busy machine.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// How often a condition is looked at.
+/// How often a condition is polled.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// Waits until something is so.
+/// Polls until the closure returns a value. Panics with the description `what` after `TIMEOUT`.
 pub(crate) fn eventually<T>(what: &str, look: impl FnMut() -> Option<T>) -> T {
     within(PATIENCE, what, look)
 }
 
-/// The same for what users are promised a time for.
+/// Polls like [`eventually`] with a custom timeout, such as a time limit that the manual promises.
 pub(crate) fn within<T>(patience: Duration, what: &str, mut look: impl FnMut() -> Option<T>) -> T {
     let tries = patience.as_millis() / PAUSE.as_millis();
     for _ in 0..tries {
@@ -29,10 +29,10 @@ pub(crate) fn within<T>(patience: Duration, what: &str, mut look: impl FnMut() -
         }
         std::thread::sleep(PAUSE);
     }
-    panic!("not within {patience:?}: {what}");
+    panic!("timed out after {patience:?} waiting for this condition: {what}");
 }
 
-/// What a command has said.
+/// The exit code, standard output and standard error of a finished command.
 #[derive(Debug)]
 pub(crate) struct Said {
     pub(crate) code: i32,
@@ -46,17 +46,18 @@ impl Said {
         serde_json::from_str(&self.out).expect(&self.out)
     }
 
-    /// Panics unless the command has ended with this code.
+    /// Asserts that the command exited with this code.
     pub(crate) fn ends_with(self, code: i32) -> Self {
         assert_eq!(self.code, code, "{self:?}");
         self
     }
 }
 
-/// A folder with a cluster's secret in it, in which agents run.
+/// A temporary working directory for agents and commands. It contains the cluster's `secret`, the matching
+/// `worker` credential, and the unrelated secret `other`.
 pub(crate) struct Place {
     folder: tempfile::TempDir,
-    /// What all programs in it find in their environment.
+    /// Additional environment variables for every agent and command.
     pub(crate) variables: Vec<(&'static str, String)>,
 }
 
@@ -85,7 +86,8 @@ impl Place {
         self.folder.path().join(name)
     }
 
-    /// The program, in an environment without anything of ours.
+    /// Builds a `phalanx` command that is isolated from the developer's own settings and environment
+    /// variables.
     fn command(&self, arguments: &[&str]) -> Command {
         let mut command = Command::new(env!("CARGO_BIN_EXE_phalanx"));
         for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("PHALANX_")) {
@@ -98,27 +100,28 @@ impl Place {
         command
     }
 
-    /// Runs a command to its end.
+    /// Runs a command to completion.
     pub(crate) fn run(&self, arguments: &[&str]) -> Said {
         said(&mut self.command(arguments))
     }
 
-    /// Runs a command with a variable.
+    /// Runs a command to completion with an additional environment variable.
     pub(crate) fn run_with(&self, variable: (&str, &str), arguments: &[&str]) -> Said {
         said(self.command(arguments).env(variable.0, variable.1))
     }
 
-    /// Starts a command, and lets it run.
+    /// Starts a command in the background, with its output piped.
     pub(crate) fn start(&self, arguments: &[&str], input: Stdio) -> Running {
         self.start_at(arguments, input, Stdio::piped(), Stdio::piped())
     }
 
-    /// The same with SIGHUP ignored, as `nohup` starts it.
+    /// Starts a command in the background with SIGHUP ignored, as `nohup` does.
     pub(crate) fn start_for_good(&self, arguments: &[&str]) -> Running {
         self.start_by(&["sh", "-c", "trap '' HUP; exec \"$@\"", "sh"], arguments, Stdio::null())
     }
 
-    /// The same by another program, which becomes it.
+    /// Starts a command in the background through `wrapper`, a command line that must `exec` its remaining
+    /// arguments.
     pub(crate) fn start_by(&self, by: &[&str], arguments: &[&str], input: Stdio) -> Running {
         let inner = self.command(arguments);
         let mut command = Command::new(by[0]);
@@ -133,24 +136,25 @@ impl Place {
         Running { child: Some(command.spawn().unwrap()) }
     }
 
-    /// The same with its output elsewhere.
+    /// Starts a command in the background with the given standard streams.
     pub(crate) fn start_at(&self, arguments: &[&str], input: Stdio, output: Stdio, errors: Stdio) -> Running {
         let mut command = self.command(arguments);
         let child = command.stdin(input).stdout(output).stderr(errors).spawn().unwrap();
         Running { child: Some(child) }
     }
 
-    /// Starts the agent of a node on a free port of the loopback.
+    /// Starts an agent that listens on a free loopback port.
     pub(crate) fn agent(&self, node: &str, arguments: &[&str]) -> Agent<'_> {
         self.agent_told(node, arguments, None)
     }
 
-    /// Starts an agent that tells a service manager how it is.
+    /// Starts an agent that reports its state to the service manager's notification socket, if one is given.
     pub(crate) fn agent_told(&self, node: &str, arguments: &[&str], manager: Option<&Path>) -> Agent<'_> {
         self.agent_called((node, node), arguments, manager)
     }
 
-    /// Starts an agent whose files have this name, and its node another one.
+    /// Starts an agent named `node` whose socket, log and data directory are named after `files`, so that two
+    /// agents can share a node name.
     pub(crate) fn namesake(&self, files: &str, node: &str, arguments: &[&str]) -> Agent<'_> {
         self.agent_called((files, node), arguments, None)
     }
@@ -188,7 +192,7 @@ fn said(command: &mut Command) -> Said {
     }
 }
 
-/// A command that runs; it is killed when this is dropped.
+/// A command that runs in the background. It is killed on drop.
 pub(crate) struct Running {
     child: Option<Child>,
 }
@@ -202,7 +206,7 @@ impl Running {
         kill_process(Pid::from_child(self.child()), signal).unwrap();
     }
 
-    /// Waits for its end, and for what it has said that was not read before.
+    /// Waits for the command to exit, and returns the output that has not been read yet.
     pub(crate) fn end(mut self) -> Said {
         let output = self.child.take().unwrap().wait_with_output().unwrap();
         Said {
@@ -216,14 +220,14 @@ impl Running {
 impl Drop for Running {
     fn drop(&mut self) {
         if let Some(child) = &mut self.child {
-            // One that has ended already cannot be killed.
+            // Killing fails if the process has already exited.
             let _ = child.kill();
             let _ = child.wait();
         }
     }
 }
 
-/// An agent; it is killed when this is dropped.
+/// An agent process, which is killed on drop.
 pub(crate) struct Agent<'a> {
     place: &'a Place,
     node: String,
@@ -231,43 +235,45 @@ pub(crate) struct Agent<'a> {
 }
 
 impl Agent<'_> {
-    /// Asks the agent something.
+    /// Runs a CLI command against this agent's socket.
     pub(crate) fn ask(&self, arguments: &[&str]) -> Said {
         let socket = format!("{}.sock", self.node);
         self.place.run(&[arguments, &["--socket", &socket]].concat())
     }
 
-    /// Its status, once it answers.
+    /// Waits until the agent responds, and returns its status as JSON.
     pub(crate) fn status(&self) -> Value {
-        eventually(&format!("{} answers; its log: {}", self.node, self.log()), || {
+        eventually(&format!("{} responds; its log: {}", self.node, self.log()), || {
             let said = self.ask(&["status", "-o", "json"]);
             (said.code == 0).then(|| said.json())
         })
     }
 
-    /// Waits until it serves.
+    /// Waits until the agent reports that it is ready.
     pub(crate) fn wait_until_ready(&self) {
         let said = self.ask(&["status", "--wait", "30s"]);
         assert_eq!(said.code, 0, "{said:?}; its log: {}", self.log());
     }
 
-    /// Where its node listens.
+    /// Returns the address on which the node listens.
     pub(crate) fn listen(&self) -> String {
         self.status()["listen"].as_str().unwrap().to_owned()
     }
 
-    /// Where it lets MQTT clients in by a key of its configuration: the system chose the port.
+    /// Reads the port of the MQTT listener with this configuration key from the log, because the OS chooses
+    /// the port.
     pub(crate) fn mqtt_port(&self, key: &str) -> String {
-        eventually("MQTT clients are let in", || {
+        eventually("the MQTT listener is bound", || {
             let (log, key) = (self.log(), format!("key={key:?}"));
-            let mut lines = log.lines().filter(|line| line.contains("letting MQTT clients in"));
+            let mut lines = log.lines().filter(|line| line.contains("listening for MQTT clients"));
             let line = lines.find(|line| line.split_whitespace().any(|word| word == key))?;
             let address = line.split("address=").nth(1)?.split_whitespace().next()?;
             Some(address.rsplit_once(':')?.1.to_owned())
         })
     }
 
-    /// Waits until its log has these words: it may write them after its peer has gone on.
+    /// Waits until the agent's log contains this text. The line may appear after a peer has already seen the
+    /// effect.
     pub(crate) fn wait_until_logged(&self, words: &str) {
         eventually(&format!("{} logs {words:?}", self.node), || self.log().contains(words).then_some(()));
     }
@@ -276,22 +282,22 @@ impl Agent<'_> {
         fs::read_to_string(self.place.path(&format!("{}.log", self.node))).unwrap_or_default()
     }
 
-    /// The number of its process.
+    /// Returns the agent's process ID.
     pub(crate) fn id(&self) -> u32 {
         self.child.id()
     }
 
-    /// Sends it a signal.
+    /// Sends a signal to the agent's process.
     pub(crate) fn signal(&self, signal: Signal) {
         kill_process(Pid::from_child(&self.child), signal).unwrap();
     }
 
-    /// Waits until the process has ended.
+    /// Waits for the agent to exit.
     pub(crate) fn end(&mut self) -> ExitStatus {
-        eventually(&format!("the end of {}", self.node), || self.child.try_wait().unwrap())
+        eventually(&format!("{} exits", self.node), || self.child.try_wait().unwrap())
     }
 
-    /// Waits until the process has ended, and panics unless with this code.
+    /// Waits for the agent to exit, and asserts that it exited with this code.
     pub(crate) fn ends_with(&mut self, code: i32) {
         let status = self.end();
         assert_eq!(status.code(), Some(code), "{}: {}", self.node, self.log());
@@ -303,13 +309,13 @@ impl Drop for Agent<'_> {
         if std::thread::panicking() {
             eprintln!("---- the log of {} ----\n{}", self.node, self.log());
         }
-        // One that has ended already cannot be killed.
+        // Killing fails if the process has already exited.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 }
 
-/// An address of the loopback at which no process listens, and none will: its socket is held without being read.
+/// Returns a loopback address that never responds, and the UDP socket that reserves it.
 pub(crate) fn silent_address() -> (UdpSocket, String) {
     let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
     let address = socket.local_addr().unwrap().to_string();

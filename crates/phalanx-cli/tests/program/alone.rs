@@ -1,4 +1,4 @@
-//! What needs no cluster: mistakes, configurations, discovery.
+//! Tests that need no cluster: usage errors, configuration, discovery and agent startup.
 
 use std::fs;
 use std::process::Stdio;
@@ -64,16 +64,16 @@ fn two_agents_have_not_one_socket_and_a_dead_ones_is_replaced() {
     first.wait_until_ready();
     let mut second = place.agent("control-1", &[]);
     second.ends_with(1);
-    assert!(second.log().contains("another node listens on this socket"), "{}", second.log());
+    assert!(second.log().contains("another node is listening on"), "{}", second.log());
     drop(second);
     first.signal(Signal::KILL);
     first.end();
-    assert!(place.path("control-1.sock").exists(), "it was killed before it could remove it");
+    assert!(place.path("control-1.sock").exists(), "a killed agent leaves its socket behind");
     let mut third = place.agent("control-1", &[]);
     third.wait_until_ready();
     third.signal(Signal::TERM);
     third.ends_with(0);
-    eventually("the socket goes with the agent", || (!place.path("control-1.sock").exists()).then_some(()));
+    eventually("the agent removes its socket", || (!place.path("control-1.sock").exists()).then_some(()));
 }
 
 #[test]

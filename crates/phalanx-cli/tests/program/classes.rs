@@ -1,10 +1,10 @@
-//! Code that is shipped to a worker, called and switched by the program.
+//! Tests of the `phalanx class` commands, which push, call and switch WebAssembly modules on a worker.
 
 use std::fs;
 
 use crate::agents::{Place, eventually};
 
-/// A module whose function `run` returns this text.
+/// Builds a WebAssembly module whose function `run` returns `text`.
 fn module(text: &str) -> Vec<u8> {
     let output = (16_u64 << 32) + text.len() as u64;
     let source = format!(
@@ -38,9 +38,9 @@ fn code_is_pushed_called_switched_and_rolled_back() {
     eventually("the worker is known", || (push("one", "build.key").code == 0).then_some(()));
     assert_eq!(call(), "one");
     let refused = push("two", "other.key").ends_with(1);
-    assert!(refused.err.contains("none that the worker's policy names"), "{refused:?}");
+    assert!(refused.err.contains("policy does not allow the key"), "{refused:?}");
     push("two", "build.key").ends_with(0);
-    assert_eq!(call(), "one", "a later version waits for its switch");
+    assert_eq!(call(), "one", "a new version is not the default until it is switched to");
     let later = ["class", "call", "worker-1", "greet", "run", "--version", "two", "-o", "json"];
     let later = control.ask(&later).json();
     assert_eq!((&later["output"], &later["version"]), (&"two".into(), &"two".into()), "{later:#}");
@@ -54,14 +54,14 @@ fn code_is_pushed_called_switched_and_rolled_back() {
     let listed = control.ask(&["class", "ls", "worker-1", "-o", "json"]).json();
     assert_eq!(listed[0]["versions"].as_array().unwrap().len(), 1, "{listed:#}");
     let absent = control.ask(&["class", "call", "worker-1", "greet", "walk"]).ends_with(1);
-    assert!(absent.err.contains("no function of that name"), "{absent:?}");
+    assert!(absent.err.contains("no function with that name"), "{absent:?}");
     control.ask(&["class", "rollback", "worker-1", "nothing"]).ends_with(3);
     fs::write(place.path("broken"), "no module").unwrap();
     let broken = push("broken", "build.key").ends_with(1);
-    assert!(broken.err.contains("no valid module"), "{broken:?}");
+    assert!(broken.err.contains("invalid module"), "{broken:?}");
     let listed = control.ask(&["task", "ls", "--all", "-o", "json"]).json();
     let mut tasks = listed["tasks"].as_array().unwrap().iter();
     let pushed = tasks.find(|task| task["program"][2] == "broken").unwrap_or_else(|| panic!("{listed:#}"));
     let end = pushed["end"].as_str().unwrap();
-    assert!(pushed["state"] == "failed" && end.contains("no valid module"), "{pushed:#}");
+    assert!(pushed["state"] == "failed" && end.contains("invalid module"), "{pushed:#}");
 }

@@ -1,4 +1,4 @@
-//! Agents of one cluster.
+//! Tests that form and operate a cluster of several agents.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use crate::agents::{Agent, Place, eventually};
 
-/// One request over HTTP, and its answer.
+/// Sends an HTTP GET request, and returns the raw response.
 fn http(address: &str, path: &str) -> String {
     let mut stream = TcpStream::connect(address).unwrap();
     write!(stream, "GET {path} HTTP/1.1\r\nhost: probe\r\nconnection: close\r\n\r\n").unwrap();
@@ -19,17 +19,17 @@ fn http(address: &str, path: &str) -> String {
     answer
 }
 
-/// Where an agent answers probes: the system chose the port.
+/// Reads the address of the agent's probe endpoint from its log, because the OS chooses the port.
 pub(crate) fn probe_of(agent: &Agent<'_>) -> String {
     eventually("the probe is bound", || {
         let log = agent.log();
-        let line = log.lines().find(|line| line.contains("answering probes"))?;
+        let line = log.lines().find(|line| line.contains("serving probes"))?;
         let address = line.split("address=").nth(1)?;
         Some(address.split_whitespace().next()?.to_owned())
     })
 }
 
-/// A value without what differs from run to run.
+/// Replaces the JSON fields that differ between runs with placeholders.
 fn redacted(value: &Value) -> Value {
     match value {
         Value::Object(object) => object
@@ -84,7 +84,10 @@ fn a_cluster_forms_is_operated_and_leaves_in_order() {
         told.push_str(std::str::from_utf8(&bytes[..length]).unwrap());
     }
     let runs = told.find("READY=1").expect(&told);
-    assert!(runs < told.find("STATUS=forming").expect(&told), "the manager waits for no other node: {told}");
+    assert!(
+        runs < told.find("STATUS=forming").expect(&told),
+        "READY=1 must not wait for other nodes: {told}"
+    );
 
     let credential = ["--role", "worker", "--worker-credential-file", "worker", "--discover", &listen];
     let mut worker = place.agent("worker-1", &credential);
@@ -97,20 +100,20 @@ fn a_cluster_forms_is_operated_and_leaves_in_order() {
         let forgotten = first.ask(&["node", "forget", "worker-1", "-o", "json"]);
         (forgotten.code == 0).then(|| assert_eq!(forgotten.json()["forgotten"], true))
     });
-    eventually("no control node knows it", || {
+    eventually("no control node knows the worker", || {
         (first.ask(&["node", "forget", "worker-1"]).code == 3).then_some(())
     });
 
     let left = second.ask(&["leave", "-o", "json"]).json();
     assert_eq!((&left["node"], &left["left"]), (&"control-2".into(), &true.into()));
     second.ends_with(0);
-    wait_for_event(&first, "the second one has left", |event| event["event"] == "left");
+    wait_for_event(&first, "control-2 has left", |event| event["event"] == "left");
     first.signal(Signal::INT);
     first.ends_with(0);
     assert!(!place.path("control-1.sock").exists());
 }
 
-/// What is asked of a cluster of two control nodes and a worker.
+/// Runs the operator commands against a cluster of two control nodes and a worker.
 fn operate(place: &Place, first: &Agent<'_>, listen: &str) {
     let nodes = eventually("all nodes are hosted", || {
         let nodes = first.ask(&["node", "ls", "-o", "json"]).json();
@@ -128,7 +131,7 @@ fn operate(place: &Place, first: &Agent<'_>, listen: &str) {
 
     let published = first.ask(&["publish", "deploy", "version 7", "-o", "json"]).json();
     assert_eq!(published["payload_bytes"], 9);
-    let user = wait_for_event(first, "what was published", |event| event["event"] == "user");
+    let user = wait_for_event(first, "the published event arrives", |event| event["event"] == "user");
     assert_eq!((&user["name"], &user["payload"]), (&"deploy".into(), &"version 7".into()));
     let number = user["number"].as_u64().unwrap();
     assert!(events(first, &number.to_string()).iter().all(|event| event["number"].as_u64() > Some(number)));
@@ -136,7 +139,7 @@ fn operate(place: &Place, first: &Agent<'_>, listen: &str) {
         first.ask(&["events", "--since", &(number - 1).to_string(), "--follow", "-n", "1"]).ends_with(0);
     assert!(one.out.contains("control-1: deploy version 7"), "{one:?}");
     let told = place.run(&["events", "--socket", "worker-1.sock"]).ends_with(0).out;
-    assert!(told.contains("deploy"), "a worker hears of it as well: {told}");
+    assert!(told.contains("deploy"), "the worker must receive the event too: {told}");
 
     let remote = ["status", "--ready", "--address", listen, "--cluster", "media"];
     place.run(&[&remote[..], &["--secret-file", "secret"]].concat()).ends_with(0);
@@ -156,14 +159,14 @@ fn nodes_are_joined_by_hand_and_one_that_is_removed_ends() {
     let joined = first.ask(&["join", &listen, "-o", "json"]).json();
     assert_eq!(joined[0]["node"], "control-2", "{joined}");
     let sees_two = |agent: &Agent<'_>| agent.status()["members"].as_array().unwrap().len() == 2;
-    eventually("both see both", || (sees_two(&first) && sees_two(&second)).then_some(()));
+    eventually("the nodes see each other", || (sees_two(&first) && sees_two(&second)).then_some(()));
     let twice = first.ask(&["join", &first.listen()]).ends_with(4);
     assert!(twice.out.contains("itself"), "{twice:?}");
 
     assert_eq!(first.ask(&["remove", "control-2", "-o", "json"]).json()["removed"], true);
     second.ends_with(1);
     assert!(second.log().contains("removed"), "{}", second.log());
-    wait_for_event(&first, "it was removed", |event| event["event"] == "removed");
+    wait_for_event(&first, "control-2 is removed", |event| event["event"] == "removed");
 }
 
 #[test]
@@ -173,7 +176,7 @@ fn two_of_three_wait_say_why_and_give_up() {
     let mut first = place.agent("control-1", &expects);
     let listen = first.listen();
     let mut second = place.agent("control-2", &[&expects[..], &["--discover", &listen]].concat());
-    let explained = eventually("they see each other", || {
+    let explained = eventually("the nodes see each other", || {
         let status = second.status();
         status["explanation"].as_str().filter(|words| words.contains("2 of 3")).map(str::to_owned)
     });

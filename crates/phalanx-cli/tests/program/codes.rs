@@ -1,4 +1,4 @@
-//! The exit codes that the manual has, from every command of the program that asks a node.
+//! Checks that every command that connects to a node returns the exit codes that the manual documents.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -6,17 +6,18 @@ use std::sync::Mutex;
 use crate::agents::Place;
 use crate::texts::{Command, commands};
 
-/// Commands that read or write a file before they ask a node, and so have a failure of their own here.
+/// The commands that read or write a file before they connect, and would therefore fail for another reason
+/// here.
 const OF_FILES: [&str; 7] =
     ["agent", "config check", "config show", "debug", "invite operator", "invite worker", "class push"];
 
-/// Commands that end with the code of another program, and have one of their own for what keeps it from running.
+/// The commands that pass on a remote program's exit code, and exit with 255 if it cannot run.
 const OF_PROGRAMS: [&str; 3] = ["exec", "docker run", "docker exec"];
 
-/// Commands that do what they are asked to for a name that is new, or was never there.
+/// The commands that succeed for a name that does not exist.
 const OF_NEW_NAMES: [&str; 2] = ["data create", "revoke"];
 
-/// What commands are given for each word of their usage: good, and nowhere there.
+/// Returns a value for each placeholder in a usage line. Each value is valid, but names nothing that exists.
 fn values() -> BTreeMap<&'static str, String> {
     let words = [
         ("NODE", "absent"),
@@ -30,7 +31,7 @@ fn values() -> BTreeMap<&'static str, String> {
         ("CLIENT", "absent"),
         ("FILE", "job.toml"),
         ("COUNT", "2"),
-        ("RIGHT", "read"),
+        ("ROLE", "read"),
         ("SIGNAL", "CONT"),
         ("FILTER", "#"),
         ("CHANGE", "gpu"),
@@ -38,12 +39,12 @@ fn values() -> BTreeMap<&'static str, String> {
         ("ADDRESS", "127.0.0.1:7000"),
     ];
     let any = ["COMMAND", "CONTAINER", "FUNCTION", "IMAGE", "INPUT", "KEY", "MESSAGE", "MODULE", "NAME"];
-    let more = ["PATH", "PAYLOAD", "PROGRAM", "TEXT", "TOPIC", "VALUE", "VERSION", "WORD"];
+    let more = ["PATH", "PAYLOAD", "PROGRAM", "TEXT", "TOPIC", "VALUE", "VERSION", "ARG"];
     let any = any.into_iter().chain(more).map(|name| (name, "x"));
     words.into_iter().chain(any).map(|(name, value)| (name, value.to_owned())).collect()
 }
 
-/// Runs each command at a socket, several at one time, and says which ones end with another code than this.
+/// Runs the commands concurrently against `socket`, and describes each one that does not exit with `code`.
 fn others(place: &Place, commands: &[&Command], socket: &str, code: i32) -> Vec<String> {
     let (left, others) = (Mutex::new(commands.iter()), Mutex::new(Vec::new()));
     std::thread::scope(|scope| {
@@ -79,8 +80,12 @@ fn every_command_has_the_codes_of_the_manual() {
     assert!(asking.len() > 40, "{} commands", asking.len());
     let (of_programs, plain): (Vec<_>, Vec<_>) =
         asking.into_iter().partition(|command| is_one_of(&OF_PROGRAMS, command));
-    assert_eq!(others(&place, &plain, "absent.sock", 4), Vec::<String>::new(), "no node answers");
-    assert_eq!(others(&place, &of_programs, "absent.sock", 255), Vec::<String>::new(), "no node answers");
+    assert_eq!(others(&place, &plain, "absent.sock", 4), Vec::<String>::new(), "the node is unreachable");
+    assert_eq!(
+        others(&place, &of_programs, "absent.sock", 255),
+        Vec::<String>::new(),
+        "the node is unreachable"
+    );
 
     let control = place.agent("control-1", &[]);
     control.wait_until_ready();
@@ -90,8 +95,16 @@ fn every_command_has_the_codes_of_the_manual() {
     };
     let named: Vec<&Command> = plain.iter().filter(named).copied().collect();
     assert!(named.len() > 20, "{} commands", named.len());
-    assert_eq!(others(&place, &named, "control-1.sock", 3), Vec::<String>::new(), "there is no such thing");
-    assert_eq!(others(&place, &of_programs, "control-1.sock", 255), Vec::<String>::new(), "it cannot run");
+    assert_eq!(
+        others(&place, &named, "control-1.sock", 3),
+        Vec::<String>::new(),
+        "the named item does not exist"
+    );
+    assert_eq!(
+        others(&place, &of_programs, "control-1.sock", 255),
+        Vec::<String>::new(),
+        "the program cannot run"
+    );
 
     control.ask(&["status", "--ready"]).ends_with(0);
     control.ask(&["status", "--no-such-flag"]).ends_with(2);

@@ -1,4 +1,4 @@
-//! `phalanx debug`: one file for a report of a fault, without secrets.
+//! Tests that `phalanx debug` writes an archive for bug reports that contains no secrets.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -6,7 +6,7 @@ use std::os::unix::fs::PermissionsExt;
 use crate::agents::{Place, eventually};
 use crate::workers::{Cluster, at_control};
 
-/// What stands in all that is not to be in the file.
+/// A marker in all user data that must not appear in the archive.
 const MARK: &str = "hush-4711";
 
 #[test]
@@ -21,10 +21,10 @@ fn the_file_has_what_helps_and_nothing_secret() {
     );
     fs::write(place.path("web.toml"), job).unwrap();
     cluster.ask(&["job", "apply", "web.toml", "--wait=30s"]).ends_with(0);
-    // One that ends, with its words.
+    // Run a task that prints the marker and fails.
     let ended = format!("echo {MARK} >&2; exit 3");
     place.run(&at_control(&["task", "run", "worker-1"], &["sh", "-c", &ended])).ends_with(0);
-    eventually("its end is told", || cluster.ask(&["events"]).out.contains("exit").then_some(()));
+    eventually("the task's exit is reported", || cluster.ask(&["events"]).out.contains("exit").then_some(()));
 
     let said = cluster.ask(&["debug", "report.tar"]).ends_with(0);
     assert_eq!(said.out, "report.tar\n");

@@ -1,4 +1,4 @@
-//! `phalanx doctor` on a real cluster.
+//! Tests `phalanx doctor` on a real cluster.
 
 use rustix::process::Signal;
 
@@ -13,11 +13,11 @@ fn a_cluster_that_is_well_has_no_fault_and_a_killed_worker_is_one() {
     let credential = ["--role", "worker", "--worker-credential-file", "worker", "--discover", &listen];
     let worker = place.agent("worker-1", &credential);
     worker.wait_until_ready();
-    let well = eventually("the worker is looked at", || {
+    let well = eventually("doctor checks the worker", || {
         let said = control.ask(&["doctor"]).ends_with(0);
         said.out.contains("2 nodes").then_some(said.out)
     });
-    assert_eq!(well, "Nothing is wrong: 2 nodes and 0 jobs are well.\n");
+    assert_eq!(well, "No problems found: checked 2 nodes and 0 jobs.\n");
     assert!(worker.ask(&["doctor", "-o", "json"]).json().as_array().unwrap().is_empty());
 
     worker.signal(Signal::KILL);

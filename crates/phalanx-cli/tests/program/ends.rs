@@ -1,4 +1,5 @@
-//! How tasks have ended: the same in every command, and never a success that was none.
+//! Tests that every command reports a task's exit status in the same way, and never reports a failure as a
+//! success.
 
 use std::fs;
 
@@ -8,29 +9,30 @@ use serde_json::{Value, json};
 use crate::agents::{Place, eventually};
 use crate::workers::{Cluster, another, at_control};
 
-/// Starts a program at the worker; the name of its task.
+/// Starts a program on `worker-1`, and returns the task's name.
 fn run(place: &Place, program: &[&str]) -> String {
     let said = place.run(&at_control(&["task", "run", "worker-1"], program)).ends_with(0);
     said.out.trim().to_owned()
 }
 
-/// What one command says of the end of a task: its state, its words, the exit code and the signal.
+/// A task's exit status as one command reports it: the state, the description, the exit code and the signal
+/// name.
 type End = [Value; 4];
 
 fn end(told: &Value, words: &str) -> End {
     [&told["state"], &told[words], &told["exit_code"], &told["exit_signal_name"]].map(Clone::clone)
 }
 
-/// What the commands say of a task that has ended: the list, the description, the events.
+/// Waits for a task to end, and returns its exit status according to `task ls`, `task describe` and `events`.
 fn ends(cluster: &Cluster<'_>, task: &str) -> [End; 3] {
-    let listed = eventually("it has ended", || {
+    let listed = eventually("the task has ended", || {
         let listed = cluster.ask(&["task", "ls", "--all", "-o", "json"]).json();
         let mut tasks = listed["tasks"].as_array().unwrap().iter();
         tasks.find(|row| row["task"] == task && !row["end"].is_null()).cloned()
     });
     let described = cluster.ask(&["task", "describe", task, "-o", "json"]).json();
     let id = task.split_once('/').unwrap().1;
-    let event = eventually("its event", || {
+    let event = eventually("the task-stopped event is reported", || {
         let events = cluster.ask(&["events", "-o", "json"]).ends_with(0).out;
         let mut events = events.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
         events.find(|event| event["event"] == "task-stopped" && event["task"] == id)
@@ -44,7 +46,9 @@ fn every_command_tells_the_end_of_a_program_in_the_same_way() {
     let cluster = Cluster::start(&place);
     let polite = "trap 'exit 0' TERM; touch ready; while :; do sleep 0.05; done";
     let tasks = ["exit 4", "kill -9 $$", "exit 0", polite].map(|script| run(&place, &["sh", "-c", script]));
-    eventually("it listens to signals", || place.path("work/ready").exists().then_some(()));
+    eventually("the script has installed its signal handler", || {
+        place.path("work/ready").exists().then_some(())
+    });
     let stopped = cluster.ask(&["task", "stop", &tasks[3], "-o", "json"]).json();
     let expected = [
         json!(["failed", "exited with code 4", 4, null]),
@@ -61,7 +65,7 @@ fn every_command_tells_the_end_of_a_program_in_the_same_way() {
     let listed = cluster.ask(&["task", "ls", "--all"]).ends_with(0).out;
     assert!(listed.contains("sh -c 'exit 4'") && listed.contains("killed by SIGKILL"), "{listed}");
     let described = cluster.ask(&["task", "describe", &tasks[0]]).ends_with(0).out;
-    for line in ["program   sh -c 'exit 4'", "state     failed", "end       exited with code 4"] {
+    for line in ["program   sh -c 'exit 4'", "state     failed", "result    exited with code 4"] {
         assert!(described.lines().any(|other| other == line), "{line}: {described}");
     }
 }
@@ -72,7 +76,7 @@ fn a_program_that_cannot_start_says_why_everywhere() {
     let cluster = Cluster::start(&place);
     let refused = [
         ("program = \"serve\"", "the worker's policy does not allow the program \"serve\""),
-        ("program = \"sh\"\nfolder = \"/nowhere\"", "no folder \"/nowhere\" below a root"),
+        ("program = \"sh\"\nfolder = \"/nowhere\"", "the directory \"/nowhere\" does not exist under a root"),
     ];
     for (at, (process, why)) in refused.iter().enumerate() {
         let name = format!("web-{at}");
@@ -92,13 +96,13 @@ fn a_program_that_cannot_start_says_why_everywhere() {
         }
         assert!(cluster.ask(&["job", "describe", &name]).ends_with(0).out.contains(&words));
     }
-    // One that is tried again waits, and says for what.
+    // A job that is waiting to restart reports its last failure.
     let job = "name = \"again\"\ncount = 1\n[process]\nprogram = \"serve\"\narguments = [\"-p\", \"80\"]\n\
                environment = { TOKEN = \"hidden\" }\n";
     fs::write(place.path("again.toml"), job).unwrap();
     cluster.ask(&["job", "apply", "again.toml"]).ends_with(0);
     for command in [&["job", "describe", "again"][..], &["job", "ls"], &["task", "explain"]] {
-        eventually(&format!("{command:?} says why"), || {
+        eventually(&format!("{command:?} reports the reason"), || {
             let said = cluster.ask(command).ends_with(0).out;
             assert!(!said.contains("hidden"), "{said}");
             said.contains("does not allow the program \"serve\"").then_some(())
@@ -108,7 +112,7 @@ fn a_program_that_cannot_start_says_why_everywhere() {
     assert_eq!(job["program"], json!(["serve", "-p", "80"]), "{job:#}");
 }
 
-/// The record of a job tells the exit also when the worker that knew it is gone.
+/// A job's record keeps the exit status even after the worker that reported it is gone.
 #[test]
 fn the_exits_of_a_job_outlive_its_worker() {
     let place = Place::new();
@@ -133,9 +137,9 @@ fn the_exits_of_a_job_outlive_its_worker() {
         "{job:#}"
     );
 
-    // A program that has ended while its worker was away.
+    // Let the kept program exit while its worker is down.
     fs::write(place.path("work/go"), "").unwrap();
-    eventually("it has ended", || {
+    eventually("the program has exited", || {
         let folders = fs::read_dir(place.path("worker-1.data/programs")).ok()?;
         let ended = folders.flatten().filter(|folder| folder.path().join("kept").exists());
         ended.last().filter(|folder| folder.path().join("end").exists()).map(|_| ())

@@ -1,4 +1,4 @@
-//! What an agent keeps for itself, and what its programs may do: seen by other users of the machine, and by callers.
+//! Tests that an agent's files and memory are private, and that callers and programs cannot gain privileges.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -11,7 +11,7 @@ use rustix::process::{Resource, Rlimit, Signal, getrlimit, setrlimit, umask};
 use crate::agents::{Place, Said};
 use crate::workers::{Cluster, another, at_control};
 
-/// All that is open to others than its owner, in a folder and below it.
+/// Returns the paths under a directory that grant any permission to the group or to others.
 fn open_to_others(folder: &Path) -> Vec<String> {
     let mut open = Vec::new();
     for entry in fs::read_dir(folder).unwrap().flatten() {
@@ -42,9 +42,10 @@ fn what_an_agent_writes_is_for_its_owner_alone_and_its_memory_for_nobody() {
     }
     assert_eq!((mode("worker-1.data"), mode("worker-1.sock")), (0o700, 0o600));
 
-    // As an earlier version has left it, in a folder that is open on purpose.
+    // Simulate a world-readable store from an older version, in a directory that was deliberately opened to
+    // the group.
     cluster.worker.signal(Signal::ABORT);
-    assert!(!cluster.worker.end().core_dumped(), "its memory is on the disk");
+    assert!(!cluster.worker.end().core_dumped(), "the agent must not dump core");
     fs::set_permissions(&store, fs::Permissions::from_mode(0o644)).unwrap();
     fs::set_permissions(&folders[0], fs::Permissions::from_mode(0o750)).unwrap();
     cluster.worker = another(&place, "worker-1", &cluster.listen);
@@ -73,7 +74,7 @@ fn callers_bring_no_code_and_programs_gain_no_privileges_unless_the_configuratio
         + "no-new-privileges = true\nenvironment-allowed = [\"LD_PRELOAD\"]\n";
     fs::write(place.path("worker.toml"), &allowed).unwrap();
     let _careful = another(&place, "worker-2", &cluster.listen);
-    // The loader complains, and goes on without it.
+    // The dynamic loader warns about the missing library and continues.
     let said = at(&place, "worker-2", "LD_PRELOAD=/nowhere.so", status).ends_with(0);
     assert!(said.err.contains("/nowhere.so") && !gains(&said), "{said:?}");
 

@@ -1,4 +1,4 @@
-//! Health checks of jobs: what an update waits for, and what becomes of a task that fails its check.
+//! Tests how a job's health check gates a rolling update, and what happens to a task that fails the check.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
@@ -12,7 +12,8 @@ use serde_json::Value;
 use crate::agents::{Place, eventually};
 use crate::workers::Cluster;
 
-/// The program waits, and its check looks for a file that a variable of the program names. Each look leaves a line.
+/// A job whose health check passes if the file named by `$FILE` exists. Each check appends a line to
+/// `looks-$FILE`.
 const JOB: &str = r#"
 name = "web"
 count = 2
@@ -32,7 +33,7 @@ arguments = ["600"]
 environment = { FILE = "one" }
 "#;
 
-/// A job of one task with another check, whose failures count from the first one on.
+/// Returns `JOB` with one instance, a different health check, and no start period.
 fn job_with(check: &str) -> String {
     let (head, rest) = JOB.split_once("command = ").unwrap();
     let (_, rest) = rest.split_once('\n').unwrap();
@@ -49,13 +50,13 @@ fn described(cluster: &Cluster<'_>) -> Value {
     cluster.ask(&["job", "describe", "web", "-o", "json"]).json()
 }
 
-/// How many instances run in a version of the task.
+/// Returns the number of instances that are running this task version.
 fn running(job: &Value, task_version: u64) -> usize {
     let runs = |one: &&Value| one["state"] == "running" && one["task_version"] == task_version;
     job["instances"].as_array().unwrap().iter().filter(runs).count()
 }
 
-/// Waits until an instance has failed, and gives the reason.
+/// Waits until an instance has failed, and returns the reason.
 fn failed(cluster: &Cluster<'_>) -> String {
     eventually("a task fails its check", || {
         let job = described(cluster);
@@ -79,7 +80,7 @@ fn an_update_goes_on_once_the_new_task_has_passed_its_check() {
     assert!(file.err.is_empty() && file.out.contains("\n[health]\ncommand = "), "{file:?}");
 
     apply(&place, &cluster, &JOB.replace("\"one\"", "\"two\""));
-    eventually("the new task is looked at", || {
+    eventually("the new task has been checked five times", || {
         let looks = fs::read_to_string(place.path("work/looks-two")).unwrap_or_default();
         (looks.lines().count() >= 5).then_some(())
     });
@@ -87,9 +88,9 @@ fn an_update_goes_on_once_the_new_task_has_passed_its_check() {
     assert_eq!((running(&job, 1), running(&job, 2)), (1, 1), "{job:#}");
     cluster.ask(&["job", "apply", "web.toml", "--wait=1s"]).ends_with(1);
     fs::write(place.path("work/two"), "").unwrap();
-    eventually("the others follow", || (running(&described(&cluster), 2) == 2).then_some(()));
+    eventually("the other instance is updated", || (running(&described(&cluster), 2) == 2).then_some(()));
 
-    // Failures count at once here: the first new task fails, and the other one is left alone.
+    // Without a start period, the first new task fails, and the other instance is not replaced.
     apply(&place, &cluster, &JOB.replace("\"one\"", "\"three\"").replace("\"1h\"", "\"0s\""));
     let why = failed(&cluster);
     assert!(
@@ -101,10 +102,10 @@ fn an_update_goes_on_once_the_new_task_has_passed_its_check() {
     assert_eq!(running(&described(&cluster), 2), 1);
 }
 
-/// How many processes have this word among their arguments.
+/// Returns the number of processes that have this command-line argument.
 fn processes_with(word: &str) -> usize {
     let has_it = |entry: &fs::DirEntry| {
-        // A process may end while it is looked at.
+        // A process may exit while its entry is being read.
         let line = fs::read(entry.path().join("cmdline")).unwrap_or_default();
         line.split(|byte| *byte == 0).any(|argument| argument == word.as_bytes())
     };
@@ -120,8 +121,10 @@ fn a_check_that_hangs_or_floods_is_ended_with_all_that_it_has_started() {
     {
         let check = format!("command = [\"sh\", \"-c\", \"{command}\"]");
         apply(&place, &cluster, &job_with(&check).replace("\"1m\"", "\"300ms\""));
-        assert!(failed(&cluster).ends_with("no answer within 300ms"));
-        eventually("nothing of it is left", || (processes_with(&seconds) == 0).then_some(()));
+        assert!(failed(&cluster).ends_with("no response within 300ms"));
+        eventually("all processes of the check have exited", || {
+            (processes_with(&seconds) == 0).then_some(())
+        });
         cluster.ask(&["job", "rm", "web", "--wait=1m"]).ends_with(0);
     }
     apply(&place, &cluster, &job_with("command = [\"nothing\"]"));
@@ -129,7 +132,7 @@ fn a_check_that_hangs_or_floods_is_ended_with_all_that_it_has_started() {
     assert!(why.contains("not started") && why.contains("does not allow the program \"nothing\""), "{why}");
 }
 
-/// A server that is well until it is told otherwise.
+/// Starts an HTTP server that reports healthy until the returned flag is cleared. Also returns its port.
 fn server() -> (u16, Arc<AtomicBool>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let (port, is_well) = (listener.local_addr().unwrap().port(), Arc::new(AtomicBool::new(true)));
@@ -138,7 +141,7 @@ fn server() -> (u16, Arc<AtomicBool>) {
         for stream in listener.incoming() {
             let mut stream = stream.unwrap();
             let mut line = String::new();
-            // Who only tries the port says nothing.
+            // A client that only probes the port sends no request.
             let _ = BufReader::new(stream.try_clone().unwrap()).read_line(&mut line);
             let is_well = says.load(Ordering::Relaxed) && line.starts_with("GET /health HTTP/1.1");
             let status = if is_well { "200 OK" } else { "503 Service Unavailable" };
@@ -155,7 +158,7 @@ fn a_task_whose_server_is_not_well_any_more_fails() {
     let (port, is_well) = server();
     let check = job_with(&format!("http = \"{port}/health\"")).replace("\"1m\"", "\"30s\"");
     apply(&place, &cluster, &check);
-    eventually("it runs", || (running(&described(&cluster), 1) == 1).then_some(()));
+    eventually("the task is running", || (running(&described(&cluster), 1) == 1).then_some(()));
     is_well.store(false, Ordering::Relaxed);
     let why = failed(&cluster);
     let told = format!(
@@ -175,10 +178,10 @@ fn a_program_that_is_kept_is_looked_at_by_the_next_process_of_its_agent() {
         &JOB.replace("count = 2", "count = 1").replace("[process]", "[process]\nkeep = true"),
     );
     let looks = || fs::read_to_string(place.path("work/looks-one")).unwrap_or_default().lines().count();
-    eventually("it is looked at", || (looks() > 0).then_some(()));
+    eventually("the check has run", || (looks() > 0).then_some(()));
     cluster.restart_worker(&place);
     let before = looks();
-    eventually("it is looked at again", || (looks() > before + 1).then_some(()));
+    eventually("the check runs again", || (looks() > before + 1).then_some(()));
     fs::remove_file(place.path("work/one")).unwrap();
     let why = failed(&cluster);
     assert!(why.ends_with(": exit code 4: no one"), "{why}");

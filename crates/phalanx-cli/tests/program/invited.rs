@@ -1,4 +1,4 @@
-//! Workers by name, on agents of their own: invited, kept over restarts, safe from others of their name, and sent away.
+//! Tests of invited workers: joining, restarting, protection of their name, and revocation.
 
 use std::fs;
 use std::process::Stdio;
@@ -9,21 +9,21 @@ use serde_json::Value;
 
 use crate::agents::{Agent, Place, eventually, within};
 
-/// How soon a revoked worker is gone at each control node.
+/// How soon every control node must disconnect a revoked worker.
 const GONE_WITHIN: Duration = Duration::from_secs(5);
 
 fn invite(place: &Place, agent: &Agent<'_>, worker: &str) {
-    // Of an earlier invitation nothing is left but the file.
+    // Remove the file of any earlier invitation, which the command would not overwrite.
     let _ = fs::remove_file(place.path("invitation"));
     agent.ask(&["invite", "worker", worker, "--out", "invitation"]).ends_with(0);
 }
 
-/// Starts the agent of an invited worker: all that it needs to know is in the invitation.
+/// Starts the agent of `camera-7` with the invitation as its only credential and source of addresses.
 fn invited<'a>(place: &'a Place, files: &str) -> Agent<'a> {
     place.namesake(files, "camera-7", &["--role", "worker", "--invitation-file", "invitation"])
 }
 
-/// What a control node says of the worker.
+/// Returns the `worker` field of `camera-7` in this control node's `node ls`, or null if it is not listed.
 fn seen(control: &Agent<'_>) -> Value {
     let nodes = control.ask(&["node", "ls", "-o", "json"]).json();
     let nodes = nodes["nodes"].as_array().unwrap();
@@ -45,7 +45,7 @@ fn kill(agent: &mut Agent<'_>) {
     agent.end();
 }
 
-/// Waits until the people of a worker are told why no control node lets it in.
+/// Waits until the worker's status has a notice that contains `why`.
 fn is_refused(worker: &Agent<'_>, why: &str) {
     eventually(&format!("a notice with {why:?}; {}", worker.log()), || {
         let status = worker.status();
@@ -64,33 +64,33 @@ fn an_invited_worker_keeps_its_name_from_others_until_it_is_revoked() {
     let join = ["--discover", listen.as_str()];
     let controls = [first, place.agent("control-2", &join), place.agent("control-3", &join)];
     for control in &controls {
-        eventually("all are linked", || {
+        eventually("all control nodes are connected", || {
             control.status()["explanation"].as_str()?.contains("3 of 3 control nodes").then_some(())
         });
     }
     invite(&place, &controls[1], "camera-7");
     let mut worker = invited(&place, "camera-7");
     worker.wait_until_ready();
-    let issued = eventually("it has a passport", || {
+    let issued = eventually("the worker has a certificate", || {
         let passport = passport(&controls[2]);
         (passport["role"] == "worker" && passport["until"].as_str()? > "2026-12").then_some(passport)
     });
     assert_eq!(issued["state"], "valid");
-    eventually("it has stored that", || worker.log().contains("camera-7").then_some(()));
+    eventually("the worker has stored its certificate", || worker.log().contains("camera-7").then_some(()));
 
-    // It comes back by its own key, and no other worker comes by its name meanwhile.
+    // The worker reconnects with its own key, and no other worker can take its name in the meantime.
     kill(&mut worker);
     let told = ["--role", "worker", "--worker-credential-file", "worker", "--discover", &listen];
     let mut thief = place.namesake("thief", "camera-7", &told);
-    thief.wait_until_logged("has a passport");
+    thief.wait_until_logged("has a certificate");
     let mut late = invited(&place, "late");
-    late.wait_until_logged("good once");
+    late.wait_until_logged("was already used");
     kill(&mut late);
     let worker = invited(&place, "camera-7");
     worker.wait_until_ready();
 
     controls[0].ask(&["revoke", "camera-7"]).ends_with(0);
-    within(GONE_WITHIN, "it is gone at each control node", || {
+    within(GONE_WITHIN, "every control node has disconnected the worker", || {
         controls.iter().all(|control| seen(control)["status"] != "ready").then_some(())
     });
     is_refused(&worker, "was revoked");
@@ -101,7 +101,7 @@ fn an_invited_worker_keeps_its_name_from_others_until_it_is_revoked() {
     invite(&place, &controls[2], "camera-7");
     let worker = invited(&place, "camera-7");
     worker.wait_until_ready();
-    eventually("its people are told no more", || {
+    eventually("the worker's notice is cleared", || {
         worker.status()["notices"].as_array()?.is_empty().then_some(())
     });
 }
@@ -121,8 +121,8 @@ fn where_the_shared_key_is_refused_an_invitation_is_all_that_a_worker_needs() {
         ["agent", "--invitation-file", "invitation", "--data-dir", "data", "--socket", "camera.sock"];
     let mut worker = place.start(&arguments, Stdio::null());
     place.run(&["status", "--wait", "30s", "--socket", "camera.sock"]).ends_with(0);
-    eventually("the control node lists it", || (seen(&control)["status"] == "ready").then_some(()));
-    eventually("it has a passport", || (passport(&control)["role"] == "worker").then_some(()));
+    eventually("the control node lists the worker", || (seen(&control)["status"] == "ready").then_some(()));
+    eventually("the worker has a certificate", || (passport(&control)["role"] == "worker").then_some(()));
     worker.signal(Signal::TERM);
     worker.end().ends_with(0);
 }
@@ -149,8 +149,8 @@ fn wrong_invitations_are_named() {
     assert!(agent(&["other-invitation", "--data-dir", "data"]).contains("phalanx login"));
     place.run(&["login", "other-invitation"]).ends_with(0);
     let taken = control.ask(&["invite", "worker", "night", "--out", "third"]).ends_with(1);
-    assert!(taken.err.contains("choose another one"), "{taken:?}");
-    // As an editor of another system saves it, and as mail breaks it.
+    assert!(taken.err.contains("choose another name"), "{taken:?}");
+    // Encode the file as a Windows editor might: UTF-16 with a byte order mark and CRLF.
     let text = fs::read_to_string(place.path("invitation")).unwrap();
     let wide: Vec<u8> = format!("\u{feff}{text}\r\n").encode_utf16().flat_map(u16::to_le_bytes).collect();
     fs::write(place.path("invitation"), wide).unwrap();

@@ -1,4 +1,4 @@
-//! Jobs as files: what one would change, the one that is there, and what its tasks write.
+//! Tests of job files: dry runs, `job show`, `job logs`, and task timeouts.
 
 use std::fs;
 
@@ -23,7 +23,7 @@ fn a_job_is_compared_given_back_and_read_along() {
     fs::write(place.path("web.toml"), JOB).unwrap();
     let would = cluster.ask(&["job", "apply", "web.toml", "--dry-run"]).ends_with(0).out;
     assert!(
-        would.contains("\n+program = \"sh\"\n") && would.ends_with("\nshop/web would be new.\n"),
+        would.contains("\n+program = \"sh\"\n") && would.ends_with("\nshop/web would be created.\n"),
         "{would}"
     );
     cluster.ask(&["job", "show", "shop/web"]).ends_with(3);
@@ -32,7 +32,17 @@ fn a_job_is_compared_given_back_and_read_along() {
     let followed = cluster.ask(&["job", "logs", "-f", "shop/web"]).ends_with(0).out;
     let mut lines: Vec<&str> = followed.lines().collect();
     lines.sort_unstable();
-    assert_eq!(lines, ["[0] | down", "[0] | oops", "[0] | up", "[1] | down", "[1] | oops", "[1] | up"]);
+    assert_eq!(
+        lines,
+        [
+            "shop/web#0 | down",
+            "shop/web#0 | oops",
+            "shop/web#0 | up",
+            "shop/web#1 | down",
+            "shop/web#1 | oops",
+            "shop/web#1 | up"
+        ]
+    );
     let read = cluster.ask(&["job", "logs", "shop/web", "-o", "json"]).ends_with(0).out;
     assert!(read.lines().all(|line| line.contains("\"instance\":\"[")), "{read}");
 
@@ -40,16 +50,16 @@ fn a_job_is_compared_given_back_and_read_along() {
     assert!(file.err.is_empty() && file.out.contains("\n\"A B\" = \"c\"\n"), "{file:?}");
     fs::write(place.path("again.toml"), &file.out).unwrap();
     let same = || cluster.ask(&["job", "apply", "again.toml", "--dry-run"]).ends_with(0).out;
-    assert_eq!(same(), "shop/web is like that already.\n");
+    assert_eq!(same(), "shop/web is unchanged.\n");
     fs::write(place.path("again.toml"), file.out.replace("count = 2", "count = 3")).unwrap();
     let more = same();
     assert!(more.contains("\n-count = 2\n+count = 3\n"), "{more}");
-    assert!(more.ends_with("shop/web would change, and its tasks would go on.\n"), "{more}");
+    assert!(more.ends_with("shop/web would be updated, and its tasks would keep running.\n"), "{more}");
     let changed = cluster.ask(&["job", "apply", "again.toml", "--dry-run", "-o", "json"]).json();
     assert_eq!((&changed["name"], &changed["change"]), (&"shop/web".into(), &"update".into()));
-    // Nothing has changed by all this.
+    // The dry runs must not have changed the job.
     let version = || cluster.ask(&["job", "describe", "shop/web", "-o", "json"]).json()["version"].clone();
-    eventually("its version", || Some(version()).filter(|version| *version == 1));
+    eventually("the job is still at version 1", || Some(version()).filter(|version| *version == 1));
 }
 
 #[test]
@@ -73,11 +83,14 @@ arguments = ["-c", "trap 'exit 0' TERM; echo $PHALANX_JOB $PHALANX_INSTANCE $PHA
     fs::write(place.path("report.toml"), job).unwrap();
     cluster.ask(&["job", "apply", "report.toml"]).ends_with(0);
     let read = |name: &str| fs::read_to_string(place.path("work").join(name)).unwrap_or_default();
-    let runs = eventually("two attempts run", || Some(read("runs")).filter(|runs| runs.lines().count() > 1));
+    let runs =
+        eventually("two attempts have run", || Some(read("runs")).filter(|runs| runs.lines().count() > 1));
     let attempt = |line: &str| line.strip_prefix("shop/report 0 ")?.parse().ok();
     let attempts: Vec<u64> = runs.lines().filter_map(attempt).collect();
     assert!(attempts.len() > 1 && attempts[0] < attempts[1], "{runs}");
-    eventually("the check knows the job", || (read("checked") == "shop/report 0\n").then_some(()));
+    eventually("the health check gets the job's environment variables", || {
+        (read("checked") == "shop/report 0\n").then_some(())
+    });
     eventually("the reason is shown", || {
         cluster
             .ask(&["job", "describe", "shop/report"])

@@ -1,4 +1,4 @@
-//! Jobs that fail, and updates that pause: what the commands report, and how an operator recovers.
+//! Tests of failed jobs and paused updates: what the commands report, and how an operator recovers.
 
 use std::fs;
 
@@ -45,7 +45,7 @@ fn a_failed_job_is_visible_and_only_its_failed_instances_are_retried() {
     assert!(doctor.out.contains("Job job has failed"), "{doctor:?}");
     assert_eq!(
         cluster.ask(&["job", "logs", "job", "--failed"]).ends_with(0).out,
-        "[1] | try 1\n[1] | try 2\n"
+        "job#1 | try 1\njob#1 | try 2\n"
     );
 
     cluster.ask(&["job", "start", "job"]).ends_with(0);
@@ -73,7 +73,7 @@ fn a_paused_update_fails_the_wait_and_a_rollback_replaces_only_the_bad_instance(
     let listed = cluster.ask(&["job", "ls", "-o", "json"]).json();
     assert_eq!((&listed[0]["status"], &listed[0]["running"]), (&"paused".into(), &2.into()), "{listed:#}");
     assert!(cluster.ask(&["doctor"]).out.contains("the update is paused"));
-    assert_eq!(cluster.ask(&["job", "logs", "job"]).ends_with(0).out, "[0] | no database\n");
+    assert_eq!(cluster.ask(&["job", "logs", "job"]).ends_with(0).out, "job#0 | no database\n");
 
     apply("exec sleep 600", "100ms").ends_with(0);
     assert_eq!((&described(&cluster)["status"], attempts(&cluster)), (&"placed".into(), vec![3, 1, 1]));
@@ -87,9 +87,9 @@ fn instances_without_a_worker_are_listed_and_a_wait_can_time_out() {
     cluster.ask(&["job", "apply", "job.toml"]).ends_with(0);
     assert_eq!(attempts(&cluster), [1, 1]);
     let waited = cluster.ask(&["job", "wait", "job", "--timeout", "1s"]).ends_with(1);
-    assert!(waited.err.contains("not done after 1s"), "{waited:?}");
+    assert!(waited.err.contains("timed out after 1s"), "{waited:?}");
     cluster.ask(&["job", "scale", "job", "0"]).ends_with(0);
-    eventually("it needs no task", || (described(&cluster)["status"] == "placed").then_some(()));
+    eventually("the job needs no task", || (described(&cluster)["status"] == "placed").then_some(()));
 }
 
 #[test]

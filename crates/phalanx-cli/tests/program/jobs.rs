@@ -1,4 +1,4 @@
-//! Jobs of programs, applied, changed and removed by the program.
+//! Tests that apply, change and remove jobs with the CLI.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -36,7 +36,7 @@ fn described(cluster: &Cluster<'_>, job: &str) -> Value {
     cluster.ask(&["job", "describe", job, "-o", "json"]).json()
 }
 
-/// How many instances run on each worker.
+/// Returns the number of running instances on each worker.
 fn running(job: &Value) -> BTreeMap<String, usize> {
     let mut nodes = BTreeMap::new();
     for instance in job["instances"].as_array().unwrap() {
@@ -47,7 +47,7 @@ fn running(job: &Value) -> BTreeMap<String, usize> {
     nodes
 }
 
-/// The tasks that really run.
+/// Returns the number of running tasks according to the workers, not the job's record.
 fn tasks(cluster: &Cluster<'_>) -> usize {
     let listed = cluster.ask(&["task", "ls", "-o", "json"]).json();
     listed["tasks"].as_array().unwrap().iter().filter(|task| task["state"] == "running").count()
@@ -63,9 +63,9 @@ fn a_job_is_kept_at_its_number_whatever_is_lost() {
     assert!(applied.err.contains("3 running"), "{applied:?}");
     let job = described(&cluster, "shop/web");
     assert_eq!((&job["status"], &job["count"]), (&"placed".into(), &3.into()), "{job:#}");
-    assert_eq!(running(&job).len(), 2, "both workers have some: {job:#}");
+    assert_eq!(running(&job).len(), 2, "both workers must run instances: {job:#}");
     let task = job["instances"][0]["task"].as_str().unwrap();
-    let logs = eventually("its output", || {
+    let logs = eventually("the task has printed its output", || {
         Some(cluster.ask(&["task", "logs", task]).out).filter(|out| !out.is_empty())
     });
     assert_eq!(logs, "up\n");
@@ -75,11 +75,11 @@ fn a_job_is_kept_at_its_number_whatever_is_lost() {
     cluster.ask(&["job", "scale", "shop/web", "4", "--wait=30s"]).ends_with(0);
     assert_eq!(tasks(&cluster), 4);
     cluster.ask(&["job", "scale", "shop/web", "3", "--wait=30s"]).ends_with(0);
-    eventually("one of them has ended", || (tasks(&cluster) == 3).then_some(()));
+    eventually("the surplus task has ended", || (tasks(&cluster) == 3).then_some(()));
 
     cluster.worker.signal(Signal::KILL);
     cluster.worker.end();
-    let job = eventually("what was lost is replaced", || {
+    let job = eventually("the lost instances are replaced", || {
         let job = described(&cluster, "shop/web");
         (running(&job) == BTreeMap::from([("worker-2".to_owned(), 3)])).then_some(job)
     });
@@ -112,16 +112,16 @@ fn what_fails_and_what_waits_says_why() {
     let cluster = Cluster::start(&place);
     fs::write(place.path("broken.toml"), BROKEN).unwrap();
     let failed = cluster.apply_in_vain("broken.toml");
-    assert!(failed.err.contains("does not restart"), "{failed:?}");
+    assert!(failed.err.contains("failed and will not restart"), "{failed:?}");
     let job = described(&cluster, "broken");
     let ended = job["instances"][0]["ended"].as_array().unwrap();
     assert_eq!(ended.len(), 2, "{job:#}");
     for ended in ended {
         let lines = ended["last_lines"].as_array().unwrap();
         assert_eq!((&lines[0], &ended["state"]), (&"no paper".into(), &"failed".into()), "{job:#}");
-        assert_eq!(lines[1], "the program has ended with exit code 7", "{job:#}");
+        assert_eq!(lines[1], "the program ended: exit code 7", "{job:#}");
     }
-    // What is mended runs, whatever has failed before.
+    // A corrected job runs despite the earlier failures.
     fs::write(place.path("broken.toml"), BROKEN.replace("echo no paper; exit 7", "exec sleep 600")).unwrap();
     cluster.ask(&["job", "apply", "broken.toml", "--wait=30s"]).ends_with(0);
     let removed = cluster.ask(&["job", "rm", "broken", "--wait=30s", "-o", "json"]).json();
@@ -159,10 +159,10 @@ fn a_drain_moves_the_tasks_of_jobs_and_says_why_others_stay() {
     let drain = ["node", "drain", "worker-1", "--deadline", "1s"];
     let late = cluster.ask(&drain).ends_with(1);
     let reasons = [
-        ("job shop/web #0 (worker-1/", "no other worker has room: of 2 workers"),
-        ("job shop/web #1 (worker-1/", "no other worker has room: of 2 workers"),
-        ("job each worker-1 (worker-1/", "runs on each node"),
-        (alone.out.trim(), "is no job's task"),
+        ("job shop/web #0 (worker-1/", "no other worker"),
+        ("job shop/web #1 (worker-1/", "no other worker"),
+        ("job each worker-1 (worker-1/", "belongs to a per-node job"),
+        (alone.out.trim(), "does not belong to a job"),
     ];
     for (task, why) in reasons {
         let is_said = late.err.lines().any(|line| line.starts_with(task) && line.contains(why));
@@ -172,17 +172,18 @@ fn a_drain_moves_the_tasks_of_jobs_and_says_why_others_stay() {
     let last: Value = serde_json::from_str(told.out.lines().last().unwrap()).unwrap();
     assert_eq!((&last["tasks"], last["staying"].as_array().unwrap().len()), (&4.into(), 4), "{last:#}");
 
-    // A worker that is still drained gives its tasks away as soon as there is another one.
+    // With a second worker, the drain can move the job's instances.
     cluster.ask(&["node", "ready", "worker-1"]).ends_with(0);
     let _second = another(&place, "worker-2", &cluster.listen);
     cluster.ask(&["job", "rm", "each", "--wait=30s"]).ends_with(0);
     cluster.ask(&["task", "stop", alone.out.trim()]).ends_with(0);
     let gone = cluster.ask(&["node", "drain", "worker-1", "--deadline", "60s"]).ends_with(0);
-    assert!(gone.err.contains("2 of jobs go on elsewhere"), "{gone:?}");
+    assert!(gone.err.contains("2 job instances moved to other workers"), "{gone:?}");
     assert_eq!(running(&described(&cluster, "shop/web")), BTreeMap::from([("worker-2".to_owned(), 2)]));
 }
 
-/// Without a word of what is lost: it is waited for, and started elsewhere only when it has surely ended.
+/// A job with the default `on-lost` policy: an instance is replaced only when its task is known to have
+/// ended.
 const PATIENT: &str = r#"
 name = "patient"
 count = 4
@@ -206,7 +207,7 @@ fn a_worker_that_is_told_to_leave_gives_up_its_tasks_and_keeps_what_outlives_it(
 
     cluster.worker.signal(Signal::TERM);
     cluster.worker.ends_with(0);
-    let job = eventually("the other worker has them all", || {
+    let job = eventually("worker-2 runs all instances", || {
         let job = described(&cluster, "patient");
         (running(&job) == BTreeMap::from([("worker-2".to_owned(), 4)])).then_some(job)
     });
@@ -216,9 +217,9 @@ fn a_worker_that_is_told_to_leave_gives_up_its_tasks_and_keeps_what_outlives_it(
         assert_eq!(first["reason"], "its worker was told to stop", "{job:#}");
     }
 
-    // What goes on there is not started twice, and is found again.
+    // The kept program is not started a second time, and the restarted worker finds it again.
     let first = another(&place, "worker-1", &cluster.listen);
-    let job = eventually("the kept one runs", || {
+    let job = eventually("the kept program is running", || {
         let job = described(&cluster, "kept");
         (running(&job) == BTreeMap::from([("worker-1".to_owned(), 1)])).then_some(job)
     });

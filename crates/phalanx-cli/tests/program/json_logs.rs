@@ -1,4 +1,4 @@
-//! A log as JSON: one object a line, whatever an agent has to say.
+//! Tests that `--log-format json` writes every log message as one JSON object per line.
 
 use rustix::process::Signal;
 use serde_json::Value;
@@ -6,7 +6,7 @@ use serde_json::Value;
 use crate::agents::{Place, eventually};
 use crate::workers::at_control;
 
-/// What the caller of a program is in.
+/// The trace ID that the caller passes in `TRACEPARENT`.
 const TRACE: &str = "0af7651916cd43dd8448eb211c80319c";
 
 fn lines(log: &str) -> Vec<Value> {
@@ -32,7 +32,7 @@ fn each_line_is_an_object_with_the_trace_of_its_handler() {
         .agent("worker-1", &[&told[..], &json, &allows, &["--drivers.process.memory-max", "8GiB"]].concat());
     worker.wait_until_ready();
     place.run(&at_control(&["exec", "worker-1"], &["true"])).ends_with(0);
-    let warning = eventually("the worker warns of the limit", || {
+    let warning = eventually("the worker warns about the memory limit", || {
         lines(&worker.log())
             .into_iter()
             .find(|line| line["message"].as_str().unwrap().contains("address space"))
@@ -40,7 +40,7 @@ fn each_line_is_an_object_with_the_trace_of_its_handler() {
     assert_eq!((&warning["level"], &warning["trace_id"]), (&"WARN".into(), &TRACE.into()), "{warning}");
     assert_eq!(warning["span_id"].as_str().map(str::len), Some(16), "{warning}");
 
-    let start = lines(&control.log()).into_iter().find(|line| line["message"] == "the node runs").unwrap();
+    let start = lines(&control.log()).into_iter().find(|line| line["message"] == "node started").unwrap();
     assert_eq!(start["fields"]["cluster"], "media", "{start}");
     assert_eq!(start["trace_id"], Value::Null, "{start}");
     control.signal(Signal::TERM);

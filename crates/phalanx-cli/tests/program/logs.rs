@@ -1,4 +1,4 @@
-//! Output that is not taken: a log, what a command says, and what it prints.
+//! Tests of agents and commands whose output is blocked, closed or on a full disk.
 
 use std::fs::File;
 use std::io::{ErrorKind, PipeReader, PipeWriter, Write, pipe};
@@ -13,7 +13,7 @@ fn full() -> Stdio {
     File::options().write(true).open("/dev/full").unwrap().into()
 }
 
-/// A pipe that has no room for a single byte: a writer waits for its reader.
+/// Returns a pipe whose buffer is full, so that any write blocks.
 fn stuck() -> (PipeReader, PipeWriter) {
     let (reader, mut writer) = pipe().unwrap();
     let flags = fcntl_getfl(&writer).unwrap();
@@ -24,7 +24,7 @@ fn stuck() -> (PipeReader, PipeWriter) {
     (reader, writer)
 }
 
-/// An agent that says very much, into a pipe.
+/// Starts an agent that logs at trace level into a pipe. Also returns its socket path.
 fn talkative(place: &Place, node: &str, errors: PipeWriter, more: &[&str]) -> (Running, String) {
     let socket = format!("{node}.sock");
     let agent =
@@ -54,7 +54,7 @@ fn a_worker_whose_log_has_lost_its_reader_is_reached() {
     let (mut worker, socket) = talkative(&place, "worker-1", writer, &told);
     place.run(&["status", "--socket", &socket, "--wait", "30s"]).ends_with(0);
     drop(reader);
-    // It is asked by people and by its control node, and has much to say about both.
+    // Requests through the socket and through the control node both make the worker write to its log.
     for _ in 0..3 {
         place.run(&["status", "--socket", &socket, "--ready"]).ends_with(0);
         control.ask(&["node", "describe", "worker-1"]).ends_with(0);
@@ -70,7 +70,7 @@ fn a_command_that_has_done_its_work_succeeds_whoever_reads_it() {
     place.start_at(&check, Stdio::null(), Stdio::piped(), full()).end().ends_with(0);
     let show = ["config", "show", "--cluster", "media"];
     for command in [&["--help"][..], &["completion", "bash"], &["secret", "generate"], &show] {
-        // As `| head -1` does once it has its line.
+        // Close the read end, as `| head -1` does after the first line.
         let (reader, writer) = pipe().unwrap();
         drop(reader);
         let said = place.start_at(command, Stdio::null(), writer.into(), Stdio::piped()).end().ends_with(0);

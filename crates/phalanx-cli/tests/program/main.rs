@@ -1,10 +1,11 @@
-//! The real program, run as its users run it: agents in processes of their own, asked by commands.
+//! End-to-end tests of the `phalanx` executable. Agents run as child processes and are driven by CLI
+//! commands.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 #[cfg_attr(
     not(all(feature = "kv", feature = "files", feature = "process")),
-    allow(dead_code, reason = "commands that run for long are tested with all drivers")
+    allow(dead_code, reason = "long-running commands are tested only with all drivers enabled")
 )]
 mod agents;
 mod alone;

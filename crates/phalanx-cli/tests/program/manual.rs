@@ -1,4 +1,5 @@
-//! The manual does what it says: a shell runs the commands of all pages in one folder, and prints what they show.
+//! Runs the commands of all manual pages in one shell and directory, and compares their output with what the
+//! pages show.
 
 use std::fmt::Write;
 use std::fs;
@@ -13,10 +14,10 @@ use rustix::process::{Pid, Signal, kill_process_group};
 use crate::agents::within;
 use crate::page::{Part, Step, When, is_as_shown, pages, parts};
 
-/// How long one command may take on a busy machine.
+/// The timeout for one command, long enough for a busy machine.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Where the pages let MQTT clients in. Here another program may have this port, so that the tests take a free one.
+/// The MQTT port that the manual uses. The test substitutes a free port, because this one may be in use.
 const MQTT_PORT: &str = "1883";
 
 fn free_port() -> String {
@@ -24,7 +25,8 @@ fn free_port() -> String {
     listener.local_addr().unwrap().port().to_string()
 }
 
-/// All that a reader does, in turn: files first said, then commands; what stops the cluster comes last.
+/// Builds a shell script that saves the manual's files and runs its commands in order, with the `run last`
+/// blocks at the end. Appends each command to `steps`.
 fn script(steps: &mut Vec<Step>) -> String {
     let all: Vec<Part> = pages().iter().flat_map(|(name, text)| parts(name, text)).collect();
     let mut script = String::new();
@@ -40,7 +42,8 @@ fn script(steps: &mut Vec<Step>) -> String {
                         let command = &step.command;
                         writeln!(
                             script,
-                            "{{\n{command}\n}} >said/{number} 2>&1 </dev/null; echo $? >said/{number}.code"
+                            "{{\n{command}\n}} >step-output/{number} 2>&1 </dev/null; echo $? \
+                             >step-output/{number}.code"
                         )
                         .unwrap();
                         steps.push(step.clone());
@@ -53,12 +56,12 @@ fn script(steps: &mut Vec<Step>) -> String {
     script
 }
 
-/// The shell, with all that it has started.
+/// The shell that runs the script. Its whole process group is killed on drop.
 struct Shell(Child);
 
 impl Shell {
     fn start(folder: &Path, script: &str) -> Self {
-        fs::create_dir(folder.join("said")).unwrap();
+        fs::create_dir(folder.join("step-output")).unwrap();
         fs::write(folder.join("script"), script).unwrap();
         let program = Path::new(env!("CARGO_BIN_EXE_phalanx")).parent().unwrap();
         let path = format!("{}:{}", program.display(), std::env::var("PATH").unwrap());
@@ -75,7 +78,7 @@ impl Shell {
 
 impl Drop for Shell {
     fn drop(&mut self) {
-        // None is left where the pages have stopped all agents.
+        // Killing fails if the manual's commands have already stopped all agents.
         let _ = kill_process_group(Pid::from_child(&self.0), Signal::KILL);
         let _ = self.0.wait();
     }
@@ -87,11 +90,12 @@ fn the_commands_of_the_pages_do_what_they_show() {
     let mut steps = Vec::new();
     let script = script(&mut steps).replace(MQTT_PORT, &free_port());
     let _shell = Shell::start(folder.path(), &script);
-    let said = |name: String| fs::read_to_string(folder.path().join("said").join(name)).unwrap_or_default();
+    let said =
+        |name: String| fs::read_to_string(folder.path().join("step-output").join(name)).unwrap_or_default();
 
     let mut wrong = String::new();
     for (number, step) in steps.iter().enumerate() {
-        let code = within(PATIENCE, &format!("the end of {step:?}; before it: {wrong}"), || {
+        let code = within(PATIENCE, &format!("{step:?} finishes; earlier mismatches: {wrong}"), || {
             Some(said(format!("{number}.code"))).filter(|code| code.ends_with('\n'))
         });
         let printed = said(number.to_string());
@@ -102,7 +106,7 @@ fn the_commands_of_the_pages_do_what_they_show() {
             let shown = step.shown.join("\n");
             writeln!(
                 wrong,
-                "---- {}:{}: {command}\nends with {code}and prints\n{printed}where the page shows\n{shown}",
+                "---- {}:{}: {command}\nexit code: {code}output:\n{printed}expected output:\n{shown}",
                 place.page, place.line
             )
             .unwrap();

@@ -1,4 +1,5 @@
-//! Two nodes of one name, as a machine and its copy: neither ends the other, and the people of both are told.
+//! Tests of two nodes with the same name, as after cloning a machine. Neither stops the other, and both
+//! report the conflict.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
@@ -10,10 +11,11 @@ use rustix::process::Signal;
 use crate::agents::{Agent, Place, eventually, within};
 use crate::workers::{Cluster, at_control};
 
-/// How soon a node serves that was killed and started again, whatever its store knows. Less than a link takes to be lost by silence.
+/// How soon a killed and restarted worker must be ready, whatever its store contains. This is shorter than
+/// the idle timeout of its old link.
 const COMES_BACK: Duration = Duration::from_secs(8);
 
-/// What the node's notice of its name says.
+/// Returns the text of the node's name conflict notice, if it has one.
 fn notice(agent: &Agent<'_>) -> Option<String> {
     let status = agent.status();
     let notices = status["notices"].as_array()?;
@@ -21,9 +23,10 @@ fn notice(agent: &Agent<'_>) -> Option<String> {
     Some(notice["text"].as_str()?.to_owned())
 }
 
-/// Waits until the people of a node are told where both are.
+/// Waits until the node reports the conflict with both addresses, and asserts that it logs exactly one
+/// warning.
 fn tells_of(agent: &Agent<'_>, name: &str, addresses: [&str; 2]) {
-    eventually("a notice with both addresses", || {
+    eventually("a notice has both addresses", || {
         let text = notice(agent)?;
         (text.contains(&format!("two nodes are called {name}"))
             && addresses.iter().all(|at| text.contains(at)))
@@ -63,10 +66,10 @@ fn a_copied_worker_is_refused_until_the_first_one_is_gone() {
 
     cluster.worker.signal(Signal::KILL);
     cluster.worker.end();
-    within(Duration::from_secs(60), "the copy has the name", || {
+    within(Duration::from_secs(60), "the clone has taken over the name", || {
         (copy.ask(&["status", "-o", "json"]).json()["ready"] == true).then_some(())
     });
-    eventually("its people are told no more", || notice(&copy).is_none().then_some(()));
+    eventually("the clone's notice is cleared", || notice(&copy).is_none().then_some(()));
 }
 
 #[test]
@@ -101,7 +104,7 @@ fn two_control_nodes_of_one_name_say_so_and_a_third_one_keeps_the_first() {
     first.wait_until_ready();
     let listen = first.listen();
     let third = place.agent("control-2", &["--discover", &listen]);
-    eventually("they are linked", || {
+    eventually("the control nodes are connected", || {
         third.status()["explanation"].as_str()?.contains("2 of 2 control nodes").then_some(())
     });
     let through = third.listen();
@@ -115,7 +118,7 @@ fn two_control_nodes_of_one_name_say_so_and_a_third_one_keeps_the_first() {
     let apart = place.namesake("direct", "control-1", &["--discover", &listen]);
     let addresses = [listen.as_str(), &apart.listen()];
     for agent in [&apart, &first] {
-        eventually("both say it where they meet each other", || {
+        eventually("both nodes report the conflict after connecting directly", || {
             notice(agent).is_some_and(|text| addresses.iter().all(|at| text.contains(at))).then_some(())
         });
     }

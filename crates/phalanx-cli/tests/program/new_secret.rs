@@ -1,4 +1,4 @@
-//! A cluster that gets another secret while it works: no agent is started anew, and no call fails.
+//! Tests that a running cluster rotates its secret without a restart or a failed call.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
@@ -13,7 +13,7 @@ use crate::agents::{Agent, Place, Running, eventually};
 const CONTROLS: [&str; 3] = ["control-1", "control-2", "control-3"];
 const WORKERS: [&str; 2] = ["worker-1", "worker-2"];
 
-/// What the workers allow; `PLACE` is the folder of the test.
+/// The workers' configuration. `PLACE` stands for the test's directory.
 const WORKER: &str = r#"
 cluster = "media"
 role = "worker"
@@ -26,7 +26,7 @@ programs = ["cat"]
 roots = ["PLACE/work"]
 "#;
 
-/// Writes a file that only its owner may read into the place of another one, as `mv` does.
+/// Atomically replaces a file with one that has this text and mode 0600.
 fn put(place: &Place, name: &str, text: &str) {
     let beside = place.path("beside");
     fs::write(&beside, text).unwrap();
@@ -34,7 +34,7 @@ fn put(place: &Place, name: &str, text: &str) {
     fs::rename(&beside, place.path(name)).unwrap();
 }
 
-/// Writes it as Kubernetes does: the name is a link into a folder that is another one each time.
+/// Replaces a file as Kubernetes updates a mounted secret: by pointing a symbolic link into a new directory.
 fn mount(place: &Place, name: &str, text: &str, version: &str) {
     let folder = format!("{name}.{version}");
     fs::create_dir(place.path(&folder)).unwrap();
@@ -44,7 +44,8 @@ fn mount(place: &Place, name: &str, text: &str, version: &str) {
     fs::rename(&beside, place.path(name)).unwrap();
 }
 
-/// Gives each control node the secrets, each in another way.
+/// Writes a control node's secret file: plain for `control-1`, with a BOM, CRLF and quotes for `control-2`,
+/// and as a mounted secret otherwise.
 fn give(place: &Place, node: &str, text: &str, version: &str) {
     let name = format!("{node}.secret");
     match node {
@@ -68,7 +69,8 @@ fn notice(agent: &Agent<'_>, kind: &str) -> Option<String> {
     Some(notice["text"].as_str()?.to_owned())
 }
 
-/// A program on a worker, whose input and output go through a control node that the worker does not belong to, or does.
+/// A `cat` process on `worker-1`, whose input and output pass through `control-3`, whether or not that node
+/// owns the worker.
 struct Program {
     _command: Running,
     input: ChildStdin,
@@ -91,7 +93,7 @@ impl Program {
     }
 }
 
-/// Commands that write to each worker through each control node, one after the other, until they are told to end.
+/// Threads that keep writing to each worker through each control node until they are stopped.
 struct Calls<'s> {
     stop: &'s AtomicBool,
     answered: Vec<&'s AtomicUsize>,
@@ -99,10 +101,11 @@ struct Calls<'s> {
 }
 
 impl Calls<'_> {
-    /// Waits until each caller has had answers to calls that it has begun since.
+    /// Waits until every thread has completed calls that it began after this point. Panics if a call has
+    /// failed.
     fn go_on(&self) {
         let before: Vec<usize> = self.answered.iter().map(|count| count.load(Ordering::Relaxed)).collect();
-        eventually("all callers go on", || {
+        eventually("all callers make progress", || {
             assert!(!self.threads.iter().any(ScopedJoinHandle::is_finished), "a call has failed");
             let mut counts = self.answered.iter().zip(&before);
             counts.all(|(count, before)| count.load(Ordering::Relaxed) >= before + 3).then_some(())
@@ -111,32 +114,34 @@ impl Calls<'_> {
 }
 
 impl Drop for Calls<'_> {
-    /// Also where a step has failed: else its panic would wait for them for ever.
+    /// Stops the threads. Otherwise, a panic in the test would wait for them forever.
     fn drop(&mut self) {
         self.stop.store(true, Ordering::Relaxed);
     }
 }
 
-/// The steps that `phalanx secret rotate` prints, one node after the other.
+/// Follows the steps that `phalanx secret rotate` prints, one node at a time.
 fn change(place: &Place, controls: &[Agent<'_>], workers: &[Agent<'_>], calls: &Calls<'_>) {
     assert!(secret(place, &["rotate", "secret"]).contains("phalanx secret retire secret"));
     let both = fs::read_to_string(place.path("secret")).unwrap();
     assert_eq!(both.lines().count(), 2);
     for (agent, node) in controls.iter().zip(CONTROLS) {
         give(place, node, &both, "both");
-        eventually("it knows both", || notice(agent, "secret-changes"));
+        eventually("the node accepts both secrets", || notice(agent, "secret-changes"));
         calls.go_on();
     }
     for (agent, node) in workers.iter().zip(WORKERS) {
         put(place, &format!("{node}.credential"), &secret(place, &["generate", "--worker", "secret"]));
-        agent.wait_until_logged("counts from now on");
+        agent.wait_until_logged("reloaded the secret file");
         calls.go_on();
     }
     secret(place, &["retire", "secret"]);
     let new = fs::read_to_string(place.path("secret")).unwrap();
     for (agent, node) in controls.iter().zip(CONTROLS) {
         give(place, node, &new, "new");
-        eventually("it knows the new one only", || notice(agent, "secret-changes").is_none().then_some(()));
+        eventually("the node accepts only the new secret", || {
+            notice(agent, "secret-changes").is_none().then_some(())
+        });
         calls.go_on();
     }
 }
@@ -184,7 +189,7 @@ fn a_cluster_changes_its_secret_and_no_call_fails() {
         change(&place, &controls, &workers, &calls);
         workers
             .iter()
-            .for_each(|worker| worker.wait_until_logged("is retired: come back with the present one"));
+            .for_each(|worker| worker.wait_until_logged("is retired: reconnect with the current one"));
         calls.go_on();
         program.says("after\n");
     });
@@ -217,20 +222,20 @@ fn a_file_that_cannot_be_read_leaves_the_node_with_what_it_had() {
         (other.clone(), "secrets of another cluster"),
     ] {
         put(&place, "secret", &text);
-        eventually("people are told", || {
+        eventually("the failure is reported", || {
             notice(&agent, "secrets-unread").filter(|text| text.contains(words))
         });
-        agent.wait_until_logged("the node goes on with the secrets that it has");
-        assert!(!agent.log().contains(text.lines().next().unwrap()), "no secret is in a log");
+        agent.wait_until_logged("so the node keeps its current secrets");
+        assert!(!agent.log().contains(text.lines().next().unwrap()), "the log must not contain a secret");
         ask().ends_with(0);
     }
     put(&place, "secret", &format!("{other}{old}"));
-    eventually("it takes both", || notice(&agent, "secret-changes"));
+    eventually("both secrets are loaded", || notice(&agent, "secret-changes"));
     assert_eq!(notice(&agent, "secrets-unread"), None);
     ask().ends_with(0);
 }
 
-/// As after `chown`, the repair changes neither the size, the modification time nor the inode.
+/// Fixing the file changes neither its size, its modification time nor its inode, as with `chown`.
 #[test]
 fn a_file_that_could_not_be_read_is_retried() {
     let place = Place::new();
@@ -268,7 +273,10 @@ fn a_secrets_file_is_changed_in_place() {
     assert_eq!(after.mode() & 0o777, 0o600);
     assert!(place.path("link").is_symlink());
     let text = fs::read_to_string(place.path("secret")).unwrap();
-    assert!(text.lines().nth(1).unwrap().starts_with("phalanx-cluster-"), "it keeps the cluster's id");
+    assert!(
+        text.lines().nth(1).unwrap().starts_with("phalanx-cluster-"),
+        "the file must keep the cluster's ID"
+    );
     let leftovers = fs::read_dir(place.path("")).unwrap().flatten();
     assert!(!leftovers.into_iter().any(|entry| entry.file_name().to_string_lossy().starts_with(".secret")));
 }

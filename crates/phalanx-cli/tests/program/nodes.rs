@@ -1,4 +1,4 @@
-//! Nodes that are labelled, turned, stopped and drained, and the small data of one.
+//! Tests that label, pause, stop and drain workers, and use a worker's key-value store.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -15,8 +15,8 @@ fn a_worker_is_labelled_and_turned() {
     let place = Place::new();
     let cluster = Cluster::start(&place);
     let labelled = cluster.ask(&["node", "label", "worker-1", "gpu", "zone=a", "group-"]).ends_with(0);
-    assert_eq!(labelled.out, "core,gpu,zone;zone=a\n");
-    eventually("the control node knows its labels", || {
+    assert_eq!(labelled.out, "core,gpu,zone=a\n");
+    eventually("the control node knows the new labels", || {
         let described = cluster.ask(&["node", "describe", "worker-1", "-o", "json"]).json();
         (described["worker"]["labels"] == "core,gpu,zone;zone=a").then_some(())
     });
@@ -54,10 +54,10 @@ fn small_data_is_kept_changed_and_removed() {
     kv(&["rm", "worker-1", "mode"]).ends_with(3);
     kv(&["get", "worker-1", "mode"]).ends_with(3);
     let denied = kv(&["get", "control-1", "mode"]).ends_with(1);
-    assert!(denied.err.contains("does not run such work"), "{denied:?}");
+    assert!(denied.err.contains("does not run this job class"), "{denied:?}");
 }
 
-/// Starts so many programs at the worker.
+/// Starts `count` tasks that run `sleep` on `worker-1`, and returns their names.
 fn sleepers(place: &Place, count: usize, seconds: &str) -> BTreeSet<String> {
     const AT_ONCE: usize = 10;
     let start =
@@ -86,8 +86,8 @@ fn a_worker_with_a_hundred_tasks_is_drained_and_every_task_accounted_for() {
     assert_eq!(listed, names);
 
     let late = cluster.ask(&["node", "drain", "worker-1", "--deadline", "1s"]).ends_with(1);
-    assert!(late.err.contains("100 tasks are left") && late.err.contains("was not told to stop"), "{late:?}");
-    assert_eq!(cluster.status(), "standby", "nothing was ended");
+    assert!(late.err.contains("100 tasks are left") && late.err.contains("no stop requested"), "{late:?}");
+    assert_eq!(cluster.status(), "standby", "the drain must not stop any task");
 
     let drain = ["node", "drain", "worker-1", "--deadline", "1s", "--force", "--grace", "20s", "-o", "json"];
     let said = cluster.ask(&drain).ends_with(0);
@@ -100,7 +100,7 @@ fn a_worker_with_a_hundred_tasks_is_drained_and_every_task_accounted_for() {
     let accounted = last["accounted"].as_array().unwrap();
     let ended: BTreeSet<String> =
         accounted.iter().map(|task| task["task"].as_str().unwrap().to_owned()).collect();
-    assert_eq!(ended, names, "every one of them, once");
+    assert_eq!(ended, names, "every task must be accounted for");
     assert_eq!(accounted.len(), 100);
     let end = "it was told to stop: killed by SIGTERM";
     let was_told = |task: &Value| task["state"] == "killed" && task["end"] == end;
@@ -108,7 +108,7 @@ fn a_worker_with_a_hundred_tasks_is_drained_and_every_task_accounted_for() {
     let none = cluster.ask(&["task", "ls", "-o", "json"]).json();
     assert_eq!(none["tasks"], serde_json::json!([]));
     cluster.ask(&["node", "ready", "worker-1"]).ends_with(0);
-    assert_eq!(sleepers(&place, 1, "0").len(), 1, "it takes tasks again");
+    assert_eq!(sleepers(&place, 1, "0").len(), 1, "the worker must accept tasks again");
 }
 
 #[test]
@@ -119,13 +119,13 @@ fn a_worker_is_stopped_with_a_deadline() {
     place.run(&at_control(&["task", "run", "worker-1"], &deaf)).ends_with(0);
     sleepers(&place, 3, "1000");
     let said = cluster.ask(&["node", "stop", "worker-1", "--deadline", "3s"]).ends_with(0);
-    assert!(said.err.contains("1 task is left"), "the others have heard the signal: {said:?}");
-    assert!(said.err.contains("worker-1 has stopped: of 4 tasks 4 "), "{said:?}");
+    assert!(said.err.contains("1 task is left"), "the other tasks must have exited on the signal: {said:?}");
+    assert!(said.err.contains("worker-1 has stopped: 4 tasks (4 "), "{said:?}");
     let idle = cluster.ask(&["node", "drain", "worker-1"]).ends_with(0);
-    assert!(idle.err.contains("there was no task"), "{idle:?}");
+    assert!(idle.err.contains("it had no tasks"), "{idle:?}");
 }
 
-/// The labels of the worker, as the control node knows them.
+/// Returns the labels of `worker-1` according to the control node.
 fn labels(cluster: &Cluster<'_>) -> String {
     let described = cluster.ask(&["node", "describe", "worker-1", "-o", "json"]).json();
     described["worker"]["labels"].as_str().unwrap_or_default().to_owned()
@@ -137,17 +137,17 @@ fn labels_for_good_outlive_the_worker_and_others_do_not() {
     let mut cluster = Cluster::start(&place);
     cluster.ask(&["node", "label", "worker-1", "gpu"]).ends_with(0);
     let both = cluster.ask(&["node", "label", "worker-1", "zone=a", "group-"]).ends_with(0);
-    assert_eq!(both.out, "core,gpu,zone;zone=a\n", "the second one builds on the first");
+    assert_eq!(both.out, "core,gpu,zone=a\n", "the second change must build on the first");
     let passing = cluster.ask(&["node", "label", "worker-1", "night", "--until-restart"]).ends_with(0);
-    assert_eq!(passing.out, "core,gpu,zone;zone=a,night\n");
+    assert_eq!(passing.out, "core,gpu,zone=a,night\n");
     cluster.restart_worker(&place);
-    eventually("the new start has those for good, and no others", || {
+    eventually("the restarted worker has only the permanent labels", || {
         (labels(&cluster) == "core,gpu,zone;zone=a").then_some(())
     });
     cluster.ask(&["node", "label", "worker-1", "--reset"]).ends_with(0);
-    assert_eq!(labels(&cluster), "core,gpu,zone;zone=a", "until the next start");
+    assert_eq!(labels(&cluster), "core,gpu,zone;zone=a", "a reset takes effect at the next start");
     cluster.restart_worker(&place);
-    eventually("the new start has its configuration's", || {
+    eventually("the restarted worker has its configured labels", || {
         (labels(&cluster) == "core;group=a").then_some(())
     });
     cluster.ask(&["node", "label", "worker-1"]).ends_with(2);
@@ -168,7 +168,7 @@ fn a_drain_stops_per_node_jobs_after_all_other_work() {
     fs::write(place.path("job.toml"), job).unwrap();
     cluster.ask(&["job", "apply", "job.toml"]).ends_with(0);
     place.run(&at_control(&["task", "run", "worker-1"], &["sh", "-c", &script("work", "0.3")])).ends_with(0);
-    eventually("both run", || {
+    eventually("both tasks are running", || {
         (place.path("collector").exists() && place.path("work").exists()).then_some(())
     });
 
@@ -179,7 +179,7 @@ fn a_drain_stops_per_node_jobs_after_all_other_work() {
     cluster.ask(&["node", "ready", "worker-1"]).ends_with(0);
     eventually("the per-node job runs again", || place.path("collector").exists().then_some(()));
     let alone = cluster.ask(&["node", "drain", "worker-1"]).ends_with(0);
-    assert!(alone.err.contains("of 1 task"), "{alone:?}");
+    assert!(alone.err.contains("has stopped: 1 task ("), "{alone:?}");
 }
 
 #[test]
@@ -187,14 +187,14 @@ fn a_persistent_drain_outlasts_restarts_until_the_worker_is_made_ready() {
     let place = Place::new();
     let mut cluster = Cluster::start(&place);
     cluster.ask(&["node", "drain", "worker-1", "--persist"]).ends_with(0);
-    // Neither a weaker drain nor new labels end it.
+    // Neither a drain without `--persist` nor a label change ends the persistent drain.
     cluster.ask(&["node", "drain", "worker-1"]).ends_with(0);
     cluster.ask(&["node", "label", "worker-1", "gpu"]).ends_with(0);
     cluster.worker.signal(Signal::KILL);
     cluster.worker.end();
     cluster.worker = another(&place, "worker-1", &cluster.listen);
     assert!(cluster.worker.status()["explanation"].as_str().unwrap().starts_with("standby"));
-    eventually("it has its labels", || {
+    eventually("the worker is on standby and has its labels", || {
         (cluster.status() == "standby" && labels(&cluster).contains("gpu")).then_some(())
     });
     let listed = cluster.ask(&["node", "ls"]).ends_with(0).out;
@@ -217,10 +217,10 @@ fn a_worker_without_a_data_directory_refuses_a_persistent_drain() {
     let access = ["--worker-credential-file", "worker", "--discover", &cluster.listen, "--socket", "d.sock"];
     let _worker = place.start_for_good(&[&identity[..], &access].concat());
     let described = || cluster.ask(&["node", "describe", "diskless"]).out;
-    eventually("it is listed", || described().contains("ready").then_some(()));
+    eventually("the worker is listed", || described().contains("ready").then_some(()));
     let refused = cluster.ask(&["node", "drain", "diskless", "--persist"]).ends_with(1);
     assert!(refused.err.contains("data-dir"), "{refused:?}");
-    eventually("it is not drained", || {
+    eventually("the worker is not drained", || {
         Some(described()).filter(|node| node.contains("ready") && !node.contains("draining"))
     });
 }

@@ -1,4 +1,5 @@
-//! Operators by name, on agents of their own: invited, logged in, kept to their rights, written down, and sent away, also over a restart.
+//! Tests of named operators: invitation, login, permissions, the audit log, and revocation, including across
+//! restarts.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -7,7 +8,7 @@ use rustix::process::Signal;
 
 use crate::agents::{Place, Said, eventually};
 
-/// What a person has on another machine: a login, and no agent.
+/// An operator's machine, which has a login but no local agent.
 struct Laptop<'a>(&'a Place);
 
 impl Laptop<'_> {
@@ -18,7 +19,7 @@ impl Laptop<'_> {
 }
 
 fn invite(place: &Place, agent: &crate::agents::Agent<'_>, arguments: &[&str]) -> Said {
-    // Of an earlier invitation nothing is left but the file.
+    // Remove the file of any earlier invitation, which the command would not overwrite.
     let _ = fs::remove_file(place.path("invitation"));
     agent.ask(&[&["invite", "operator"], arguments, &["--out", "invitation"]].concat())
 }
@@ -29,7 +30,7 @@ fn an_operator_logs_in_keeps_to_the_rights_and_is_sent_away() {
     let laptop = Laptop(&place);
     let mut agent = place.agent("control-1", &[]);
     agent.wait_until_ready();
-    assert_eq!(laptop.run(&["status"]).code, 4, "there is nothing to ask yet");
+    assert_eq!(laptop.run(&["status"]).code, 4, "there is neither an agent nor a login yet");
     let said = invite(&place, &agent, &["night", "--may", "read"]).ends_with(0);
     assert!(said.err.contains("phalanx login"), "{said:?}");
     let mode = |path: &str| fs::metadata(place.path(path)).unwrap().permissions().mode() & 0o777;
@@ -43,10 +44,10 @@ fn an_operator_logs_in_keeps_to_the_rights_and_is_sent_away() {
     laptop.run(&["task", "ls"]).ends_with(0);
     laptop.run(&["audit"]).ends_with(5);
     let used = laptop.run(&["login", "invitation"]);
-    assert!(used.code == 5 && used.err.contains("good once"), "{used:?}");
+    assert!(used.code == 5 && used.err.contains("was already used"), "{used:?}");
     laptop.run(&["status"]).ends_with(0);
 
-    // The agent starts anew at another port: the login and the log outlive that.
+    // The login and the audit log survive a restart of the agent on another port.
     agent.signal(Signal::KILL);
     agent.end();
     let mut agent = place.agent("control-1", &[]);
@@ -58,7 +59,7 @@ fn an_operator_logs_in_keeps_to_the_rights_and_is_sent_away() {
     assert_eq!((&denied["object"], &denied["result"]), (&"hello".into(), &"denied".into()));
     assert!(denied["from"].as_str().unwrap().starts_with("127.0.0.1:") && denied["node"] == "control-1");
     assert_eq!(entry("login").unwrap()["result"], "done");
-    assert_eq!(audit.as_array().unwrap().len(), 3, "what only shows something is not there: {audit}");
+    assert_eq!(audit.as_array().unwrap().len(), 3, "read-only requests must not be audited: {audit}");
 
     agent.ask(&["revoke", "night"]).ends_with(0);
     let gone = laptop.run(&["status", "--address", &listen]);
@@ -68,7 +69,10 @@ fn an_operator_logs_in_keeps_to_the_rights_and_is_sent_away() {
     agent.ends_with(0);
     let agent = place.agent("control-1", &[]);
     let gone = laptop.run(&["status", "--address", &agent.listen()]);
-    assert!(gone.code == 5 && gone.err.contains("was revoked"), "a restart forgets nothing: {gone:?}");
+    assert!(
+        gone.code == 5 && gone.err.contains("was revoked"),
+        "the revocation must survive a restart: {gone:?}"
+    );
 }
 
 #[test]
@@ -77,17 +81,20 @@ fn nothing_is_done_that_cannot_be_written_down_where_it_must_be() {
     let mut agent = place.agent("control-1", &["--audit", "must"]);
     agent.wait_until_ready();
     agent.ask(&["publish", "one"]).ends_with(0);
-    // A file in the place of the folder is as good as a full disk.
+    // A file in place of the directory makes writes fail, like a full disk.
     let folder = place.path("control-1.data/audit");
     fs::rename(&folder, place.path("moved")).unwrap();
     fs::remove_dir_all(place.path("moved")).unwrap();
     fs::write(&folder, "").unwrap();
     let refused = agent.ask(&["publish", "two"]).ends_with(1);
-    assert!(refused.err.contains("nothing was done: the audit log"), "{refused:?}");
+    assert!(
+        refused.err.contains("nothing was done: cannot write this node's required audit log"),
+        "{refused:?}"
+    );
     agent.ask(&["status"]).ends_with(0);
     fs::remove_file(&folder).unwrap();
     agent.ask(&["publish", "three"]).ends_with(0);
-    let lines = eventually("what was done is shown", || {
+    let lines = eventually("the audit log shows the change", || {
         let audit = agent.ask(&["audit", "-o", "json"]).json();
         let objects = audit.as_array().unwrap().iter().map(|entry| entry["object"].clone());
         Some(objects.collect::<Vec<_>>()).filter(|objects| !objects.is_empty())
@@ -106,8 +113,8 @@ fn wrong_files_and_rights_are_named() {
     let place = Place::new();
     let agent = place.agent("control-1", &[]);
     agent.wait_until_ready();
-    let said = |said: Said, code: i32, words: &str| {
-        assert!(said.code == code && said.err.contains(words), "{words}: {said:?}");
+    let said = |output: Said, code: i32, words: &str| {
+        assert!(output.code == code && output.err.contains(words), "{words}: {output:?}");
     };
     said(place.run(&["login", "secret"]), 2, "phalanx invite operator");
     said(place.run(&["login", "absent"]), 2, "absent");
@@ -115,15 +122,15 @@ fn wrong_files_and_rights_are_named() {
     said(
         invite(&place, &agent, &["night", "--may", "read", "--classes", "kv"]),
         2,
-        "classes belong to the right run",
+        "classes can be listed only for the role run",
     );
     said(invite(&place, &agent, &["a/b", "--may", "read"]), 2, "a/b");
     said(invite(&place, &agent, &["night", "--may", "run", "--within", "2d"]), 2, "24h");
     assert!(!place.path("invitation").exists());
     invite(&place, &agent, &["night", "--may", "run", "--classes", "kv,process"]).ends_with(0);
     let there = agent.ask(&["invite", "operator", "day", "--may", "read", "--out", "invitation"]);
-    said(there, 2, "name a file that is not there yet");
-    // As an editor of another system saves it, and as mail breaks it.
+    said(there, 2, "specify a file that does not exist yet");
+    // Encode the file as a Windows editor might: UTF-16 with a byte order mark and CRLF.
     let text = fs::read_to_string(place.path("invitation")).unwrap();
     let wide: Vec<u8> = format!("\u{feff}{text}\r\n").encode_utf16().flat_map(u16::to_le_bytes).collect();
     fs::write(place.path("invitation"), wide).unwrap();

@@ -1,23 +1,25 @@
-//! The pages of the manual, as far as a shell understands them: commands, what they print, and files that a reader saves.
+//! Parses the executable parts of the manual: commands, their expected output, and files that the reader
+//! saves.
 //!
-//! A block of the kind `console` has commands behind `$ `, their further lines behind `> `, and below each what it prints; there
-//! `…` stands for anything, and a line of it for any lines. A block of TOML whose first line is `# NAME.toml` is a file. A comment
-//! right before a block, which readers do not see, may say `not run:` with the reason, or `run last`.
+//! In a `console` block, a command starts with `$ `, continues on lines that start with `> `, and is followed
+//! by its output. In the output, `…` matches any text, and a line of only `…` matches any number of lines. A
+//! `toml` block whose first line is `# NAME.toml` is a file. An HTML comment directly before a block may
+//! contain `not run:` with a reason, or `run last`.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// What stands for anything in what a command prints.
+/// The wildcard in a command's expected output.
 const ANYTHING: &str = "…";
 
-/// Where something stands.
+/// A page of the manual and a line number in it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Place {
     pub(crate) page: String,
     pub(crate) line: usize,
 }
 
-/// One command, and what the page shows of its output.
+/// A command in the manual, and the output that the page shows for it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Step {
     pub(crate) place: Place,
@@ -25,23 +27,23 @@ pub(crate) struct Step {
     pub(crate) shown: Vec<String>,
 }
 
-/// When a block is run.
+/// When the commands of a `console` block are run.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum When {
     InTurn,
     Last,
-    /// Never, for this reason.
+    /// The block is never run, for the given reason.
     Never(String),
 }
 
-/// A part of a page that is no prose.
+/// A code block of a page: either commands or a file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Part {
     Commands { when: When, steps: Vec<Step> },
     File { name: String, text: String },
 }
 
-/// The folder of the whole project, which the archive of this package lacks.
+/// Returns the root directory of the workspace. The published package does not include it.
 pub(crate) fn project() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
 }
@@ -63,7 +65,7 @@ pub(crate) fn pages() -> Vec<(String, String)> {
         .collect()
 }
 
-/// The parts of a page, in their order.
+/// Parses a page into its command blocks and files, in order.
 pub(crate) fn parts(page: &str, text: &str) -> Vec<Part> {
     let mut parts = Vec::new();
     let mut when = When::InTurn;
@@ -82,7 +84,7 @@ pub(crate) fn parts(page: &str, text: &str) -> Vec<Part> {
             match (kind, file_name(&block)) {
                 ("console", _) => parts.push(Part::Commands { when, steps: steps(page, &block) }),
                 ("sh" | "bash" | "shell", _) => {
-                    panic!("{page}: commands stand in blocks of the kind `console`")
+                    panic!("{page}: put commands in a `console` block")
                 }
                 ("toml", Some(name)) => {
                     let text = block.iter().map(|(_, line)| format!("{line}\n")).collect();
@@ -111,7 +113,7 @@ fn steps(page: &str, block: &[(usize, &str)]) -> Vec<Step> {
             continue;
         }
         let step =
-            steps.last_mut().unwrap_or_else(|| panic!("{page}:{}: a command begins with `$ `", at + 1));
+            steps.last_mut().unwrap_or_else(|| panic!("{page}:{}: a command must start with `$ `", at + 1));
         match line.strip_prefix("> ") {
             Some(more) if step.shown.is_empty() => step.command = format!("{}\n{more}", step.command),
             _ => step.shown.push((*line).to_owned()),
@@ -120,7 +122,8 @@ fn steps(page: &str, block: &[(usize, &str)]) -> Vec<Step> {
     steps
 }
 
-/// Whether a command has printed what the page shows. How wide the columns of a table are does not matter.
+/// Returns whether a command's output matches what the page shows, ignoring the amount of whitespace within
+/// lines.
 pub(crate) fn is_as_shown(shown: &[String], printed: &[&str]) -> bool {
     match shown.split_first() {
         None => printed.is_empty(),

@@ -1,4 +1,4 @@
-//! Programs at a worker: run as if they were here, and as tasks.
+//! Tests that run programs on a worker, interactively with `exec` and in the background as tasks.
 
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader, Read, Write};
@@ -66,7 +66,7 @@ fn what_is_written_here_is_read_there() {
     let input = File::open(place.path("input")).unwrap();
     let said = place.start(&at_control(&["exec", "worker-1"], &["cat"]), input.into()).end().ends_with(0);
     assert_eq!(said.out.len(), text.len());
-    assert!(said.out == text, "the same, in the same order");
+    assert!(said.out == text, "the output must equal the input");
     let mut open = place.start(&at_control(&["exec", "worker-1"], &["cat"]), Stdio::piped());
     let mut input = open.child().stdin.take().unwrap();
     let mut output = BufReader::new(open.child().stdout.take().unwrap());
@@ -74,7 +74,7 @@ fn what_is_written_here_is_read_there() {
         input.write_all(line.as_bytes()).unwrap();
         let mut answer = String::new();
         output.read_line(&mut answer).unwrap();
-        assert_eq!(answer, line, "it comes back while the input is open");
+        assert_eq!(answer, line, "the echo must arrive while the input is still open");
     }
     drop(input);
     open.end().ends_with(0);
@@ -105,7 +105,7 @@ fn signals_go_to_the_program_and_a_lost_link_has_a_code() {
     assert_eq!(line, "ready\ndeaf\n");
     running.signal(Signal::INT);
     running.end().ends_with(130);
-    eventually("the second one ends it there too", || {
+    eventually("the second SIGINT has killed the remote program", || {
         (cluster.ask(&["task", "ls", "-o", "json"]).json()["tasks"].as_array()?.is_empty()).then_some(())
     });
 
@@ -118,7 +118,7 @@ fn signals_go_to_the_program_and_a_lost_link_has_a_code() {
     cluster.control.signal(Signal::KILL);
     cluster.control.end();
     let lost = running.end().ends_with(255);
-    assert!(lost.err.contains("may still run"), "{lost:?}");
+    assert!(lost.err.contains("may still be running"), "{lost:?}");
 }
 
 fn first_line(running: &mut Running) -> String {
@@ -127,13 +127,13 @@ fn first_line(running: &mut Running) -> String {
     line
 }
 
-/// A script at the worker, without input.
+/// Starts a shell script on `worker-1` with `exec`, without standard input.
 fn run_apart(place: &Place, script: &str) -> Running {
     place.start(&at_control(&["exec", "-n", "worker-1"], &["sh", "-c", script]), Stdio::null())
 }
 
 fn until_nothing_runs(cluster: &Cluster<'_>) {
-    eventually("nothing runs there any more", || {
+    eventually("no task is running", || {
         (cluster.ask(&["task", "ls", "-o", "json"]).json()["tasks"].as_array()?.is_empty()).then_some(())
     });
 }
@@ -173,7 +173,7 @@ fn a_program_is_a_task_with_a_log() {
     let listed = cluster.ask(&["task", "ls", "-o", "json"]).json();
     assert_eq!(listed["tasks"][0]["task"], name.as_str(), "{listed}");
     let number = name.rsplit('#').next().unwrap();
-    eventually("its first line", || {
+    eventually("the log has the first line", || {
         (cluster.ask(&["task", "logs", number]).ends_with(0).out == "first\n").then_some(())
     });
 
@@ -183,7 +183,7 @@ fn a_program_is_a_task_with_a_log() {
     assert_eq!(said.out, "first\nlast\n");
     assert!(said.err.contains("exit code 4"), "{said:?}");
     let since = cluster.ask(&["task", "logs", &name, "--since", "6"]).ends_with(0);
-    assert_eq!(since.out, "last\n", "a log outlives its task");
+    assert_eq!(since.out, "last\n", "the log must outlive its task");
     cluster.ask(&["task", "logs", "worker-1/none"]).ends_with(3);
 
     let chosen =
@@ -216,7 +216,7 @@ fn a_task_is_told_things_described_and_ended() {
     };
     let cat = run(&["cat"]);
     cluster.ask(&["task", "write", &cat, "a line"]).ends_with(0);
-    eventually("it comes back", || {
+    eventually("the line is echoed", || {
         (cluster.ask(&["task", "logs", &cat]).ends_with(0).out == "a line\n").then_some(())
     });
     let described = cluster.ask(&["task", "describe", &cat, "-o", "json"]).json();
@@ -226,7 +226,7 @@ fn a_task_is_told_things_described_and_ended() {
         "{described}"
     );
     cluster.ask(&["task", "write", &cat, "--close"]).ends_with(0);
-    eventually("the end of its input ends it", || {
+    eventually("the task exits after its input is closed", || {
         let described = cluster.ask(&["task", "describe", &cat, "-o", "json"]).json();
         (described["state"] == "succeeded" && described["exit_code"] == 0).then_some(())
     });
@@ -236,7 +236,7 @@ fn a_task_is_told_things_described_and_ended() {
     cluster.ask(&["task", "signal", &sleeping, "TERM"]).ends_with(0);
     let said = place.run(&at_control(&["task", "logs", "-f", &sleeping], &[])).ends_with(0);
     assert!(said.err.contains("signal 15"), "{said:?}");
-    eventually("its task tells how it has ended, which its log does a moment earlier", || {
+    eventually("the task reports its exit status, shortly after its log does", || {
         let described = cluster.ask(&["task", "describe", &sleeping]).ends_with(0).out;
         described.contains("killed by SIGTERM").then_some(())
     });
@@ -259,7 +259,7 @@ fn a_program_that_is_kept_outlives_its_agent() {
     let script = "echo first; while [ ! -e go ]; do sleep 0.05; done; echo last; exit 6";
     let run = at_control(&["task", "run", "worker-1", "--keep"], &["sh", "-c", script]);
     let name = place.run(&run).ends_with(0).out.trim().to_owned();
-    eventually("it runs, and so is kept", || {
+    eventually("the kept program is running", || {
         (cluster.ask(&["task", "logs", &name]).out == "first\n").then_some(())
     });
     cluster.restart_worker(&place);
@@ -273,7 +273,7 @@ fn a_program_that_is_kept_outlives_its_agent() {
     assert!(said.err.contains("exit code 6"), "{said:?}");
 }
 
-/// Reads a log that is larger than what is kept of it.
+/// Reads the log of a program whose output exceeds the log's size limit.
 #[test]
 fn what_a_log_has_lost_is_told() {
     let place = Place::new();
@@ -283,12 +283,13 @@ fn what_a_log_has_lost_is_told() {
     let all = at_control(&["task", "logs", "-f", "-o", "json", name.trim()], &[]);
     place.run(&all).ends_with(0);
     let said = place.run(&at_control(&["task", "logs", name.trim()], &[])).ends_with(0);
-    assert!(said.err.contains("are not in the log any more"), "{}", said.err);
-    assert!(said.err.contains("bytes have made room for newer ones"), "{}", said.err);
+    assert!(said.err.contains("are no longer in the log"), "{}", said.err);
+    assert!(said.err.contains("bytes were dropped in favor of newer output"), "{}", said.err);
     assert!(said.out.len() > 1 << 20, "{}", said.out.len());
 }
 
-/// One that ends with its agent is not waited for; the log of one that is kept goes on in the agent's next process.
+/// `exec` fails immediately, because its program dies with the agent. Following a kept program's log resumes
+/// after the agent restarts.
 #[test]
 fn whoever_reads_the_output_hears_that_the_agent_was_killed() {
     let place = Place::new();
@@ -314,7 +315,7 @@ fn whoever_reads_the_output_hears_that_the_agent_was_killed() {
     let mut told = BufReader::new(kept.child().stderr.take().unwrap());
     let (mut waits, mut ends, mut last) = (String::new(), String::new(), String::new());
     told.read_line(&mut waits).unwrap();
-    assert!(waits.contains("waiting 30 s for worker-1"), "{waits:?}");
+    assert!(waits.contains("waiting up to 30 s for worker-1"), "{waits:?}");
     cluster.worker = another(&place, "worker-1", &cluster.listen);
     fs::write(place.path("work/go"), "").unwrap();
     rest.read_to_string(&mut last).unwrap();

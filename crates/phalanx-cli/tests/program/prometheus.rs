@@ -1,4 +1,5 @@
-//! A real Prometheus scrapes agents through one control node, with the alerts that are in `deploy`. Left out where it is not installed.
+//! Tests that a real Prometheus scrapes agents through one control node and fires the alerts in `deploy`.
+//! Skipped if Prometheus is not installed.
 
 use std::fs::{self, File};
 use std::io::{Read, Write};
@@ -12,7 +13,7 @@ use serde_json::Value;
 use crate::agents::{Place, eventually};
 use crate::cluster::probe_of;
 
-/// The server; it is killed when this is dropped.
+/// A Prometheus process, which is killed on drop.
 struct Server<'a> {
     place: &'a Place,
     address: String,
@@ -20,10 +21,11 @@ struct Server<'a> {
 }
 
 impl<'a> Server<'a> {
-    /// Starts one that asks a control node for all nodes, each second.
+    /// Starts a Prometheus that discovers all nodes through the control node's probe address, and scrapes
+    /// them every second.
     fn start(place: &'a Place, probe: &str) -> Self {
         let alerts = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy/prometheus/alerts.yaml");
-        // They fire at once here.
+        // Remove the `for:` delays, so that alerts fire immediately.
         let alerts = fs::read_to_string(alerts).unwrap();
         let alerts: Vec<&str> = alerts.lines().filter(|line| !line.trim().starts_with("for: ")).collect();
         fs::write(place.path("alerts.yaml"), alerts.join("\n")).unwrap();
@@ -32,10 +34,10 @@ impl<'a> Server<'a> {
              rule_files: [alerts.yaml]\n\
              scrape_configs:\n  \
              - job_name: phalanx\n    \
-               http_sd_configs: [{{ url: 'http://{probe}/v1/prometheus/targets', refresh_interval: 1s }}]\n"
+             http_sd_configs: [{{ url: 'http://{probe}/v1/prometheus/targets', refresh_interval: 1s }}]\n"
         );
         fs::write(place.path("prometheus.yaml"), config).unwrap();
-        // The port is free again right away.
+        // The listener is dropped immediately, which frees the port for Prometheus.
         let address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
         let log = File::create(place.path("prometheus.log")).unwrap();
         let child = Command::new("prometheus")
@@ -48,7 +50,7 @@ impl<'a> Server<'a> {
             .spawn()
             .unwrap();
         let server = Self { place, address, child };
-        eventually("Prometheus listens", || {
+        eventually("Prometheus is listening", || {
             server.log().contains("ready to receive web requests").then_some(())
         });
         server
@@ -60,7 +62,7 @@ impl<'a> Server<'a> {
 
     fn ask(&self, path: &str) -> Value {
         let mut stream = TcpStream::connect(&self.address).unwrap();
-        // In this version an answer comes in one piece.
+        // HTTP/1.0 avoids a chunked response.
         write!(stream, "GET {path} HTTP/1.0\r\n\r\n").unwrap();
         let mut answer = String::new();
         stream.read_to_string(&mut answer).unwrap();
@@ -68,7 +70,7 @@ impl<'a> Server<'a> {
         serde_json::from_str::<Value>(body).expect(body)["data"].clone()
     }
 
-    /// The nodes that answer it, and what the others say.
+    /// Returns the sorted names of the targets that are up, and a description of the others.
     fn targets(&self) -> (Vec<String>, String) {
         let targets = self.ask("/api/v1/targets");
         let active = targets["activeTargets"].as_array().unwrap().iter();
@@ -91,7 +93,7 @@ impl Drop for Server<'_> {
         if std::thread::panicking() {
             eprintln!("---- the log of Prometheus ----\n{}", self.log());
         }
-        // One that has ended already cannot be killed.
+        // Killing fails if the process has already exited.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }

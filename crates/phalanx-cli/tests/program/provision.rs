@@ -1,4 +1,5 @@
-//! Workers on demand: a job gets those that it needs from a script, and they are gone after it.
+//! Tests of on-demand provisioning: a script starts the workers that a job needs, and they are stopped
+//! afterwards.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -8,10 +9,12 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::agents::{Agent, Place, within};
 
-/// How long five agents may take to start and to end on a busy machine, with looks five seconds apart.
+/// How long five agents may take to start or stop on a busy machine, given that the provisioner polls every
+/// five seconds.
 const PATIENCE: Duration = Duration::from_secs(90);
 
-/// Each worker runs one program at a time, so that a job of five needs five of them.
+/// The script that starts a worker. Each worker runs one program at a time, so a job with five instances
+/// needs five workers.
 const START: &str = r#"#!/bin/sh
 cd 'PLACE' || exit 1
 PROGRAM agent --worker-credential-file worker --discover "$(cat listen)" --preset local --listen 127.0.0.1:0 \
@@ -25,7 +28,7 @@ const STOP: &str = "#!/bin/sh\nkill \"$(cat 'PLACE'/\"$PHALANX_NODE\".pid)\"\n";
 
 const JOB: &str = "name = \"five\"\ncount = 5\n[process]\nprogram = \"sleep\"\narguments = [\"600\"]\n";
 
-/// The workers that were started so and are there.
+/// Returns the number of provisioned workers that are connected.
 fn workers(control: &Agent<'_>) -> usize {
     let nodes = control.ask(&["node", "ls", "-o", "json"]).json();
     let nodes = nodes["nodes"].as_array().unwrap().iter();
@@ -34,7 +37,7 @@ fn workers(control: &Agent<'_>) -> usize {
         .count()
 }
 
-/// Ends what a failed test leaves behind.
+/// A guard that kills, on drop, any provisioned workers that a failed test leaves behind.
 struct Workers<'a>(&'a Place);
 
 impl Drop for Workers<'_> {
@@ -42,7 +45,7 @@ impl Drop for Workers<'_> {
         for entry in fs::read_dir(self.0.path("")).unwrap().flatten() {
             if entry.path().extension().is_some_and(|end| end == "pid") {
                 let pid = fs::read_to_string(entry.path()).unwrap().trim().to_owned();
-                // Most have ended in order, and another process may have the number by now.
+                // Most workers have already exited, and their PID may have been reused.
                 let is_ours = fs::read_link(format!("/proc/{pid}/cwd")).is_ok_and(|at| at == self.0.path(""));
                 if let Some(pid) = pid.parse().ok().and_then(Pid::from_raw).filter(|_| is_ours) {
                     let _ = kill_process(pid, Signal::KILL);
@@ -78,7 +81,7 @@ fn a_job_gets_the_workers_that_it_needs_and_they_are_gone_after_it() {
     control.ask(&["job", "apply", "five.toml", "--wait=90s"]).ends_with(0);
     assert_eq!(workers(&control), 5);
     control.ask(&["job", "rm", "five"]).ends_with(0);
-    within(PATIENCE, "they are gone", || (workers(&control) == 0).then_some(()));
+    within(PATIENCE, "the workers are stopped", || (workers(&control) == 0).then_some(()));
     assert!(control.ask(&["events"]).out.contains("phalanx.provision"));
 }
 
@@ -88,7 +91,7 @@ fn scale_down_moves_replicas_first_and_ignores_per_node_jobs() {
     let _workers = Workers(&place);
     let data = "--drivers.data.folder \"PLACE/$PHALANX_NODE.disk\" --drivers.data.bytes-max 100MiB";
     let start = START.replace("--drivers.process.programs-max 1", data);
-    // Like a cloud, it deletes the disk.
+    // Like a cloud provider, the stop script deletes the worker's disk.
     let stop = format!("{STOP}rm -rf 'PLACE'/\"$PHALANX_NODE\".disk\ntouch 'PLACE'/stopped\n");
     let control = control(&place, [&start, &stop], &["--provision.idle", "1s"]);
     fs::write(place.path("one.toml"), JOB.replace("count = 5", "count = 1")).unwrap();
@@ -96,7 +99,7 @@ fn scale_down_moves_replicas_first_and_ignores_per_node_jobs() {
     fs::write(place.path("each.toml"), each).unwrap();
     control.ask(&["job", "apply", "each.toml"]).ends_with(0);
     control.ask(&["job", "apply", "one.toml"]).ends_with(0);
-    within(PATIENCE, "the worker is there", || (workers(&control) == 1).then_some(()));
+    within(PATIENCE, "the worker is connected", || (workers(&control) == 1).then_some(()));
     control.ask(&["data", "create", "results", "--copies", "1"]).ends_with(0);
     control.ask(&["data", "put", "results/one", "one.toml"]).ends_with(0);
 
@@ -123,5 +126,8 @@ fn the_output_of_a_failed_start_is_shown_and_the_machine_is_cleaned_up() {
     assert!(notice.len() < 1_200, "{notice}");
     assert!(place.path("stopped").exists());
     assert!(control.ask(&["doctor"]).ends_with(1).out.contains("quota"));
-    assert!(!control.ask(&["events"]).out.contains("quota"), "events reach every worker");
+    assert!(
+        !control.ask(&["events"]).out.contains("quota"),
+        "events reach every worker, so they must not contain the output"
+    );
 }

@@ -1,4 +1,4 @@
-//! SIGHUP: an agent reads its files again, and one that was started at a terminal ends with that.
+//! Tests that an agent reloads its files on SIGHUP, and exits when its terminal closes.
 
 use std::fs::{self, File};
 use std::os::fd::OwnedFd;
@@ -13,7 +13,7 @@ use crate::agents::{Place, eventually};
 
 const SOCKET: [&str; 2] = ["--socket", "a.sock"];
 
-/// What an agent is told, and its files have nothing of.
+/// The agent's command line, with the settings that are not in its configuration file.
 const FIXED: [&str; 9] =
     ["agent", "--config", "agent.toml", "--socket", "a.sock", "--listen", "127.0.0.1:0", "--preset", "local"];
 
@@ -22,7 +22,7 @@ fn configure(place: &Place, more: &str) {
     fs::write(place.path("agent.toml"), format!("{own}{more}")).unwrap();
 }
 
-/// Writes another certificate, with its key.
+/// Writes a new self-signed certificate and its key.
 fn certify(place: &Place) {
     let key = KeyPair::generate().unwrap();
     let certificate =
@@ -46,7 +46,7 @@ fn files_are_read_again_and_what_needs_a_restart_is_named() {
     wait_until_ready(&place);
     let logged = |words: &str| {
         let log = || fs::read_to_string(place.path("a.log")).unwrap();
-        eventually(&format!("it logs {words:?}: {}", log()), || log().contains(words).then_some(()));
+        eventually(&format!("the agent logs {words:?}: {}", log()), || log().contains(words).then_some(()));
     };
 
     certify(&place);
@@ -54,10 +54,10 @@ fn files_are_read_again_and_what_needs_a_restart_is_named() {
     let secret = fs::read(place.path("secret")).unwrap();
     fs::write(place.path("secret"), [&secret[..], b"\n"].concat()).unwrap();
     agent.signal(Signal::HUP);
-    logged("the filter of the log was read again, and the certificate for MQTT clients");
-    logged("the file of the secret was read again");
-    logged("from the next start of this agent on: weight");
-    // That an operator has asked in vain is of interest to few people.
+    logged("reloaded the log filter and the MQTT certificate");
+    logged("reloaded the secret file");
+    logged("only after the agent restarts: weight");
+    // A failed operator call is logged only at debug level, so this line shows that the new filter is active.
     place.run(&["kv", "ls", "absent", "--socket", "a.sock"]).ends_with(3);
     logged(" DEBUG phalanx::audit: ");
 
@@ -67,13 +67,14 @@ fn files_are_read_again_and_what_needs_a_restart_is_named() {
     configure(&place, tls);
     fs::write(place.path("k.pem"), "no key").unwrap();
     agent.signal(Signal::HUP);
-    logged("MQTT clients are shown the former certificate");
+    logged("cannot reload the MQTT certificate, so the previous one stays in use");
     wait_until_ready(&place);
     agent.signal(Signal::TERM);
     agent.end().ends_with(0);
 }
 
-/// A terminal, which is closed with the first of these, and what a program reads from it.
+/// Opens a pseudoterminal. Returns the master, which hangs up the terminal when dropped, and the slave as a
+/// program's input.
 fn open_terminal() -> (OwnedFd, Stdio) {
     let ours = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC).unwrap();
     grantpt(&ours).unwrap();
@@ -94,7 +95,7 @@ fn an_agent_ends_with_its_terminal_unless_it_is_to_stay() {
         let (terminal, input) = open_terminal();
         let mut agent = place.start_by(&by, &FIXED, input);
         wait_until_ready(&place);
-        // While the terminal is there, the signal only reloads, with and without `nohup`.
+        // While the terminal is open, the signal only triggers a reload, with or without `nohup`.
         agent.signal(Signal::HUP);
         let log = || fs::read_to_string(place.path("a.log")).unwrap();
         eventually("the agent reloads", || log().contains("SIGHUP").then_some(()));

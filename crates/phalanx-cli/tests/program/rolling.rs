@@ -1,6 +1,7 @@
-//! A job while its whole cluster is restarted: worker by worker, with and without a drain, and all nodes at one time.
+//! Tests a job while its cluster is restarted: one worker at a time with and without a drain, and then all
+//! nodes at once.
 //!
-//! What runs is counted in the system's table of processes, and not by what the cluster says of it.
+//! Running instances are counted in the OS process table, independently of what the cluster reports.
 
 use std::fs;
 use std::sync::Arc;
@@ -16,14 +17,15 @@ use crate::agents::{Agent, Place, within};
 const CONTROLS: [&str; 3] = ["control-1", "control-2", "control-3"];
 const WORKERS: [&str; 5] = ["worker-1", "worker-2", "worker-3", "worker-4", "worker-5"];
 
-/// How many tasks the job has, and how many of them may be on their way at one time.
+/// The job's number of instances, and how many of them may move at a time.
 const COUNT: usize = 8;
 const MAX_PARALLEL: usize = 1;
 
-/// How long a job may lack a task after a worker has ended in order.
+/// How long an instance may be missing after its worker has shut down gracefully.
 const STARTED_ELSEWHERE: Duration = Duration::from_secs(15);
 
-/// The job has the usual policies: what is lost with a worker is waited for, and only what has surely ended starts elsewhere.
+/// A job with the default `on-lost` policy: an instance is replaced only when its task is known to have
+/// ended.
 const JOB: &str = r#"
 name = "web"
 count = COUNT
@@ -44,7 +46,7 @@ programs = ["sleep"]
 roots = ["PLACE/work"]
 "#;
 
-/// Counts the programs of the job that run, all the time.
+/// Continuously counts the job's running processes in a background thread.
 struct Count {
     seconds: String,
     fewest: Arc<AtomicUsize>,
@@ -53,7 +55,8 @@ struct Count {
 }
 
 impl Count {
-    /// Each run of this test has programs of its own, by the number that they are given.
+    /// Starts counting. The argument of `sleep` includes this process's ID, so concurrent test runs do not
+    /// interfere.
     fn new() -> Self {
         let seconds = format!("86400.{}", std::process::id());
         let (fewest, is_over) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicBool::new(false)));
@@ -72,7 +75,7 @@ impl Count {
         programs(&self.seconds)
     }
 
-    /// How many ran at the worst moment of something.
+    /// Runs `action`, and returns the lowest number of processes seen meanwhile.
     fn fewest_while(&self, something: impl FnOnce()) -> usize {
         self.fewest.store(self.now(), Ordering::Relaxed);
         something();
@@ -83,15 +86,15 @@ impl Count {
 impl Drop for Count {
     fn drop(&mut self) {
         self.is_over.store(true, Ordering::Relaxed);
-        // A watch that has panicked has said so.
+        // If the thread panicked, its message has already been printed.
         let _ = self.watch.take().map(JoinHandle::join);
     }
 }
 
-/// How many processes are `sleep` with this argument.
+/// Returns the number of `sleep` processes that have this argument.
 fn programs(seconds: &str) -> usize {
     let is_it = |entry: &fs::DirEntry| {
-        // A process may end while it is looked at.
+        // A process may exit while its entry is being read.
         let line = fs::read(entry.path().join("cmdline")).unwrap_or_default();
         let mut words = line.split(|byte| *byte == 0);
         words.next().is_some_and(|program| program.ends_with(b"sleep"))
@@ -108,7 +111,8 @@ fn worker<'a>(place: &'a Place, node: &str) -> Agent<'a> {
     place.agent(node, &["--role", "worker", "--config", "worker.toml", "--discover", &registry(place)])
 }
 
-/// Ports differ from start to start, so that nodes find each other by what they leave in a folder.
+/// Returns the discovery address of a registry directory. Nodes need it because their ports change with every
+/// start.
 fn registry(place: &Place) -> String {
     format!("phalanx://{};discover=registry", place.path("nodes").display())
 }
@@ -117,7 +121,7 @@ fn job(control: &Agent<'_>) -> Value {
     control.ask(&["job", "describe", "web", "-o", "json"]).json()
 }
 
-/// Waits until each instance runs, on the system and by the word of a control node.
+/// Waits until every instance is running, according to both the process table and the control node.
 fn settled(control: &Agent<'_>, count: &Count) {
     within(STARTED_ELSEWHERE, "each instance runs once", || {
         let said = control.ask(&["job", "describe", "web", "-o", "json"]);
@@ -126,7 +130,7 @@ fn settled(control: &Agent<'_>, count: &Count) {
     });
 }
 
-/// How many instances run on a worker, by the word of a control node.
+/// Returns the number of instances on a worker, according to the control node.
 fn instances_on(control: &Agent<'_>, node: &str) -> usize {
     let job = job(control);
     job["instances"].as_array().unwrap().iter().filter(|instance| instance["node"] == node).count()
@@ -154,16 +158,16 @@ fn a_job_keeps_its_number_while_each_node_is_restarted() {
 
     controls.iter().chain(&workers).for_each(|agent| agent.signal(Signal::TERM));
     controls.iter_mut().chain(&mut workers).for_each(|agent| agent.ends_with(0));
-    assert_eq!(count.now(), 0, "what a worker has started ends with it");
+    assert_eq!(count.now(), 0, "programs must end with their worker");
     let controls = CONTROLS.map(|node| control(&place, node));
     let workers = WORKERS.map(|node| worker(&place, node));
     controls[0].wait_until_ready();
-    assert_eq!(job(&controls[0])["count"], COUNT, "a node that is ready knows its jobs");
+    assert_eq!(job(&controls[0])["count"], COUNT, "a ready node must know its jobs");
     settled(&controls[0], &count);
     drop(workers);
 }
 
-/// Each worker is drained, ends, and comes back: its tasks go elsewhere first.
+/// Drains, stops and restarts each worker in turn, and checks that its tasks move away first.
 fn drained_in_turn<'a>(place: &'a Place, control: &Agent<'_>, workers: &mut [Agent<'a>; 5], count: &Count) {
     for (agent, node) in workers.iter_mut().zip(WORKERS) {
         let fewest = count.fewest_while(|| {
@@ -183,7 +187,8 @@ fn drained_in_turn<'a>(place: &'a Place, control: &Agent<'_>, workers: &mut [Age
     tells_true_ends(&job(control));
 }
 
-/// Each worker gets SIGTERM and comes back later: its tasks are missing for a moment, and no others.
+/// Stops each worker in turn with SIGTERM and restarts it, and checks that only its own tasks are briefly
+/// missing.
 fn stopped_in_turn<'a>(place: &'a Place, control: &Agent<'_>, workers: &mut [Agent<'a>; 5], count: &Count) {
     for (agent, node) in workers.iter_mut().zip(WORKERS) {
         let its_own = instances_on(control, node);
@@ -203,7 +208,8 @@ fn stopped_in_turn<'a>(place: &'a Place, control: &Agent<'_>, workers: &mut [Age
     tells_true_ends(&job(control));
 }
 
-/// Every attempt that is over was stopped, or was refused by a worker that had just gone; and says so.
+/// Asserts that every ended attempt was killed or was refused by a departing worker, and that its reason
+/// mentions the worker.
 fn tells_true_ends(job: &Value) {
     let instances = job["instances"].as_array().unwrap();
     let ended: Vec<&Value> = instances.iter().flat_map(|one| one["ended"].as_array().unwrap()).collect();

@@ -1,4 +1,4 @@
-//! Secrets stay where they belong: after a whole run no log, no other file and no list of processes has one.
+//! Tests that after a complete run, no secret appears in a log, in any other file, or in the process list.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -7,14 +7,14 @@ use std::path::{Path, PathBuf};
 use crate::agents::{Place, eventually};
 use crate::workers::{Cluster, at_control};
 
-/// What a program was told in its environment.
+/// A secret value that is passed to a program in an environment variable.
 const VARIABLE: &str = "hush-4711";
 
-/// Where secrets belong: the files that people were given, and what nodes and operators keep for themselves.
+/// The files that may contain secrets: those given to users, and the private stores of nodes and operators.
 const THEIR_PLACES: [&str; 7] =
     ["secret", "other", "worker", "invitation", "login", "settings/phalanx/logins", "node.redb"];
 
-/// All files below a folder, but for those that may have secrets.
+/// Collects all files under a directory, except those in `SECRET_FILES`.
 fn files(folder: &Path, found: &mut Vec<PathBuf>) {
     for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
         let path = entry.path();
@@ -25,7 +25,7 @@ fn files(folder: &Path, found: &mut Vec<PathBuf>) {
     }
 }
 
-/// The command lines of all processes that this user may see.
+/// Returns the command lines of all processes that this user can see.
 fn command_lines() -> Vec<Vec<u8>> {
     let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
     processes.filter_map(|process| fs::read(process.path().join("cmdline")).ok()).collect()
@@ -54,23 +54,23 @@ fn no_log_no_other_file_and_no_list_of_processes_has_a_secret() {
         ("a login", kept("settings/phalanx/logins/media")),
         ("a token", said(&["token", "create", "board", "--may", "read"])),
         ("the password of an MQTT client", said(&["mqtt", "password", "lamp-7"])),
-        ("a variable of a program", VARIABLE.to_owned()),
+        ("a program's environment variable", VARIABLE.to_owned()),
     ]);
-    // The text of a key may stand somewhere without its prefix.
+    // Search for each key without its prefix, since it could leak in that form.
     for text in secrets.values_mut() {
         *text = text.rsplit('-').next().unwrap().to_owned();
     }
-    secrets.insert("a variable of a program", VARIABLE.to_owned());
+    secrets.insert("a program's environment variable", VARIABLE.to_owned());
     let variable = format!("TOKEN={VARIABLE}");
     let run =
         place.run(&at_control(&["task", "run", "worker-1", "--env", &variable], &["sh", "-c", "sleep 60"]));
     run.ends_with(0);
-    // Wrong ones are told of, too.
+    // A wrong secret is logged as a failure, and must not leak either.
     let wrong = ["status", "--address", &cluster.listen, "--cluster", "media"];
     let refused = place.run_with(("PHALANX_SECRET", &kept("other")), &wrong);
     assert!(refused.err.contains("the secret is wrong"), "{refused:?}");
     said(&["revoke", "night"]);
-    eventually("all of this was written down", || {
+    eventually("the audit log has the last operation", || {
         cluster.ask(&["audit", "-o", "json"]).out.contains("revoke").then_some(())
     });
 

@@ -1,4 +1,4 @@
-//! Small data of a worker, over the end of its process and whatever its disk does.
+//! Tests that a worker's key-value store survives crashes and reports disk errors.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -23,11 +23,11 @@ fn every_change_that_was_answered_outlives_a_kill() {
     put(&cluster, "mode", "day").ends_with(0);
     put(&cluster, "gone", "soon").ends_with(0);
     cluster.ask(&["kv", "rm", "worker-1", "gone"]).ends_with(0);
-    // The kill comes while one change follows the other.
+    // Kill the worker during a series of writes.
     let answered = std::thread::scope(|scope| {
         let writing = scope
             .spawn(|| (0..).take_while(|round| put(&cluster, "round", &round.to_string()).code == 0).last());
-        eventually("the fifth round", || {
+        eventually("the fifth write is stored", || {
             let round = cluster.ask(&["kv", "get", "worker-1", "round"]).out;
             round.parse().is_ok_and(|round: u32| round >= 5).then_some(())
         });
@@ -37,13 +37,13 @@ fn every_change_that_was_answered_outlives_a_kill() {
     cluster.worker.end();
     start_again(&mut cluster, &place);
     let round: u32 = value(&cluster, "round").parse().unwrap();
-    assert!(round == answered || round == answered + 1, "{answered} was answered, and {round} is there");
+    assert!(round == answered || round == answered + 1, "{answered} was acknowledged, but {round} is stored");
     assert_eq!(value(&cluster, "mode"), "day");
     cluster.ask(&["kv", "get", "worker-1", "gone"]).ends_with(3);
 
-    // The next file of the worker lies on a device that is always full.
+    // Redirect the worker's next temporary file to a device that is always full.
     let writing = place.path("worker-1.data/kv/.writing");
-    // The kill may have left a half written one.
+    // The kill may have left a partly written temporary file.
     let _ = fs::remove_file(&writing);
     symlink("/dev/full", writing).unwrap();
     let full = put(&cluster, "mode", "night").ends_with(1);
@@ -52,13 +52,13 @@ fn every_change_that_was_answered_outlives_a_kill() {
     put(&cluster, "mode", "night").ends_with(0);
 }
 
-/// Starts a worker whose process has ended.
+/// Restarts `worker-1` after its process has exited, and waits until it is ready.
 fn start_again<'a>(cluster: &mut Cluster<'a>, place: &'a Place) {
     cluster.worker = another(place, "worker-1", &cluster.listen);
-    eventually("the worker is there again", || (cluster.status() == "ready").then_some(()));
+    eventually("the worker is ready again", || (cluster.status() == "ready").then_some(()));
 }
 
-/// The files of keys of the worker.
+/// Returns the paths of the value files in the worker's key-value store.
 fn files(place: &Place) -> Vec<PathBuf> {
     let files = fs::read_dir(place.path("worker-1.data/kv")).unwrap().map(|entry| entry.unwrap().path());
     files.filter(|file| file.extension().is_some()).collect()
@@ -79,7 +79,7 @@ fn a_damaged_file_is_told_and_never_taken_for_none() {
     worker.ends_with(1);
     let log = worker.log();
     assert!(
-        log.contains(file.file_name().unwrap().to_str().unwrap()) && log.contains("put a copy of it back"),
+        log.contains(file.file_name().unwrap().to_str().unwrap()) && log.contains("restore it from a backup"),
         "{log}"
     );
     fs::write(&file, &whole).unwrap();
@@ -110,9 +110,9 @@ fn an_agent_without_a_data_folder_says_that_it_keeps_nothing() {
         ["agent", "--node", "n", "--cluster", "media", "--secret-file", "secret", "--listen", "127.0.0.1:0"];
     let kv = ["--preset", "local", "--socket", "n.sock", "--drivers.kv.enabled"];
     let mut agent = place.start(&[&arguments[..], &kv].concat(), Stdio::null());
-    eventually("it runs", || place.path("n.sock").exists().then_some(()));
+    eventually("the agent is running", || place.path("n.sock").exists().then_some(()));
     let said = place.run(&["status", "--socket", "n.sock", "--wait", "30s"]).ends_with(0);
     agent.signal(Signal::TERM);
     let log = agent.end();
-    assert!(log.err.contains("small data is gone when this agent ends"), "{said:?} {log:?}");
+    assert!(log.err.contains("the key-value store will be lost when the agent exits"), "{said:?} {log:?}");
 }

@@ -1,4 +1,4 @@
-//! What earlier versions have stored, opened by this one.
+//! Tests that this version can open the data that earlier versions have stored.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -20,7 +20,8 @@ roots = ["PLACE/work"]
 keep = true
 "#;
 
-/// Copies a folder for its owner alone, as nodes store it: a checkout gives rights to more.
+/// Copies a file or directory with owner-only permissions, as nodes store it. A Git checkout has wider
+/// permissions.
 fn copy(from: &Path, to: &Path) {
     if from.is_dir() {
         fs::create_dir(to).unwrap();
@@ -35,7 +36,7 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-/// A place with a cluster's folders of a format in it.
+/// Creates a test environment with a copy of the cluster data in `tests/stored/{format}`.
 fn place_of(format: &str) -> Place {
     let place = Place::new();
     let stored = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/stored").join(format);
@@ -45,7 +46,7 @@ fn place_of(format: &str) -> Place {
         ("control", "control-1.data"),
         ("worker", "worker-1.data"),
     ] {
-        // The secrets of a new place are others.
+        // Replace the secrets that the new environment has generated.
         let _ = fs::remove_file(place.path(to));
         copy(&stored.join(from), &place.path(to));
     }
@@ -61,7 +62,7 @@ fn a_cluster_of_format_1_goes_on_where_it_was() {
     let place = place_of("format-1");
     let control = place.agent("control-1", &[]);
     control.wait_until_ready();
-    let jobs = eventually("its jobs are known", || {
+    let jobs = eventually("the stored jobs are listed", || {
         let jobs = control.ask(&["job", "ls", "-o", "json"]).json();
         (jobs.as_array().unwrap().len() == 2).then_some(jobs)
     });
@@ -73,7 +74,7 @@ fn a_cluster_of_format_1_goes_on_where_it_was() {
         place.agent("worker-1", &["--role", "worker", "--config", "worker.toml", "--discover", &listen]);
     worker.wait_until_ready();
     let described = |job: &str| control.ask(&["job", "describe", job, "-o", "json"]).json();
-    let web = eventually("what ran runs again", || {
+    let web = eventually("the job's instances are running again", || {
         let web = described("shop/web");
         let instances = web["instances"].as_array()?;
         let running = instances.iter().filter(|one| one["state"] == "running" && one["attempt"] != 1);

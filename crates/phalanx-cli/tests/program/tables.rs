@@ -1,4 +1,4 @@
-//! Tables as terminals of several widths show them.
+//! Tests how tables are rendered in terminals of several widths.
 
 use std::fs;
 use std::process::Stdio;
@@ -19,30 +19,32 @@ where = "zone-of-the-north-hall"
 program = "sh"
 "#;
 
-/// Begins the line that says which columns are left out.
+/// The start of the line that lists the omitted columns.
 const HINT: &str = "(a wider terminal also shows ";
 
-/// What a terminal of this width shows, with its lines ended as files end them.
+/// Runs a command in a terminal of this width, and returns its output without carriage returns and
+/// formatting.
 fn shown(place: &Place, columns: u16, command: &[&str]) -> String {
     let screen = Screen::open();
     screen.resize(50, columns);
     place.start_at(command, Stdio::null(), screen.stream(), Stdio::piped()).end();
-    // The head is in bold, and `top` clears what is below.
+    // The header is bold, and `top` clears the screen.
     let marks = ["\r", "\u{1b}[1m", "\u{1b}[0m", "\u{1b}[H", "\u{1b}[J"];
     marks.iter().fold(screen.close(), |text, mark| text.replace(mark, ""))
 }
 
-/// Whether a line names columns: they are in capitals.
+/// Returns whether a line is a table header, which has no lowercase letters.
 fn is_head(line: &str) -> bool {
     !line.is_empty() && !line.contains(|letter: char| letter.is_lowercase())
 }
 
 fn head(text: &str) -> Vec<&str> {
-    let head = text.lines().find(|line| is_head(line)).unwrap_or_else(|| panic!("there is no head: {text}"));
+    let head =
+        text.lines().find(|line| is_head(line)).unwrap_or_else(|| panic!("no table header in: {text}"));
     head.split("  ").map(str::trim).filter(|name| !name.is_empty()).collect()
 }
 
-/// How wide the first table of a text is, without the words around it.
+/// Returns the width of the first table in `text`, ignoring the lines around it.
 fn width(text: &str) -> usize {
     let rows = text.lines().skip_while(|line| !is_head(line));
     let rows = rows.take_while(|line| !line.is_empty() && !line.starts_with("job "));
@@ -98,24 +100,30 @@ fn names_stay_whole_and_what_is_left_out_is_named() {
             _ => at_control(command, &[]),
         };
         let whole = place.run(&command).out;
-        assert!(!whole.contains('…') && !whole.contains(HINT), "a pipe gets all: {whole}");
+        assert!(!whole.contains('…') && !whole.contains(HINT), "piped output must be complete: {whole}");
         for columns in [40, 60, 80, 120] {
             let text = shown(&place, columns, &command);
             let names_there = names.iter().all(|name| text.contains(name));
-            assert!(names_there, "{command:?} in {columns}: {names:?} are whole\n{text}");
+            assert!(names_there, "{command:?} in {columns} columns: {names:?} must not be truncated\n{text}");
             let (table, hint) = text.split_once(HINT.trim_end()).unwrap_or((&text, ""));
             let hint = hint.replace('\n', " ");
             for name in head(&whole) {
                 let is_told = head(table).contains(&name) || hint.contains(name);
-                assert!(is_told, "{command:?} in {columns}: {name} is shown or named\n{text}");
+                assert!(
+                    is_told,
+                    "{command:?} in {columns} columns: {name} must be shown or listed as omitted\n{text}"
+                );
             }
             let widest = width(&text);
-            assert!(widest <= usize::from(columns), "{command:?} in {columns}: {widest} columns\n{text}");
+            assert!(
+                widest <= usize::from(columns),
+                "{command:?} in {columns} columns: the table is {widest} wide\n{text}"
+            );
         }
     }
-    // Who reads an earlier version needs its whole name, and the time of it.
+    // `data history` is never truncated, because reading an old version requires its full hash and its time.
     let history = at_control(&["data", "history", CAT], &[]);
     assert_eq!(shown(&place, 40, &history), place.run(&history).ends_with(0).out);
     let whole = cluster.ask(&["task", "ls"]).out;
-    assert!(whole.contains(&word), "who searches a pipe finds all words: {whole}");
+    assert!(whole.contains(&word), "piped output must have the full command line: {whole}");
 }

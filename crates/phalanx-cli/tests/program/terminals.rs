@@ -1,4 +1,4 @@
-//! Programs on a terminal at a worker, which a person sees in his own.
+//! Tests of `exec -t`, which connects the local terminal to a pseudoterminal on a worker.
 
 use std::fs::File;
 use std::io::{Read, Write};
@@ -14,7 +14,7 @@ use rustix::termios::{LocalModes, Termios, Winsize, tcgetattr, tcsetwinsize};
 use crate::agents::{Place, Running, eventually};
 use crate::workers::{Cluster, at_control};
 
-/// A terminal as a person has it, with all that was shown in it.
+/// A pseudoterminal that stands in for the user's terminal and records all output.
 pub(crate) struct Screen {
     ours: OwnedFd,
     theirs: OwnedFd,
@@ -32,7 +32,7 @@ impl Screen {
         let screen = Self { ours, theirs, shown: Arc::default() };
         screen.resize(33, 77);
         let (mut reading, shown) = (File::from(screen.ours.try_clone().unwrap()), screen.shown.clone());
-        // It ends when no process holds the other end any more.
+        // The thread exits when no process has the slave open any more.
         std::thread::spawn(move || {
             let mut buffer = [0; 4_096];
             while let Ok(length @ 1..) = reading.read(&mut buffer) {
@@ -51,7 +51,7 @@ impl Screen {
         self.theirs.as_fd().try_clone_to_owned().unwrap().into()
     }
 
-    /// Runs a program at the worker on a terminal.
+    /// Starts a shell script on `worker-1` with `exec -t`, attached to this terminal.
     fn exec(&self, place: &Place, script: &str) -> Running {
         let arguments = at_control(&["exec", "-t", "worker-1", "--env", "MARK=here"], &["sh", "-c", script]);
         place.start_at(&arguments, self.stream(), self.stream(), self.stream())
@@ -65,13 +65,13 @@ impl Screen {
         File::from(self.ours.try_clone().unwrap()).write_all(keys).unwrap();
     }
 
-    /// All that was shown, when no process uses the terminal any more.
+    /// Closes the terminal, waits until no process uses it, and returns all of its output.
     pub(crate) fn close(self) -> String {
         let Self { ours, theirs, shown } = self;
         drop(theirs);
-        // Its reader has the other one, and drops it at the end.
+        // The reader thread has its own handle to the master, and drops it when it exits.
         drop(ours);
-        eventually("the terminal was read to its end", || (Arc::strong_count(&shown) == 1).then_some(()));
+        eventually("the terminal's output is fully read", || (Arc::strong_count(&shown) == 1).then_some(()));
         shown.lock().unwrap().clone()
     }
 
@@ -95,7 +95,7 @@ fn keys_screen_and_size_are_those_of_the_terminal_here() {
                   while :; do sleep 0.05; done";
     let mut running = screen.exec(&place, script);
     screen.shows("33 77");
-    assert!(is_raw(&screen.modes()), "every key goes to the program");
+    assert!(is_raw(&screen.modes()), "the local terminal must be in raw mode");
     screen.types(b"a word\r");
     screen.shows("got a word");
     screen.resize(44, 88);
@@ -105,7 +105,7 @@ fn keys_screen_and_size_are_those_of_the_terminal_here() {
     screen.shows("caught here");
     assert_eq!(running.end().code, 9);
     let after = screen.modes();
-    assert_eq!(after.local_modes, before.local_modes, "the terminal is as it was");
+    assert_eq!(after.local_modes, before.local_modes, "the terminal modes must be restored");
     assert_eq!((after.input_modes, after.output_modes), (before.input_modes, before.output_modes));
 }
 
@@ -119,9 +119,9 @@ fn the_terminal_is_put_back_whatever_comes() {
     let mut running = screen.exec(&place, deaf);
     screen.shows("ready");
     running.signal(Signal::TERM);
-    // Two of one kind may come as one.
+    // Send two different signals, because two of the same kind may be merged.
     running.signal(Signal::HUP);
-    assert_eq!(running.end().code, 130, "the second one is meant for this program");
+    assert_eq!(running.end().code, 130, "the second signal must end the CLI itself");
     assert_eq!(screen.modes().local_modes, before);
 
     let arguments = at_control(&["exec", "-t", "worker-1"], &["no-such-program"]);
@@ -135,7 +135,7 @@ fn the_terminal_is_put_back_whatever_comes() {
     screen.shows("again");
     cluster.control.signal(Signal::KILL);
     cluster.control.end();
-    assert_eq!(running.end().code, 255, "the link is lost");
+    assert_eq!(running.end().code, 255, "a lost connection must exit with 255");
     assert_eq!(screen.modes().local_modes, before);
 }
 
@@ -157,11 +157,11 @@ fn a_terminal_gets_the_bytes_of_others_as_they_are_when_it_asks_for_them() {
     assert_eq!(
         place.run(&at_control(&logs, &[])).ends_with(0).out,
         "\u{1b}[31mred\n",
-        "a pipe asks for nothing else"
+        "piped output must not be escaped"
     );
     assert_eq!(
         shown(&["exec", "worker-1"], &coloured),
         "\u{1b}[31mred\r\n",
-        "who runs a program wants its output"
+        "the output of exec must not be escaped"
     );
 }

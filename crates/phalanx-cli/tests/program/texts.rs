@@ -1,4 +1,5 @@
-//! What others have named or written, shown on a terminal: by every command that the program has, found in its own help.
+//! Tests that no command passes control characters from untrusted text to a terminal. The commands are
+//! discovered from the CLI's help.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -10,15 +11,16 @@ use crate::agents::{Place, eventually};
 use crate::terminals::Screen;
 use crate::workers::{Cluster, at_control};
 
-/// A title for the window, a clear screen, the begin of the line, a letter less, another order, and controls that old terminals know.
+/// Text that sets the window title, clears the screen, returns the cursor, erases a character, reverses the
+/// text direction, and contains C1 controls. `ESCAPED` is its safe form.
 const HOSTILE: &str = "\u{1b}]0;title\u{7}\u{1b}[2J\rx\u{8}\u{202e}\u{85}\u{9b}31m";
 const SHOWN: &str = r"\u{1b}]0;title\u{7}\u{1b}[2J\rx\u{8}\u{202e}\u{85}\u{9b}31m";
 
-/// What this program itself tells a terminal: where it may write, and what is bold.
+/// The control sequences that the CLI itself emits, for clearing, text styles and line breaks.
 const OWN: [&str; 7] =
     ["\r\u{1b}[K", "\r\u{1b}[2K", "\u{1b}[H\u{1b}[J", "\u{1b}[1m", "\u{1b}[0m", "\u{1b}[4m", "\r\n"];
 
-/// Commands after which there is less to see, in the order in which they are tried. All others come before them.
+/// The destructive commands, which run after all others and in this order.
 const LAST: [&str; 11] = [
     "task stop",
     "task kill",
@@ -33,7 +35,7 @@ const LAST: [&str; 11] = [
     "leave",
 ];
 
-/// Words of usages that may be any text.
+/// The placeholders in usage lines that accept any text.
 const FREE: [&str; 19] = [
     "ADDRESS",
     "CLIENT",
@@ -53,16 +55,16 @@ const FREE: [&str; 19] = [
     "TOPIC",
     "VALUE",
     "VERSION",
-    "WORD",
+    "ARG",
 ];
 
-/// A command by its words, and what its help says of it.
+/// A CLI command: its subcommand path and its help text.
 pub(crate) struct Command {
     words: Vec<String>,
     help: String,
 }
 
-/// Every command that has none below it.
+/// Collects all leaf commands under the subcommand `path` by parsing `--help` recursively.
 pub(crate) fn commands(place: &Place, words: &[String], found: &mut Vec<Command>) {
     let asked: Vec<&str> = words.iter().map(String::as_str).chain(["--help"]).collect();
     let help = place.run(&asked).ends_with(0).out;
@@ -84,17 +86,17 @@ impl Command {
         self.words.join(" ")
     }
 
-    /// What stands behind the program's name in its usage.
+    /// Returns the command's usage line, without the leading `phalanx`.
     pub(crate) fn usage(&self) -> &str {
         self.help.lines().find_map(|line| line.strip_prefix("Usage: phalanx ")).unwrap()
     }
 
-    /// Whether it takes the address or the socket of a node.
+    /// Returns whether the command takes `--address` and `--socket`.
     pub(crate) fn asks_a_node(&self) -> bool {
         ["--address <", "--socket <"].iter().all(|option| self.help.contains(option))
     }
 
-    /// The command with something for everything that it must be given.
+    /// Builds a command line by replacing each placeholder of the usage line with its entry in `values`.
     pub(crate) fn arguments(&self, values: &BTreeMap<&str, String>) -> Vec<String> {
         let usage = self.usage();
         let more: &[&str] = match self.name().as_str() {
@@ -113,8 +115,11 @@ impl Command {
                 "OPTIONS" => arguments.extend([more, socket].concat().into_iter().map(str::to_owned)),
                 name if word.contains(['<', ']']) => {
                     let value = values.get(name);
-                    arguments
-                        .push(value.unwrap_or_else(|| panic!("{usage}: say what {name} may be")).clone());
+                    arguments.push(
+                        value
+                            .unwrap_or_else(|| panic!("{usage}: add a test value for the placeholder {name}"))
+                            .clone(),
+                    );
                 }
                 word => arguments.push(word.to_owned()),
             }
@@ -123,25 +128,27 @@ impl Command {
     }
 }
 
-/// What a terminal would obey in a text that was shown on one, but for what this program tells it.
+/// Returns the first control character in terminal output, ignoring the CLI's own sequences.
 fn obeyed(shown: &str) -> Option<char> {
     let shown = OWN.iter().fold(shown.to_owned(), |shown, own| shown.replace(own, "\n"));
     let is_obeyed = |letter: &char| letter.is_control() || *letter == '\u{202e}';
     shown.chars().filter(|letter| !matches!(letter, '\n' | '\t')).find(is_obeyed)
 }
 
-/// Runs a command on a terminal: its output, and its errors.
+/// Runs a command on terminals, and returns its standard output and standard error.
 fn run(place: &Place, arguments: &[String]) -> (String, String) {
     let (out, err) = (Screen::open(), Screen::open());
     let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
     let mut running = place.start_at(&arguments, Stdio::null(), out.stream(), err.stream());
-    eventually(&format!("{arguments:?} ends: else give it an argument with which it does"), || {
-        running.child().try_wait().unwrap()
-    });
+    eventually(
+        &format!("{arguments:?} exits (if it runs forever, give it an argument that ends it)"),
+        || running.child().try_wait().unwrap(),
+    );
     (out.close(), err.close())
 }
 
-/// Names and says what is hostile in every place of a cluster. Returns a task that goes on.
+/// Puts hostile text into files, keys, events, topics, labels and logs. Returns the name of a running task
+/// that has printed it.
 fn be_hostile(place: &Place, cluster: &Cluster<'_>) -> String {
     fs::write(place.path("box").join(HOSTILE), HOSTILE).unwrap();
     let quoted = serde_json::to_string(HOSTILE).unwrap();
@@ -158,14 +165,14 @@ fn be_hostile(place: &Place, cluster: &Cluster<'_>) -> String {
     let program = ["sh", "-c", &format!("{say}; exec sleep 1000"), "sh", HOSTILE];
     let task = place.run(&at_control(&["task", "run", "worker-1"], &program)).ends_with(0).out;
     let task = task.trim().to_owned();
-    eventually("it has said it", || {
+    eventually("the task has printed the text", || {
         let said = cluster.ask(&["task", "logs", &task]).ends_with(0);
         (said.out == format!("{HOSTILE}\n") && said.err == said.out).then_some(())
     });
     task
 }
 
-/// What the commands are given for each word of their usage.
+/// Returns a value for each placeholder in a usage line.
 fn values(task: &str) -> BTreeMap<&'static str, String> {
     let harmless = [
         ("NODE", "worker-1".to_owned()),
@@ -175,7 +182,7 @@ fn values(task: &str) -> BTreeMap<&'static str, String> {
         ("SRC", format!("worker-1:box/{HOSTILE}")),
         ("DST", "copied".to_owned()),
         ("COUNT", "2".to_owned()),
-        ("RIGHT", "read".to_owned()),
+        ("ROLE", "read".to_owned()),
         ("SIGNAL", "CONT".to_owned()),
         ("SHELL", "bash".to_owned()),
         ("PREFIX", String::new()),
@@ -188,7 +195,7 @@ fn values(task: &str) -> BTreeMap<&'static str, String> {
     harmless.into_iter().chain(FREE.map(|name| (name, HOSTILE.to_owned()))).collect()
 }
 
-/// Runs a command on a terminal, and says what was shown. It must not steer the terminal.
+/// Runs a command on terminals, asserts that it emits no foreign control characters, and returns its output.
 fn check(place: &Place, arguments: &[String]) -> (String, String) {
     let (out, err) = run(place, arguments);
     assert_eq!((obeyed(&out), obeyed(&err)), (None, None), "{arguments:?}: {out:?} {err:?}");
@@ -230,7 +237,7 @@ fn no_command_lets_others_steer_a_terminal() {
         "topic sub",
         "topic retained",
     ] {
-        assert!(showing.contains(name), "{name} shows what is there: {showing:?}");
+        assert!(showing.contains(name), "{name} must show the escaped text: {showing:?}");
     }
     for log in ["control-1.log", "worker-1.log"] {
         let log = fs::read_to_string(place.path(log)).unwrap();

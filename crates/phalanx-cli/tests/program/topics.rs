@@ -1,4 +1,4 @@
-//! Topics, published and heard by commands at two control nodes.
+//! Tests that publish and subscribe to topics on two control nodes, with the CLI and with MQTT clients.
 
 use std::fs::{self, File};
 use std::net::TcpListener;
@@ -13,14 +13,14 @@ fn lines(text: &str) -> Vec<Value> {
     text.lines().map(|line| serde_json::from_str(line).expect(line)).collect()
 }
 
-/// Two control nodes that see each other.
+/// Starts two control nodes, and waits until they see each other.
 fn pair<'a>(place: &'a Place, arguments: &[&str]) -> [Agent<'a>; 2] {
     let first = place.agent("control-1", arguments);
     first.wait_until_ready();
     let second = place.agent("control-2", &[&["--discover", &first.listen()], arguments].concat());
     second.wait_until_ready();
     let agents = [first, second];
-    eventually("both see both", || {
+    eventually("the nodes see each other", || {
         let sees = |agent: &Agent<'_>| {
             let status = agent.status();
             let members = status["members"].as_array().unwrap();
@@ -31,7 +31,7 @@ fn pair<'a>(place: &'a Place, arguments: &[&str]) -> [Agent<'a>; 2] {
     agents
 }
 
-/// The filters that have subscribers, as a control node tells.
+/// Returns the filters that have subscribers, according to this control node.
 fn filters(agent: &Agent<'_>) -> Vec<String> {
     let listed = agent.ask(&["topic", "ls", "-o", "json"]).json();
     assert_eq!(listed["silent"], json!([]));
@@ -39,9 +39,10 @@ fn filters(agent: &Agent<'_>) -> Vec<String> {
     filters.iter().map(|filter| filter["filter"].as_str().unwrap().to_owned()).collect()
 }
 
-/// Waits until a control node knows which filters have subscribers at the other one: from then on these get what it publishes.
+/// Waits until `node` has this many routes to the other node's subscribers. From then on, they receive what
+/// it publishes.
 fn wait_for_routes(agent: &Agent<'_>, node: &str, routes: u64) {
-    eventually("the node knows the subscribers of the other one", || {
+    eventually("the node has routes to the other node's subscribers", || {
         let listed = agent.ask(&["topic", "ls", "-o", "json"]).json();
         let mut nodes = listed["nodes"].as_array().unwrap().iter();
         (nodes.find(|told| told["node"] == node)?["routes_of_others"] == routes).then_some(())
@@ -56,7 +57,7 @@ fn what_is_published_at_one_node_is_heard_at_another() {
     publish(&["plant/7/heat", "21.5", "--retain", "--expires", "1h"]);
     let subscribe = ["topic", "sub", "plant/+/heat", "plant/7/#", "-n", "4", "--socket", "control-2.sock"];
     let hears = place.start(&[&subscribe[..], &["-o", "json"]].concat(), Stdio::null());
-    eventually("another node tells of the subscriber", || {
+    eventually("the other node lists the subscriber", || {
         (filters(&first) == ["plant/+/heat", "plant/7/#"]).then_some(())
     });
     wait_for_routes(&first, "control-1", 2);
@@ -78,12 +79,12 @@ fn what_is_published_at_one_node_is_heard_at_another() {
     assert_eq!((&heard[3]["payload"], &heard[3]["payload_hex"]), (&Value::Null, &"ff0a".into()));
     eventually("the subscriber is gone", || filters(&second).is_empty().then_some(()));
 
-    eventually("the other node has the last word too", || {
+    eventually("the other node has the retained message too", || {
         let retained = second.ask(&["topic", "retained"]);
         (retained.out == "plant/7/heat 21.5\n").then_some(())
     });
     publish(&["plant/7/heat", "", "--retain"]);
-    eventually("an empty message removes it", || {
+    eventually("an empty message removes the retained one", || {
         (second.ask(&["topic", "retained", "plant/7/heat"]).code == 3).then_some(())
     });
     assert_eq!(second.ask(&["topic", "retained", "plant/#"]).ends_with(0).out, "");
@@ -102,10 +103,10 @@ fn mistakes_about_topics_have_their_codes() {
     fs::write(place.path("large"), vec![b'a'; 70_000]).unwrap();
     let large = ["topic", "pub", "a", "-", "--socket", "control-1.sock"];
     let large = place.start(&large, File::open(place.path("large")).unwrap().into()).end().ends_with(2);
-    assert!(large.err.contains("has 68.4 KiB, and 60.0 KiB fit"), "{large:?}");
+    assert!(large.err.contains("is 68.4 KiB, but the limit is 60.0 KiB"), "{large:?}");
     let many: Vec<String> = (0..20).map(|number| format!("a/{number}")).collect();
     let many: Vec<&str> = ["topic", "sub"].into_iter().chain(many.iter().map(String::as_str)).collect();
-    assert!(control.ask(&many).ends_with(1).err.contains("ask several times"));
+    assert!(control.ask(&many).ends_with(1).err.contains("split them over several subscriptions"));
 
     let listen = control.listen();
     let told = ["--role", "worker", "--worker-credential-file", "worker", "--discover", &listen];
@@ -113,7 +114,7 @@ fn mistakes_about_topics_have_their_codes() {
     worker.wait_until_ready();
     for command in [&["topic", "pub", "a", "1"][..], &["topic", "sub", "a"], &["topic", "ls"]] {
         let refused = worker.ask(command).ends_with(1);
-        assert!(refused.err.contains("ask a control node"), "{refused:?}");
+        assert!(refused.err.contains("connect to a control node"), "{refused:?}");
     }
 }
 
@@ -131,7 +132,7 @@ fn rules_and_passwords_are_the_same_at_all_control_nodes() {
     first.ask(&["mqtt", "password"]).ends_with(2);
 
     let rules = ["topic", "rules"];
-    assert_eq!(first.ask(&rules).ends_with(0).out, "WHO  MAY  TOPICS\n");
+    assert_eq!(first.ask(&rules).ends_with(0).out, "SUBJECT  PERMISSIONS  TOPICS\n");
     first.ask(&["topic", "rules", "allow", "plant/%c/#", "--publish"]).ends_with(0);
     let allowed =
         first.ask(&["topic", "rules", "allow", "light/+", "--client", "lamp-7", "-o", "json"]).json();
@@ -140,7 +141,7 @@ fn rules_and_passwords_are_the_same_at_all_control_nodes() {
         "publish": true, "subscribe": true, "filter": "light/+",
     });
     assert_eq!((&allowed["allowed"], &allowed["filter"]), (&true.into(), &rule["filter"]));
-    let listed = eventually("the other node has both", || {
+    let listed = eventually("the other node has both rules", || {
         let listed = second.ask(&["topic", "rules", "ls", "-o", "json"]).json();
         (listed.as_array().unwrap().len() == 2).then_some(listed)
     });
@@ -165,11 +166,15 @@ fn an_agent_that_cannot_let_clients_in_says_which_key_is_wrong() {
     for (arguments, code, words) in [
         (&["--mqtt", &taken][..], 1, format!("mqtt: cannot listen on {taken}")),
         (&[&tls[..], &["absent.pem"]].concat(), 2, "mqtt-key: absent.pem: ".to_owned()),
-        (&[&tls[..], &["secret"]].concat(), 2, "mqtt-key: secret: it is no file in PEM".to_owned()),
-        (&[&tls[..], &["half.pem"]].concat(), 2, "mqtt-tls: the certificate of MQTT".to_owned()),
+        (&[&tls[..], &["secret"]].concat(), 2, "mqtt-key: secret: not a PEM file".to_owned()),
+        (
+            &[&tls[..], &["half.pem"]].concat(),
+            2,
+            "mqtt-tls: the MQTT server certificate is invalid".to_owned(),
+        ),
         (&tls[..2], 2, "set mqtt-certificate".to_owned()),
-        (&["--mqtt", "0.0.0.0:0", "--mqtt-open"], 2, "only this machine may reach".to_owned()),
-        (&["--mqtt", "127.0.0.1:0", "--role", "worker"], 2, "set it at a control node".to_owned()),
+        (&["--mqtt", "0.0.0.0:0", "--mqtt-open"], 2, "must use a loopback address".to_owned()),
+        (&["--mqtt", "127.0.0.1:0", "--role", "worker"], 2, "set it on a control node".to_owned()),
     ] {
         let mut agent = place.agent("control-1", arguments);
         agent.ends_with(code);
@@ -177,7 +182,7 @@ fn an_agent_that_cannot_let_clients_in_says_which_key_is_wrong() {
     }
 }
 
-/// With the clients of mosquitto: this is left out where these are not installed.
+/// Tests with the Mosquitto clients. Skipped if they are not installed.
 mod mosquitto {
     use std::process::Command;
 
@@ -185,7 +190,7 @@ mod mosquitto {
 
     use super::*;
 
-    /// Runs a client to its end.
+    /// Runs a Mosquitto client to completion, and returns whether it succeeded and its combined output.
     fn run(program: &str, port: &str, arguments: &[&str]) -> (bool, String) {
         let mut command = Command::new(program);
         let output = command.args(["-h", "127.0.0.1", "-p", port]).args(arguments).output().unwrap();
@@ -201,7 +206,7 @@ mod mosquitto {
         let lamp = thread::spawn(move || {
             run("mosquitto_sub", &port, &["-i", "lamp-7", "-t", "plant/#", "-v", "-C", "2"])
         });
-        let client = eventually("the other node tells of the client", || {
+        let client = eventually("the other node lists the client", || {
             let listed = second.ask(&["mqtt", "ls", "-o", "json"]).json();
             listed["clients"].as_array().unwrap().iter().find(|client| client["subscriptions"] == 1).cloned()
         });
@@ -212,7 +217,7 @@ mod mosquitto {
         );
         let shown = second.ask(&["mqtt", "show", "lamp-7"]).ends_with(0).out;
         assert!(shown.contains("control-1") && shown.contains("MQTT 3.1.1"), "{shown}");
-        eventually("its filter is listed", || (filters(&second) == ["plant/#"]).then_some(()));
+        eventually("the client's filter is listed", || (filters(&second) == ["plant/#"]).then_some(()));
         wait_for_routes(&second, "control-2", 1);
 
         second.ask(&["topic", "pub", "plant/7/heat", "21.5"]).ends_with(0);
@@ -246,7 +251,7 @@ mod mosquitto {
         publish("plant/lamp-7", password.trim());
         assert_eq!(control.ask(&["topic", "retained"]).ends_with(0).out, "clients/lamp-7/state on\n");
         control.ask(&["topic", "rules", "allow", "plant/%c", "--publish"]).ends_with(0);
-        eventually("the rule counts", || {
+        eventually("the rule takes effect", || {
             publish("plant/lamp-7", password.trim());
             (control.ask(&["topic", "retained", "plant/lamp-7"]).code == 0).then_some(())
         });

@@ -1,4 +1,4 @@
-//! A script with a trace, the agents that work for it, and the program that they run: all are in that trace.
+//! Tests that a caller's trace continues through the agents into the program that they run.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -7,13 +7,13 @@ use std::sync::{Arc, Mutex};
 use crate::agents::{Place, eventually};
 use crate::workers::{Cluster, at_control};
 
-/// What the script is in.
+/// The `TRACEPARENT` of the calling script.
 const SCRIPT: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
 
-/// All that agents have sent.
+/// The bodies of all export requests that the agents have sent.
 type Sent = Arc<Mutex<Vec<Vec<u8>>>>;
 
-/// A collector that keeps the bytes: the scenarios of traces read them.
+/// Starts an OTLP collector that stores request bodies without decoding them. Returns the bodies and its URL.
 fn collector() -> (Sent, String) {
     let (sent, listener) = (Sent::default(), TcpListener::bind("127.0.0.1:0").unwrap());
     let address = format!("http://{}", listener.local_addr().unwrap());
@@ -69,11 +69,11 @@ fn a_trace_leads_from_a_script_over_the_agents_into_the_program() {
     let parts: Vec<&str> = said.out.trim().split('-').collect();
     let script: Vec<&str> = SCRIPT.split('-').collect();
     assert_eq!((parts.len(), parts[1], parts[3]), (4, script[1], "01"), "{said:?}");
-    assert_ne!(parts[2], script[2], "the start of the program is a span of its own");
+    assert_ne!(parts[2], script[2], "starting the program must create its own span");
 
     let has = |body: &[u8], part: &[u8]| body.windows(part.len()).any(|window| window == part);
     for (node, span) in [("worker-1", parts[2]), ("control-1", script[2])] {
-        eventually(&format!("{node} has told its part"), || {
+        eventually(&format!("{node} has exported its span"), || {
             let sent = sent.lock().unwrap();
             let of_node =
                 sent.iter().filter(|body| has(body, node.as_bytes()) && has(body, &bytes(parts[1])));

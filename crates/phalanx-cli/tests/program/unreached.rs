@@ -1,11 +1,12 @@
-//! Nodes that find no other one: their people are told why, once, and by each way in which they ask.
+//! Tests that a node or operator that cannot connect gets the reason: once in the log, and in every status
+//! query.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 
 use crate::agents::{Place, eventually, silent_address};
 
-/// What is said of a wrong secret, to the people who have it.
+/// The error that a node or operator with a wrong secret gets.
 const WRONG: &str = "the secret is wrong";
 
 #[test]
@@ -17,7 +18,7 @@ fn a_worker_that_reaches_nobody_says_why_of_each_address() {
     fs::write(place.path("stranger"), credential).unwrap();
     fs::set_permissions(place.path("stranger"), fs::Permissions::from_mode(0o600)).unwrap();
     let (refused, nobody) = silent_address();
-    // Now the host reports that no process listens there.
+    // With the socket closed, the host replies that the port is unreachable.
     drop(refused);
     let (listen, name) = (control.listen(), "nowhere.invalid");
     let addresses = format!("phalanx://{listen},{nobody},{name}:7000");
@@ -31,7 +32,7 @@ fn a_worker_that_reaches_nobody_says_why_of_each_address() {
             .map(str::to_owned)
             .collect::<Vec<_>>()
     };
-    eventually("a warning", || said().iter().any(|line| line.contains("WARN")).then_some(()));
+    eventually("the worker logs a warning", || said().iter().any(|line| line.contains("WARN")).then_some(()));
     let status = worker.status();
     let explanation = status["explanation"].as_str().unwrap();
     let warnings: Vec<String> = said().into_iter().filter(|line| line.contains("WARN")).collect();
@@ -39,7 +40,7 @@ fn a_worker_that_reaches_nobody_says_why_of_each_address() {
     for text in [&warnings[0], explanation] {
         assert!(text.contains(&format!("{listen}: {WRONG}")), "{text}");
         assert!(
-            text.contains(&format!("{nobody}: its host reports that no process listens there")),
+            text.contains(&format!("{nobody}: its host reports that no process listens on that port")),
             "{text}"
         );
         assert!(text.contains(&format!("{name}: the name does not resolve")), "{text}");

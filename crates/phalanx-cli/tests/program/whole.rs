@@ -1,4 +1,4 @@
-//! What is said of the whole cluster: by all of its control nodes, and of workers that are gone.
+//! Tests of cluster-wide views: the merged events of all control nodes, and the list of missing workers.
 
 use std::fs::{self, File};
 use std::process::Stdio;
@@ -13,22 +13,22 @@ fn lines(text: &str) -> Vec<Value> {
     text.lines().map(|line| serde_json::from_str(line).expect(line)).collect()
 }
 
-/// What was published, by whom it was told, in the order of the lines.
+/// Returns the name and the reporting node of each user event, in order.
 fn published(events: &[Value]) -> Vec<(&str, &str)> {
     let user = events.iter().filter(|event| event["event"] == "user");
     user.map(|event| (event["name"].as_str().unwrap(), event["told_by"].as_str().unwrap())).collect()
 }
 
-/// Starts another control node, or the same one again.
+/// Starts or restarts a control node that joins `other`.
 fn control<'a>(place: &'a Place, node: &str, other: &Agent<'_>) -> Agent<'a> {
     let agent = place.agent(node, &["--discover", &other.listen()]);
     agent.wait_until_ready();
     agent
 }
 
-/// Waits until each of them sees the other one alive.
+/// Waits until each of the two control nodes sees the other as alive.
 fn see_each_other(agents: [&Agent<'_>; 2]) {
-    eventually("both see both", || {
+    eventually("the nodes see each other", || {
         let sees = |agent: &Agent<'_>| {
             let status = agent.status();
             let members = status["members"].as_array().unwrap();
@@ -50,7 +50,7 @@ fn events_of_all_control_nodes_are_one_list() {
     }
     let ask = |arguments: &[&str]| first.ask(&[&["events", "-o", "json"], arguments].concat()).ends_with(0);
 
-    let all = eventually("both tell of everything", || {
+    let all = eventually("both nodes report all events", || {
         let said = ask(&["--all", "--since", "10m"]);
         let all = lines(&said.out);
         (published(&all).len() == 6).then_some(all)
@@ -58,30 +58,33 @@ fn events_of_all_control_nodes_are_one_list() {
     assert!(all.iter().all(|event| event["node"].is_string() || event["event"] == "job"), "{all:#?}");
     for teller in ["control-1", "control-2"] {
         let numbers = all.iter().filter(|event| event["told_by"] == teller);
-        assert!(numbers.map(|event| event["number"].as_u64()).is_sorted(), "in the order of {teller}");
+        assert!(
+            numbers.map(|event| event["number"].as_u64()).is_sorted(),
+            "the events of {teller} must stay in order"
+        );
     }
     let once = lines(&ask(&[]).out);
     let names: Vec<&str> = published(&once).into_iter().map(|(name, _)| name).collect();
-    assert_eq!(names, ["a", "b", "c"], "what both tell is shown once");
-    eventually("the newest ones, in their order", || {
+    assert_eq!(names, ["a", "b", "c"], "an event that both nodes report must be shown once");
+    eventually("--limit returns the newest events in order", || {
         let (newest, all) = (lines(&ask(&["--limit", "3"]).out), lines(&ask(&[]).out));
         (newest.len() == 3 && all.ends_with(&newest)).then_some(())
     });
     assert_eq!(ask(&["--since", "2200-01-01T00:00:00Z"]).out, "");
     let text = first.ask(&["events"]).ends_with(0).out;
-    assert!(text.contains("  control-2     joined "), "the second one tells of the first: {text}");
+    assert!(text.contains("  control-2     joined "), "control-2 must report that control-1 joined: {text}");
 
-    // A number is one node's own.
+    // Event numbers are local to a node, so `--since NUMBER` reads only that node's events.
     let alone = lines(&ask(&["--since", "0"]).out);
     assert!(alone.iter().all(|event| event["told_by"] == "control-1"));
     let next = lines(&ask(&["--since", &alone[0]["number"].to_string(), "--limit", "2"]).out);
-    assert_eq!(next, alone[1..3], "a reader that goes on gets the next ones");
+    assert_eq!(next, alone[1..3], "resuming from a number must return the following events");
 
     second.signal(Signal::KILL);
     second.end();
-    eventually("what is missing is named, and the rest is there", || {
+    eventually("the dead node is named, and the other events are listed", || {
         let said = ask(&[]);
-        (said.err.contains("control-2 did not answer") && published(&lines(&said.out)).len() == 3)
+        (said.err.contains("control-2 did not respond") && published(&lines(&said.out)).len() == 3)
             .then_some(())
     });
 }
@@ -100,19 +103,19 @@ fn a_reader_that_follows_misses_nothing_when_nodes_come_back() {
     let _following = place.start_at(&follow, Stdio::null(), output.into(), errors.into());
     let told = || {
         let text = fs::read_to_string(&told).unwrap();
-        // The last line may be half written.
+        // The last line may be incomplete.
         lines(&text[..text.rfind('\n').map_or(0, |end| end + 1)])
     };
     let is_told = |name: &str, by: &[&str]| {
-        eventually(&format!("{by:?} tell {name}"), || {
+        eventually(&format!("{by:?} report {name}"), || {
             let told = told();
             let published = published(&told);
             by.iter().all(|by| published.contains(&(name, *by))).then_some(())
         });
     };
     let both = ["control-1", "control-2"];
-    // Before the command listens, it hears nothing.
-    eventually("the command follows both", || {
+    // The follower misses events that are published before it connects, so publish until one arrives.
+    eventually("the command follows both nodes", || {
         first.ask(&["publish", "begin", ""]).ends_with(0);
         let told = told();
         let tellers: Vec<_> = published(&told).into_iter().map(|(_, by)| by).collect();
@@ -143,7 +146,7 @@ fn a_reader_that_follows_misses_nothing_when_nodes_come_back() {
         assert_eq!(
             tellers,
             by,
-            "{name} is told once by each: {}",
+            "each node must report {name} once: {}",
             fs::read_to_string(place.path("errors")).unwrap()
         );
     }
@@ -153,7 +156,7 @@ fn a_reader_that_follows_misses_nothing_when_nodes_come_back() {
             .filter(|event| event["told_by"] == by)
             .map(|event| event["number"].as_u64())
             .collect();
-        assert!(numbers.is_sorted_by(|one, next| one < next), "{by} repeats nothing: {numbers:?}");
+        assert!(numbers.is_sorted_by(|one, next| one < next), "{by} must not repeat an event: {numbers:?}");
     }
 }
 
@@ -167,7 +170,7 @@ program = "sleep"
 arguments = ["600"]
 "#;
 
-/// The row of a worker in the list of nodes.
+/// Returns a worker's row in the JSON output of `node ls`.
 fn row(agent: &Agent<'_>, worker: &str) -> Option<Value> {
     let said: Said = agent.ask(&["node", "ls", "-o", "json"]);
     let nodes: Value = serde_json::from_str(&said.out).ok()?;
@@ -205,7 +208,7 @@ fn a_worker_that_dies_stays_in_the_list_until_it_is_back_or_has_left() {
     let described = cluster.ask(&["node", "describe", "worker-1", "-o", "json"]).json();
     assert_eq!((&described["state"], &described["last_seen"]), (&row_then["state"], then));
     let top = cluster.ask(&["top"]).ends_with(0).out;
-    assert!(top.starts_with("1 nodes, 1 ready, 0 tasks, 1 missing\n") && top.contains("worker-1"), "{top}");
+    assert!(top.starts_with("1 node, 1 ready, 0 tasks, 1 missing\n") && top.contains("worker-1"), "{top}");
 
     cluster.worker = another(&place, "worker-1", &cluster.listen);
     let back = eventually("the worker is back", || {
@@ -214,7 +217,7 @@ fn a_worker_that_dies_stays_in_the_list_until_it_is_back_or_has_left() {
     assert_eq!((&back["state"], &back["last_seen"]), (&"ready".into(), &Value::Null), "{back:#}");
     cluster.worker.signal(Signal::TERM);
     cluster.worker.ends_with(0);
-    eventually("one that has left is not listed", || {
+    eventually("the worker that left is no longer listed", || {
         row(&cluster.control, "worker-1").is_none().then_some(())
     });
 }
@@ -229,9 +232,9 @@ fn a_missing_worker_is_known_although_its_control_node_is_gone() {
     see_each_other([&controls[0], &controls[1]]);
     fs::write(place.path("web.toml"), JOB).unwrap();
     controls[0].ask(&["job", "apply", "web.toml", "--wait=30s"]).ends_with(0);
-    // It dies together with the control node that hosts it.
+    // Kill the worker together with the control node that hosts it.
     let mut worker = cluster.worker;
-    let owner = eventually("a control node hosts it", || {
+    let owner = eventually("a control node hosts the worker", || {
         let row = row(&controls[0], "worker-1")?;
         row["worker"]["owner"].as_str().map(str::to_owned)
     });
@@ -248,7 +251,7 @@ fn a_missing_worker_is_known_although_its_control_node_is_gone() {
     assert_eq!(missing["last_seen"]["owner"], owner.as_str(), "{missing:#}");
     assert_eq!(missing["last_seen"]["running"][0]["instance"]["job"], "web", "{missing:#}");
 
-    // Only the stores are left.
+    // After a restart, the survivor knows the missing worker only from its store.
     let again = |mut agent: Agent<'_>, node: &str| {
         agent.signal(Signal::TERM);
         agent.ends_with(0);
@@ -263,9 +266,9 @@ fn a_missing_worker_is_known_although_its_control_node_is_gone() {
     survivor.ask(&["node", "forget", "worker-1"]).ends_with(0);
     assert_eq!(row(&survivor, "worker-1"), None);
 
-    // One that dies while no control node runs.
+    // A worker that dies while no control node is running is also listed as missing.
     let mut late = another(&place, "worker-2", &survivor.listen());
-    eventually("it is hosted", || (row(&survivor, "worker-2")?["state"] == "ready").then_some(()));
+    eventually("worker-2 is hosted", || (row(&survivor, "worker-2")?["state"] == "ready").then_some(()));
     survivor.signal(Signal::TERM);
     survivor.ends_with(0);
     late.signal(Signal::KILL);
@@ -273,5 +276,5 @@ fn a_missing_worker_is_known_although_its_control_node_is_gone() {
     drop(survivor);
     let survivor = place.agent(name, &[]);
     is_missing(&survivor, "worker-2");
-    assert_eq!(row(&survivor, "worker-1"), None, "it stays forgotten");
+    assert_eq!(row(&survivor, "worker-1"), None, "worker-1 must stay forgotten");
 }

@@ -1,4 +1,4 @@
-//! A control node and a worker whose configuration allows all drivers.
+//! A test cluster of one control node and one worker with the key-value, file and process drivers enabled.
 
 use std::fs;
 
@@ -6,7 +6,7 @@ use rustix::process::Signal;
 
 use crate::agents::{Agent, Place, Said, eventually};
 
-/// What the worker allows; `PLACE` is the folder of the test.
+/// The worker's configuration. `PLACE` stands for the test's directory.
 const DRIVERS: &str = r#"
 cluster = "media"
 role = "worker"
@@ -27,12 +27,12 @@ programs-max = 200
 keep = true
 "#;
 
-/// A cluster of two.
+/// A cluster of `control-1` and `worker-1`.
 pub(crate) struct Cluster<'a> {
     pub(crate) control: Agent<'a>,
-    /// Ends with this.
+    /// The agent of `worker-1`, which is killed when the cluster is dropped.
     pub(crate) worker: Agent<'a>,
-    /// Where the control node listens.
+    /// The address on which the control node listens.
     pub(crate) listen: String,
 }
 
@@ -53,28 +53,29 @@ impl<'a> Cluster<'a> {
         cluster
     }
 
-    /// Kills the worker, and starts it again.
+    /// Kills the worker, restarts it, and waits until it is ready.
     pub(crate) fn restart_worker(&mut self, place: &'a Place) {
         self.worker.signal(Signal::KILL);
         self.worker.end();
         self.worker = another(place, "worker-1", &self.listen);
-        eventually("the worker is there again", || (self.status() == "ready").then_some(()));
+        eventually("the worker is ready again", || (self.status() == "ready").then_some(()));
     }
 
-    /// Asks the control node.
+    /// Runs a CLI command against the control node.
     pub(crate) fn ask(&self, arguments: &[&str]) -> Said {
         self.control.ask(arguments)
     }
 
-    /// Applies a job whose tasks fail, until it is given up. A wait may end while the program still runs.
+    /// Applies a job whose tasks fail, and returns the output of the failed `job apply --wait`. Retries,
+    /// because the wait can succeed while the program is still running.
     pub(crate) fn apply_in_vain(&self, file: &str) -> Said {
-        eventually("it is given up", || {
+        eventually("the job has failed", || {
             let said = self.ask(&["job", "apply", file, "--wait=30s"]);
             (said.code == 1).then_some(said)
         })
     }
 
-    /// How the worker is, as the control node says.
+    /// Returns the status of `worker-1` according to the control node.
     pub(crate) fn status(&self) -> String {
         let nodes = self.ask(&["node", "ls", "-o", "json"]).json();
         let worker =
@@ -84,7 +85,7 @@ impl<'a> Cluster<'a> {
     }
 }
 
-/// Starts a worker of the same configuration, after the first one.
+/// Starts a worker with the configuration that `Cluster::start` has written, and waits until it is ready.
 pub(crate) fn another<'a>(place: &'a Place, node: &str, listen: &str) -> Agent<'a> {
     let told = ["--role", "worker", "--config", "worker.toml", "--discover", listen];
     let worker = place.agent(node, &told);
@@ -92,7 +93,8 @@ pub(crate) fn another<'a>(place: &'a Place, node: &str, listen: &str) -> Agent<'
     worker
 }
 
-/// The arguments of a command to the control node, with those that follow a `--` behind them.
+/// Builds the arguments of a command to `control-1`: `before`, the socket, and then `--` and `after` if there
+/// are any.
 pub(crate) fn at_control<'a>(before: &[&'a str], behind: &[&'a str]) -> Vec<&'a str> {
     let dashes: &[&str] = if behind.is_empty() { &[] } else { &["--"] };
     [before, &["--socket", "control-1.sock"], dashes, behind].concat()

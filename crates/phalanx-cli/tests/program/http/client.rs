@@ -1,4 +1,4 @@
-//! A client that sends what it is told to, also what no browser would.
+//! A minimal HTTP client that can also send requests that no browser would.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-/// Where a server is, and what it is shown.
+/// The address of an HTTP server, and the bearer token to send to it.
 #[derive(Debug, Clone)]
 pub(crate) struct Site {
     pub(crate) address: String,
     pub(crate) token: String,
 }
 
-/// What it answers.
+/// An HTTP response.
 #[derive(Debug)]
 pub(crate) struct Answer {
     pub(crate) status: u16,
@@ -26,7 +26,7 @@ impl Answer {
         serde_json::from_str(&self.body).unwrap_or_else(|error| panic!("{error}: {self:?}"))
     }
 
-    /// The JSON of an answer with this status.
+    /// Asserts that the response has this status, and returns its JSON body.
     pub(crate) fn with(&self, status: u16) -> Value {
         assert_eq!(self.status, status, "{self:?}");
         self.json()
@@ -39,7 +39,7 @@ impl Answer {
 }
 
 impl Site {
-    /// What stands in the link that `phalanx ui` prints.
+    /// Parses the address and token from the URL that `phalanx ui` prints.
     pub(crate) fn of_link(link: &str) -> Self {
         let (address, token) = link.trim().strip_prefix("http://").unwrap().split_once("/#token=").unwrap();
         Self { address: address.to_owned(), token: token.to_owned() }
@@ -51,7 +51,8 @@ impl Site {
         stream
     }
 
-    /// Sends a request with these headers beside the usual ones, and a body.
+    /// Sends a request without reading the response. Adds `Host` and `Authorization` unless `headers` has
+    /// them.
     pub(crate) fn send(&self, method: &str, path: &str, headers: &[&str], body: &str) -> TcpStream {
         let mut head = format!("{method} /{path} HTTP/1.1\r\nConnection: close\r\n");
         let is_given = |name: &str| headers.iter().any(|header| header.starts_with(name));
@@ -72,10 +73,12 @@ impl Site {
 
     pub(crate) fn ask_with(&self, method: &str, path: &str, headers: &[&str], body: &str) -> Answer {
         let mut text = Vec::new();
-        // A server that refuses a body closes before it has come: what it has said is there all the same.
+        // A server that rejects a body closes the connection early. The read then fails, but the response has
+        // arrived.
         let _ = self.send(method, path, headers, body).read_to_end(&mut text);
         let text = String::from_utf8(text).unwrap();
-        let (head, body) = text.split_once("\r\n\r\n").unwrap_or_else(|| panic!("no answer: {text:?}"));
+        let (head, body) =
+            text.split_once("\r\n\r\n").unwrap_or_else(|| panic!("no HTTP response: {text:?}"));
         let status = head.split(' ').nth(1).and_then(|status| status.parse().ok()).unwrap();
         Answer { status, head: head.to_owned(), body: body.to_owned() }
     }
@@ -88,7 +91,7 @@ impl Site {
         self.ask_with("POST", path, &[], "")
     }
 
-    /// The messages of a stream, each with its kind.
+    /// Opens a stream of server-sent events, and yields each event's name and JSON data.
     pub(crate) fn stream(&self, path: &str) -> impl Iterator<Item = (String, Value)> + use<> {
         let mut lines = BufReader::new(self.send("GET", path, &[], "")).lines().map_while(Result::ok);
         let first = lines.next().unwrap_or_default();

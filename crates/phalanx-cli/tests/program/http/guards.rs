@@ -1,4 +1,5 @@
-//! What is refused: requests without a token that counts, those that other sites have sent, and clients that take more than their part.
+//! Tests that the HTTP API rejects invalid tokens and cross-site requests, and limits the resources that
+//! clients can use.
 
 use std::fs;
 use std::io::{ErrorKind, Read, Write};
@@ -7,7 +8,7 @@ use std::time::Duration;
 use super::client::Site;
 use crate::agents::{Agent, Place, eventually};
 
-/// An agent that answers over HTTP.
+/// Starts an agent that serves the HTTP API, and creates an admin token for it.
 fn agent(place: &Place) -> (Agent<'_>, Site) {
     agent_with(place, &[])
 }
@@ -17,9 +18,9 @@ pub(super) fn agent_with<'p>(place: &'p Place, arguments: &[&str]) -> (Agent<'p>
     let agent =
         place.agent("control-1", &[&["--http", "127.0.0.1:0", "--http-origins", site], arguments].concat());
     agent.wait_until_ready();
-    let address = eventually("it answers over HTTP", || {
+    let address = eventually("the HTTP listener is bound", || {
         let log = agent.log();
-        let line = log.lines().find(|line| line.contains("answering operators over HTTP"))?;
+        let line = log.lines().find(|line| line.contains("serving the HTTP API"))?;
         Some(line.split("address=").nth(1)?.split_whitespace().next()?.to_owned())
     });
     let token = make(&agent, &["anna", "--may", "admin"]);
@@ -61,7 +62,7 @@ fn only_a_token_that_counts_lets_in_and_allows_what_it_says() {
     assert!(stream.next().is_some());
     agent.ask(&["revoke", "anna"]).ends_with(0);
     assert_eq!(site.get("v1/status").status, 401);
-    assert!(stream.last().is_none_or(|(event, _)| event != "error"), "the stream has ended too");
+    assert!(stream.last().is_none_or(|(event, _)| event != "error"), "revocation must end the stream too");
     assert_eq!(reader.get("v1/status").status, 200);
     assert!(!agent.log().contains(&site.token));
 }
@@ -104,7 +105,7 @@ fn pages_of_other_sites_and_other_names_of_the_server_are_refused() {
     assert_eq!(site.get("../Cargo.toml").status, 404);
 }
 
-/// How much memory the process of the agent has.
+/// Returns the agent's resident memory in bytes.
 fn memory(agent: &Agent<'_>) -> u64 {
     let status = fs::read_to_string(format!("/proc/{}/status", agent.id())).unwrap();
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).unwrap();
@@ -120,9 +121,9 @@ fn clients_that_take_more_than_their_part_cost_no_memory() {
     let large = site.ask_with("PUT", "v1/job", &["Content-Length: 1073741824"], "");
     assert_eq!(large.status, 400, "{large:?}");
     let none = site.ask_with("POST", "v1/node/ready?name=control-1", &["Content-Length: 1073741824"], "");
-    assert_eq!(none.status, 200, "a body that is not wanted is not read");
+    assert_eq!(none.status, 200, "the body must not be read on a route that takes none");
 
-    // A head that never ends, and clients that say nothing, hold no place for long.
+    // Endless headers and idle connections must not hold a connection slot for long.
     let mut endless = site.connect();
     endless.write_all(b"GET / HTTP/1.1\r\n").unwrap();
     let written = (0..1_000).try_for_each(|_| endless.write_all(&[b'a'; 1_000]));
@@ -130,32 +131,37 @@ fn clients_that_take_more_than_their_part_cost_no_memory() {
     let read = endless.read_to_string(&mut answer);
     assert!(written.is_err() || read.is_err() || answer.contains(" 431 "), "{answer}");
     let silent: Vec<_> = (0..MANY).map(|_| site.connect()).collect();
-    // They never read what there is for them.
+    // These clients never read their responses.
     let deaf: Vec<_> = (0..20).map(|_| site.send("GET", "v1/watch?list=nodes", &[], "")).collect();
-    eventually("the silent ones have made room", || (site.get("v1/status").status == 200).then_some(()));
+    eventually("the idle connections have freed their slots", || {
+        (site.get("v1/status").status == 200).then_some(())
+    });
     let mut first = silent.into_iter().next().unwrap();
     first.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
     let end = first.read(&mut [0; 512]);
-    assert!(!matches!(&end, Err(error) if error.kind() == ErrorKind::WouldBlock), "it was ended: {end:?}");
+    assert!(
+        !matches!(&end, Err(error) if error.kind() == ErrorKind::WouldBlock),
+        "the idle connection must be closed: {end:?}"
+    );
     drop(deaf);
     let grown = memory(&agent).saturating_sub(before);
     assert!(grown < 64 << 20, "{grown} bytes");
 }
 
-/// Also of those who may only read: a body comes before it is known what becomes of it.
+/// The limit also applies to read-only tokens, because a body is received before its request is authorized.
 #[test]
 fn bodies_have_a_bound_together() {
     const LARGEST: &str = "Content-Length: 33554432";
     let place = Place::new();
     let (agent, site) = agent(&place);
     let reader = Site { token: make(&agent, &["board", "--may", "read"]), ..site.clone() };
-    // With room it is no file of a job, which is said at once.
+    // While there is capacity, this request fails immediately because its body is not a job file.
     let write = || site.ask_with("PUT", "v1/job", &[], "x").status;
-    // Twice as many as have room: one may come while the other request has its place.
+    // Send twice as many as fit, because some may be rejected while the probing request holds its share.
     let slow: Vec<_> =
         (0..16).map(|_| reader.send("PUT", "v1/data?name=photos/cat", &[LARGEST], "")).collect();
-    eventually("there is no room for another one", || (write() == 503).then_some(()));
-    assert_eq!(site.get("v1/status").status, 200, "what has no body needs none");
+    eventually("further bodies are rejected", || (write() == 503).then_some(()));
+    assert_eq!(site.get("v1/status").status, 200, "requests without a body must still succeed");
     drop(slow);
-    eventually("there is room again", || (write() != 503).then_some(()));
+    eventually("bodies are accepted again", || (write() != 503).then_some(()));
 }

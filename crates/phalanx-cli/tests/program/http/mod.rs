@@ -1,4 +1,4 @@
-//! The HTTP API as its users meet it: the same answers as the commands have, and no answer for others.
+//! Tests that the HTTP API returns the same results as the CLI, and serves only authorized clients.
 
 mod client;
 mod guards;
@@ -14,7 +14,7 @@ use crate::agents::{Place, Running, eventually};
 use crate::workers::{Cluster, at_control};
 use client::Site;
 
-/// `phalanx ui`; it ends with this.
+/// A `phalanx ui` process, which is killed on drop.
 struct Ui {
     site: Site,
     _running: Running,
@@ -29,7 +29,7 @@ impl Ui {
     }
 }
 
-/// Without what is another one at each moment.
+/// Removes the JSON fields that change over time.
 fn steady(mut value: Value) -> Value {
     match &mut value {
         Value::Object(fields) => {
@@ -55,7 +55,9 @@ fn each_answer_is_what_the_command_prints() {
     let task = task.trim();
     let applied = site.ask_with("PUT", "v1/job", &[], JOB).with(200);
     assert_eq!((&applied["name"], &applied["version"]), (&"web".into(), &1.into()));
-    eventually("the job runs", || (site.get("v1/job?name=web").json()["status"] == "placed").then_some(()));
+    eventually("the job is running", || {
+        (site.get("v1/job?name=web").json()["status"] == "placed").then_some(())
+    });
     let escaped = task.replace('#', "%23");
     for (path, command) in [
         ("status", &["status"][..]),
@@ -70,7 +72,7 @@ fn each_answer_is_what_the_command_prints() {
         ("topics", &["topic", "ls"]),
         ("data", &["data", "ls"]),
     ] {
-        eventually(&format!("{path} is as `phalanx {}`", command.join(" ")), || {
+        eventually(&format!("{path} matches `phalanx {}`", command.join(" ")), || {
             let printed = cluster.ask(&[command, &["-o", "json"]].concat()).json();
             (steady(site.get(&format!("v1/{path}")).with(200)) == steady(printed)).then_some(())
         });
@@ -131,7 +133,10 @@ fn what_happens_and_what_programs_say_is_streamed() {
     assert_eq!(sent, json!({"name": "after", "payload_bytes": 8}));
     assert_eq!(hear("after")["payload"], "<b>2</b>", "text stays text");
     let known: Vec<_> = site.stream("v1/events?since=10m&follow=false").collect();
-    assert!(known.iter().any(|(_, event)| event["name"] == "before"), "and that was all");
+    assert!(
+        known.iter().any(|(_, event)| event["name"] == "before"),
+        "the stream must end after the past events"
+    );
 
     let program = ["sh", "-c", "echo one; read line; echo $line"];
     let task = place.run(&at_control(&["task", "run", "worker-1", "--stdin"], &program)).ends_with(0).out;
@@ -152,20 +157,17 @@ fn workers_are_drained_and_jobs_changed() {
     fs::write(place.path("web.toml"), JOB).unwrap();
     cluster.ask(&["job", "apply", "web.toml", "--wait=30s"]).ends_with(0);
     assert_eq!(site.post("v1/job/scale?name=web&to=2").with(200)["version"], 2);
-    eventually("there are two", || {
+    eventually("the second instance is running", || {
         (site.get("v1/job?name=web").json()["instances"][1]["state"] == "running").then_some(())
     });
     let begun = site.post("v1/node/drain?name=worker-1&deadline=1s").with(200);
     assert!(begun["blocking"].is_array(), "{begun}");
-    let progress = eventually("the time is over", || {
+    let progress = eventually("the drain's deadline has passed", || {
         let progress = site.get("v1/node/progress?name=worker-1").with(200);
         progress["error"].is_string().then_some(progress)
     });
-    assert!(
-        progress["blocking"][0]["why"].as_str().unwrap().contains("no other worker has room"),
-        "{progress}"
-    );
+    assert!(progress["blocking"][0]["why"].as_str().unwrap().contains("no other worker"), "{progress}");
     assert_eq!(site.post("v1/node/ready?name=worker-1").with(200)["status"], "ready");
     assert_eq!(site.ask_with("DELETE", "v1/job?name=web", &[], "").with(200)["gone"], false);
-    eventually("it is gone", || (site.get("v1/job?name=web").status == 404).then_some(()));
+    eventually("the job is removed", || (site.get("v1/job?name=web").status == 404).then_some(()));
 }

@@ -1,4 +1,4 @@
-//! Objects over HTTP: large uploads, ranges, validators, and lists by directory.
+//! Tests of objects over HTTP: large uploads, ranges, validators, and listing by directory.
 
 use std::io::{Read, Write};
 
