@@ -1,4 +1,5 @@
-//! Any text is an address, a list of them, or refused; and what is taken prints to a text that parses to the same.
+//! Fuzzes the parsers of hosts, addresses and address lists. Accepted input must round-trip through
+//! `Display`.
 
 #![no_main]
 

@@ -1,4 +1,5 @@
-//! What nodes ask and answer of data with copies: a message that encodes to itself, or none.
+//! Fuzzes the decoders of object storage requests and responses. A decoded message must round-trip through
+//! its encoding.
 
 #![no_main]
 
@@ -6,10 +7,10 @@ use libfuzzer_sys::fuzz_target;
 use phalanx_data::sets::{SetAnswer, SetQuestion};
 
 fuzz_target!(|bytes: &[u8]| {
-    if let Some(question) = SetQuestion::decode(bytes) {
-        assert_eq!(SetQuestion::decode(&question.encode()), Some(question));
+    if let Some(request) = SetQuestion::decode(bytes) {
+        assert_eq!(SetQuestion::decode(&request.encode()), Some(request));
     }
-    if let Some(answer) = SetAnswer::decode(bytes) {
-        assert_eq!(SetAnswer::decode(&answer.encode()), Some(answer));
+    if let Some(response) = SetAnswer::decode(bytes) {
+        assert_eq!(SetAnswer::decode(&response.encode()), Some(response));
     }
 });

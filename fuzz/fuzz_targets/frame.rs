@@ -1,4 +1,5 @@
-//! Any bytes of a stream, in any pieces, give the same frames, each within the cap of its kind; or they are refused.
+//! Fuzzes the frame decoder. The result must not depend on how the stream is split into chunks, and no frame
+//! may exceed the size limit of its kind.
 
 #![no_main]
 
@@ -9,15 +10,16 @@ static CAPS: FrameCaps = FrameCaps::new().with(1, 16).with(2, 1 << 16);
 
 fuzz_target!(|input: (&[u8], u8)| {
     let (bytes, cut) = input;
-    let whole = decode([bytes]);
-    assert_eq!(decode(bytes.chunks(usize::from(cut).max(1))), whole);
-    for frame in whole.0 {
-        let bytes_max = CAPS.bytes_max(frame.kind).expect("only kinds with a cap are given out");
+    let unsplit = decode([bytes]);
+    assert_eq!(decode(bytes.chunks(usize::from(cut).max(1))), unsplit);
+    for frame in unsplit.0 {
+        let bytes_max =
+            CAPS.bytes_max(frame.kind).expect("the decoder only returns kinds that have a size limit");
         assert!(frame.body.len() <= bytes_max as usize);
     }
 });
 
-/// Every frame in these pieces, and the error that ended them, if one did.
+/// Decodes `pieces` as one stream. Returns the frames, and the error that stopped decoding, if any.
 fn decode<'a>(pieces: impl IntoIterator<Item = &'a [u8]>) -> (Vec<Frame>, Option<FrameError>) {
     let (mut decoder, mut frames) = (FrameDecoder::new(), Vec::new());
     for piece in pieces {

@@ -1,5 +1,5 @@
-//! What control nodes tell each other of who is alive, changed anywhere on the way: it is taken or refused, and both nodes go on within
-//! their limits.
+//! Fuzzes the membership protocol by corrupting the gossip between two control nodes. Both nodes must keep
+//! running and stay within their size limits.
 
 #![no_main]
 
@@ -12,10 +12,10 @@ use phalanx_membership::{
     SYNC_BYTES_MAX,
 };
 
-/// How many messages are carried: far more than two nodes need to know each other.
+/// The number of messages to deliver. Two nodes need far fewer to discover each other.
 const MESSAGES_MAX: u8 = 100;
 
-// At which message, where in it, and what changes there.
+// Each change is a message number, an offset in that message, and a byte to XOR there.
 fuzz_target!(|changes: Vec<(u8, u16, u8)>| {
     let now = Instant::now();
     let mut nodes = [start("anna", 1, now), start("bela", 2, now)];
@@ -33,7 +33,7 @@ fuzz_target!(|changes: Vec<(u8, u16, u8)>| {
             message.get_mut(at).into_iter().for_each(|byte| *byte ^= change);
         }
         let to = &mut nodes[1 - from];
-        // An error says why, and both go on.
+        // A corrupt message may be rejected. Both nodes continue either way.
         let _ = match transmit.channel {
             Channel::Datagram => {
                 assert!(transmit.payload.len() <= DATAGRAM_BYTES_MAX);
@@ -48,7 +48,7 @@ fuzz_target!(|changes: Vec<(u8, u16, u8)>| {
     for (node, boot) in nodes.iter().zip(&boots) {
         assert_eq!(node.local(), boot);
         assert!(node.roster().entries().len() <= ROSTER_NODES_MAX);
-        // What is stored can be read again.
+        // The stored snapshot must still decode.
         assert!(RosterSnapshot::decode(&node.snapshot().encode()).is_ok());
     }
 });
@@ -57,7 +57,7 @@ fn start(name: &str, seed: u64, now: Instant) -> Membership {
     let (Ok(node), Ok(addresses)) =
         (NodeId::new(name), format!("{name}.example:7000").parse::<AddressList>())
     else {
-        panic!("both are valid");
+        panic!("the node name and address are valid");
     };
     let local = LocalMember::new(Boot { node, generation: Generation::from_u64(1) }, addresses);
     let Ok(node) = Membership::new(Config::lan(), local, seed, now) else { panic!("the preset is valid") };

@@ -1,4 +1,5 @@
-//! Whatever a stranger sends, it is not let in; and whatever follows the released part of a hello, that is answered.
+//! Fuzzes the handshake. An unauthenticated peer must never be admitted, and a hello must be answered
+//! whatever bytes follow its known fields.
 
 #![no_main]
 
@@ -33,7 +34,7 @@ fuzz_target!(|input: (&[u8], &[u8])| {
     acceptor.handle_message(second);
     refuses(&mut acceptor);
 
-    // Who shows the passport of another one has no proof for it.
+    // A peer that presents another peer's certificate lacks the private key, and cannot authenticate.
     let mut hello = OPERATOR.clone();
     hello.extend(first);
     let mut acceptor = handshake(End::Acceptor, "a");
@@ -43,17 +44,19 @@ fuzz_target!(|input: (&[u8], &[u8])| {
     assert!(acceptor.passport().is_none());
 });
 
-/// The hello of an operator who has a passport.
+/// The hello of an operator that has a valid certificate.
 static OPERATOR: LazyLock<Vec<u8>> = LazyLock::new(|| {
     let (Ok(name), Ok(secret)) = (NodeId::new("night"), SECRET.parse::<Secret>()) else {
-        panic!("both are valid");
+        panic!("the node name and secret are valid");
     };
     let (control, key) = (Credential::from(&secret), PassportKey::generate(&SystemEntropy::new()));
-    let passport =
+    let certificate =
         Passport::of_operator(PassportKind::Passport, name.clone(), key.public(), Rights::new(Right::Run));
-    let Ok(signed) = control.issue("media", &passport) else { panic!("a control node signs it") };
+    let Ok(signed) = control.issue("media", &certificate) else {
+        panic!("a control node can sign the certificate")
+    };
     let Ok(login) = Login::new("media", *control.control_public(), signed, key, Vec::new()) else {
-        panic!("it is signed");
+        panic!("the certificate has a valid signature");
     };
     let boot = Boot { node: name, generation: Generation::from_u64(1) };
     let local = LocalNode { cluster: "media".into(), boot, role: Role::Operator };
@@ -63,7 +66,7 @@ static OPERATOR: LazyLock<Vec<u8>> = LazyLock::new(|| {
 
 fn handshake(end: End, name: &str) -> Handshake {
     let (Ok(node), Ok(secret)) = (NodeId::new(name), SECRET.parse::<Secret>()) else {
-        panic!("both are valid");
+        panic!("the node name and secret are valid");
     };
     let boot = Boot { node, generation: Generation::from_u64(1) };
     let local = LocalNode { cluster: "media".into(), boot, role: Role::Control };
@@ -72,6 +75,9 @@ fn handshake(end: End, name: &str) -> Handshake {
 
 fn refuses(handshake: &mut Handshake) {
     while let Some(event) = handshake.poll_event() {
-        assert!(matches!(event, HandshakeEvent::Failed(_)), "let in: {event:?}");
+        assert!(
+            matches!(event, HandshakeEvent::Failed(_)),
+            "an unauthenticated peer was admitted: {event:?}"
+        );
     }
 }

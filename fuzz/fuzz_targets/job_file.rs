@@ -1,5 +1,5 @@
-//! What people write down: a job file is a job that is written and read back alike, or every mistake is told; lists of peers are read or
-//! refused.
+//! Fuzzes the parsers of job files and peer lists. A valid job must be representable as a job file again, and
+//! an invalid one must yield at least one error.
 
 #![no_main]
 
@@ -15,7 +15,7 @@ fuzz_target!(|bytes: &[u8]| {
     }
     let Ok(table) = text.parse::<toml::Table>() else { return };
     match job_of(table) {
-        Err(mistakes) => assert!(!mistakes.is_empty()),
+        Err(errors) => assert!(!errors.is_empty()),
         Ok(job) => {
             let file = file_of(&job);
             assert!(file.is_whole, "{}", file.text);

@@ -1,4 +1,5 @@
-//! Any text is labels or refused; what is taken prints to a text that parses to the same, and changes keep it so.
+//! Fuzzes the label parser. Accepted labels must round-trip through `Display`, also after an update and a
+//! removal.
 
 #![no_main]
 

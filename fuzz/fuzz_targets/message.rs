@@ -1,4 +1,5 @@
-//! Any frame is a message that encodes to itself, or is refused; and whatever it is, neither end of a session panics.
+//! Fuzzes the messages of worker sessions. A decoded frame must round-trip through its encoding, and no frame
+//! may panic either side of a session.
 
 #![no_main]
 
@@ -33,7 +34,8 @@ fuzz_target!(|input: (u8, &[u8])| {
     }
 });
 
-/// What a session lets through is a message of that kind, within its cap, and under the present fence if it needs one.
+/// Checks that a message admitted by a session has the frame's kind, is within its size limit, and carries
+/// the current fence if its kind requires one.
 fn admit(side: Side, frame: &Frame) {
     static START: OnceLock<Instant> = OnceLock::new();
     let now = *START.get_or_init(Instant::now);

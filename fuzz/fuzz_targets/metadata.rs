@@ -1,5 +1,5 @@
-//! What control nodes tell each other of jobs, labels and all else, changed anywhere on the way: it is taken or refused, and both nodes go
-//! on within their limits.
+//! Fuzzes metadata replication by corrupting the messages between two control nodes. Both nodes must keep
+//! running and stay within their size limits.
 
 #![no_main]
 
@@ -10,18 +10,18 @@ use libfuzzer_sys::fuzz_target;
 use phalanx_base::{Boot, Generation, NodeId};
 use phalanx_metadata::{Key, MESSAGE_BYTES_MAX, Message, Metadata, MetadataConfig, Rule, Table};
 
-/// How often both nodes tell each other everything that they have to say.
+/// The number of rounds. In each round, both nodes send all their pending messages.
 const ROUNDS: u8 = 20;
 
 const UNIX_MS: u64 = 1_700_000_000_000;
 
-// At which message, where in it, and what changes there.
+// Each change is a message number, an offset in that message, and a byte to XOR there.
 fuzz_target!(|changes: Vec<(u8, u16, u8)>| {
     let (Ok(table), Ok(anna), Ok(bela)) = (Table::new("jobs"), NodeId::new("anna"), NodeId::new("bela"))
     else {
-        panic!("all are valid");
+        panic!("the table and node names are valid");
     };
-    let Ok(key) = Key::new(table.clone(), "nightly") else { panic!("it is valid") };
+    let Ok(key) = Key::new(table.clone(), "nightly") else { panic!("the key is valid") };
     let config = MetadataConfig { tables: [(table, Rule::LastWriter)].into(), ..MetadataConfig::default() };
     let boots = [anna, bela].map(|node| Boot { node, generation: Generation::from_u64(1) });
     let live = boots.each_ref().map(|boot| boot.node.clone());
@@ -48,7 +48,7 @@ fuzz_target!(|changes: Vec<(u8, u16, u8)>| {
                 number = number.saturating_add(1);
                 if let Ok(message) = Message::decode(&message) {
                     assert_eq!(Message::decode(&message.encode()).as_ref(), Ok(&message));
-                    // An error says why, and both go on.
+                    // A corrupt message may be rejected. Both nodes continue either way.
                     let _ = nodes[1 - from].handle_message(now, unix_ms, &boots[from].node, message);
                 }
             }

@@ -1,4 +1,5 @@
-//! What a peer sends where a link goes over TCP: the same events in any pieces, or the link ends.
+//! Fuzzes the multiplexer that carries a link over TCP. The result must not depend on where the input is
+//! split.
 
 #![no_main]
 

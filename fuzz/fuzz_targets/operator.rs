@@ -1,4 +1,5 @@
-//! What an operator asks, and what a control node answers: a message that encodes to itself, or refused.
+//! Fuzzes the decoders of operator requests and replies. A decoded message must round-trip through its
+//! encoding.
 
 #![no_main]
 
@@ -8,14 +9,14 @@ use phalanx_operator::{Reply, Request, rewritten_reply, rewritten_request};
 fuzz_target!(|bytes: &[u8]| {
     if let Ok(request) = Request::decode(bytes) {
         let again = request.encode().map(|bytes| Request::decode(&bytes));
-        // A list that fits may be too long in the form in which we write it.
+        // Encoding may fail, because a list that fit in the input can exceed the limit in our own encoding.
         assert!(again.is_err() || again == Ok(Ok(request)));
     }
     if let Ok(reply) = Reply::decode(bytes) {
         let again = reply.encode().map(|bytes| Reply::decode(&bytes));
         assert!(again.is_err() || again == Ok(Ok(reply)));
     }
-    // Of the second version.
+    // Version 2 of the protocol.
     for rewritten in [rewritten_request, rewritten_reply] {
         if let Some(again) = rewritten(bytes) {
             assert_eq!(rewritten(&again), Some(again));

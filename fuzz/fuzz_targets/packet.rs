@@ -1,4 +1,6 @@
-//! What a client of MQTT sends, in any pieces, gives the same packets, each within its limits; or it is refused in words that its version knows.
+//! Fuzzes the MQTT packet decoder. The result must not depend on how the input is split into chunks, and
+//! packets must be within their limits. Malformed input must be answered with a CONNACK, a DISCONNECT or
+//! nothing.
 
 #![no_main]
 
@@ -6,22 +8,25 @@ use bytes::BytesMut;
 use libfuzzer_sys::fuzz_target;
 use phalanx_mqtt::{Decoder, FILTERS_MAX, Malformed, PACKET_BYTES_MAX, Packet, USER_PROPERTIES_MAX};
 
-/// A client of MQTT 3.1.1 comes, or one of 5: the rest is what it says once it is let in.
+/// CONNECT packets of MQTT 3.1.1 and MQTT 5. The fuzz input is decoded as the traffic that follows one of
+/// them.
 const CONNECTS: [&[u8]; 2] =
     [b"\x10\x0D\0\x04MQTT\x04\x02\0\0\0\x01a", b"\x10\x0E\0\x04MQTT\x05\x02\0\0\0\0\x01a"];
 
 fuzz_target!(|input: (&[u8], u8, u8)| {
     let (bytes, cut, version) = input;
     let begin = CONNECTS.get(usize::from(version)).copied();
-    let whole = decode(begin, [bytes]);
-    assert_eq!(decode(begin, bytes.chunks(usize::from(cut).max(1))), whole);
-    let (packets, malformed) = whole;
+    let unsplit = decode(begin, [bytes]);
+    assert_eq!(decode(begin, bytes.chunks(usize::from(cut).max(1))), unsplit);
+    let (packets, malformed) = unsplit;
     for packet in packets {
         match packet {
             Packet::Publish(publish) => {
                 assert!(publish.payload.len() <= PACKET_BYTES_MAX);
                 assert!(publish.topic.is_some() || publish.alias.is_some());
-                assert!(publish.properties.is_none_or(|says| says.user.len() <= USER_PROPERTIES_MAX));
+                assert!(
+                    publish.properties.is_none_or(|properties| properties.user.len() <= USER_PROPERTIES_MAX)
+                );
             }
             Packet::Subscribe(subscribe) => assert!((1..=FILTERS_MAX).contains(&subscribe.filters.len())),
             Packet::Unsubscribe(unsubscribe) => {
@@ -36,7 +41,8 @@ fuzz_target!(|input: (&[u8], u8, u8)| {
     }
 });
 
-/// Every packet in these pieces, and what ended them, if anything did.
+/// Decodes `pieces` as one stream, after the CONNECT packet `begin` if there is one. Returns the packets, and
+/// the error that stopped decoding, if any.
 fn decode<'a>(
     begin: Option<&[u8]>,
     pieces: impl IntoIterator<Item = &'a [u8]>,

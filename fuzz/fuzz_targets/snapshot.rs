@@ -1,4 +1,5 @@
-//! What a node has stored, damaged anywhere: it is taken back or refused, and the node goes on within its limits.
+//! Fuzzes the loading of corrupt snapshots. The node must restore or reject each one, and stay within its
+//! size limits.
 
 #![no_main]
 
@@ -12,11 +13,14 @@ use phalanx_metadata::{Key, Metadata, MetadataConfig, Rule, Table};
 
 const UNIX_MS: u64 = 1_700_000_000_000;
 
-// Where it is damaged, and how; and any bytes instead.
+// The input is a list of offsets and bytes to XOR into a valid snapshot, and arbitrary bytes to load as a
+// snapshot.
 fuzz_target!(|input: (Vec<(u16, u8)>, &[u8])| {
     let (changes, other) = input;
     let _ = RosterSnapshot::decode(other);
-    let (Ok(table), Ok(anna)) = (Table::new("jobs"), NodeId::new("anna")) else { panic!("both are valid") };
+    let (Ok(table), Ok(anna)) = (Table::new("jobs"), NodeId::new("anna")) else {
+        panic!("the table and node names are valid")
+    };
     let config =
         MetadataConfig { tables: [(table.clone(), Rule::LastWriter)].into(), ..MetadataConfig::default() };
     let boot = Boot { node: anna, generation: Generation::from_u64(1) };
@@ -24,7 +28,7 @@ fuzz_target!(|input: (Vec<(u16, u8)>, &[u8])| {
     let node = || Metadata::new(boot.clone(), config.clone(), now, UNIX_MS, 1);
     let mut first = node();
     for name in ["nightly", "weekly"] {
-        let Ok(key) = Key::new(table.clone(), name) else { panic!("it is valid") };
+        let Ok(key) = Key::new(table.clone(), name) else { panic!("the key is valid") };
         assert!(first.set(now, UNIX_MS, &key, Bytes::from_static(b"every")).is_ok());
     }
     let mut stored = first.snapshot(UNIX_MS).to_vec();

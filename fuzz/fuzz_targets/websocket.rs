@@ -1,4 +1,5 @@
-//! What a client sends where links are carried by WebSocket: no more comes out than went in, the same in any pieces, or it is refused.
+//! Fuzzes the server side of the WebSocket transport. The output must not be longer than the input, and must
+//! not depend on where the input is split.
 
 #![no_main]
 
@@ -12,28 +13,29 @@ const HEAD: &[u8] = b"GET /phalanx HTTP/1.1\r\nHost: a\r\nUpgrade: websocket\r\n
 
 fuzz_target!(|input: (&[u8], u16)| {
     let (bytes, cut) = input;
-    // Another head.
+    // Also parse the input as an HTTP upgrade request.
     let _ = UpgradeRequest::receive(&mut &bytes[..]).now_or_never();
 
-    let whole = read(bytes, b"");
-    assert!(whole.0.len() <= bytes.len());
+    let unsplit = read(bytes, b"");
+    assert!(unsplit.0.len() <= bytes.len());
     let (first, second) = bytes.split_at(usize::from(cut).min(bytes.len()));
-    assert_eq!(read(first, second), whole);
+    assert_eq!(read(first, second), unsplit);
 });
 
-/// All that comes out of these pieces once the client is let in, and whether it ends in order.
+/// Accepts a WebSocket upgrade and reads `first` and `second` as the client's frames. Returns the payload,
+/// and whether the stream ended without an error.
 fn read(first: &[u8], second: &[u8]) -> (Vec<u8>, bool) {
     let reading = async {
         let Ok(request) = UpgradeRequest::receive(&mut &HEAD[..]).await else {
-            panic!("it asks for WebSocket")
+            panic!("the upgrade request is valid")
         };
         let Ok(mut stream) = request.accept(join(first.chain(second), sink()), None).await else {
-            panic!("its answer is taken");
+            panic!("the upgrade response can be written");
         };
         let mut read = Vec::new();
         let end = stream.read_to_end(&mut read).await;
         (read, end.is_ok())
     };
-    let Some(read) = reading.now_or_never() else { panic!("nothing of it waits") };
+    let Some(read) = reading.now_or_never() else { panic!("in-memory I/O never blocks") };
     read
 }

@@ -1,18 +1,18 @@
-//! The cargo that runs us, ready to be run by us.
+//! Runs cargo as a subprocess of xtask.
 //!
-//! `cargo run` tells its program about the package it belongs to. Build scripts (ring's, for one) look at the same
-//! variables to know *their* package, and would run again whenever cargo is started from here rather than from a
-//! shell; so these are not passed on.
+//! `cargo run` sets environment variables that describe the package it runs. Build scripts such as ring's
+//! watch the same variables, and would rerun whenever cargo is started from here instead of from a shell.
+//! These variables are therefore removed.
 
 use std::env;
 use std::path::Path;
 use std::process::{Command, ExitCode};
 
-/// What the names of the variables begin with that `cargo run` sets for the program it starts.
+/// The prefixes of the environment variables that `cargo run` sets for the program it starts.
 const OF_THE_PACKAGE: [&str; 6] =
     ["CARGO_PKG_", "CARGO_MANIFEST_", "CARGO_BIN_", "CARGO_CRATE_NAME", "CARGO_PRIMARY_PACKAGE", "OUT_DIR"];
 
-/// A command that runs the cargo of the present toolchain in `folder`.
+/// Returns a command that runs the current toolchain's cargo in `directory`.
 pub(crate) fn cargo(folder: &Path) -> Command {
     let program = env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let mut command = Command::new(program);
@@ -25,18 +25,18 @@ pub(crate) fn cargo(folder: &Path) -> Command {
     command
 }
 
-/// Lets a command take the place of this process, so that streams, signals and exit code are its own. Returns only where
-/// the system cannot do that.
+/// Replaces this process with `command`, which then owns the standard streams, signals and exit code. Returns
+/// only on error.
 #[cfg(unix)]
 pub(crate) fn become_it(command: &mut Command) -> Result<ExitCode, String> {
     use std::os::unix::process::CommandExt;
-    Err(format!("cargo does not start: {}", command.exec()))
+    Err(format!("cannot run cargo: {}", command.exec()))
 }
 
-/// Lets a command take the place of this process, as far as the system can.
+/// Runs `command` and returns its exit code. This platform cannot replace a process.
 #[cfg(not(unix))]
-pub(crate) fn become_it(command: &mut Command) -> Result<ExitCode, String> {
-    let status = command.status().map_err(|error| format!("cargo does not start: {error}"))?;
+pub(crate) fn exec(command: &mut Command) -> Result<ExitCode, String> {
+    let status = command.status().map_err(|error| format!("cannot run cargo: {error}"))?;
     let code = status.code().and_then(|code| u8::try_from(code).ok()).unwrap_or(1);
     Ok(ExitCode::from(code))
 }

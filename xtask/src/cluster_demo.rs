@@ -1,7 +1,7 @@
-//! `cargo xtask cluster-demo`: builds the demonstration and becomes it.
+//! `cargo xtask cluster-demo`: builds the demo, and replaces this process with it.
 //!
-//! Nothing stands between the demonstration and its terminal: where the system can, this process is replaced by
-//! cargo and then by the program, so that Ctrl-C, standard streams and exit code are the program's own.
+//! On Unix, this process is replaced by cargo and then by the demo, so the demo directly owns Ctrl-C, the
+//! standard streams and the exit code.
 
 use std::io::{IsTerminal, stderr};
 use std::process::ExitCode;
@@ -9,11 +9,12 @@ use std::process::ExitCode;
 use crate::Workspace;
 use crate::cargo::{become_it, cargo};
 
-/// Builds and runs the demonstration with these arguments. Returns only where a process cannot be replaced.
+/// Builds and runs the demo with `arguments`. On Unix this replaces the process, and returns only on error.
 pub(crate) fn run(arguments: &[String]) -> Result<ExitCode, String> {
     let root = Workspace::load()?.root;
-    eprintln!("cluster-demo: builds first; that takes minutes the first time, then seconds");
-    let here = std::env::current_dir().map_err(|error| format!("the current folder is gone: {error}"))?;
+    eprintln!("cluster-demo: building; the first build takes a few minutes");
+    let here =
+        std::env::current_dir().map_err(|error| format!("cannot get the current directory: {error}"))?;
     let mut command = cargo(&here);
     command.args(cargo_arguments(
         &root.join("Cargo.toml").to_string_lossy(),
@@ -23,7 +24,8 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode, String> {
     become_it(&mut command)
 }
 
-/// What cargo is told. Its progress is shown to people; in a log it would only be noise.
+/// Returns the arguments for cargo. Its progress output is shown only in a terminal, because it would clutter
+/// a log.
 fn cargo_arguments(manifest: &str, at_a_terminal: bool, arguments: &[String]) -> Vec<String> {
     let quiet = if at_a_terminal { &[][..] } else { &["--quiet"][..] };
     let fixed = ["run", "--profile", "demo", "--package", "cluster-demo", "--manifest-path", manifest];
@@ -32,8 +34,8 @@ fn cargo_arguments(manifest: &str, at_a_terminal: bool, arguments: &[String]) ->
     fixed.chain(["--".to_owned()]).chain(arguments.iter().cloned()).collect()
 }
 
-/// What the program is to be built with: a compiler of WebAssembly and a client of Docker only where they are asked for.
-/// Mistakes in the arguments are the program's to name.
+/// Returns the features to build the demo with. The WebAssembly compiler and the Docker client are included
+/// only if `--with` asks for them. The demo itself reports invalid arguments.
 fn features(arguments: &[String]) -> Vec<&'static str> {
     let values = arguments.iter().zip(arguments.iter().skip(1)).filter(|(option, _)| *option == "--with");
     let parts: Vec<&str> = values.flat_map(|(_, value)| value.split(',')).collect();
@@ -50,7 +52,7 @@ mod tests {
         let told = cargo_arguments("M", true, &given);
         let dashes = told.iter().position(|argument| argument == "--").expect("cargo needs the separator");
         assert_eq!(told[dashes + 1..], given);
-        assert!(!told[..dashes].contains(&"--quiet".to_owned()), "people see cargo's progress");
+        assert!(!told[..dashes].contains(&"--quiet".to_owned()), "cargo's progress is shown in a terminal");
     }
 
     #[test]

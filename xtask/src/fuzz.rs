@@ -1,4 +1,4 @@
-//! `cargo xtask fuzz`: builds the fuzz targets, and gives each of them inputs for a time.
+//! `cargo xtask fuzz`: builds the fuzz targets, and runs each for a fixed time.
 
 use std::collections::VecDeque;
 use std::path::Path;
@@ -9,23 +9,23 @@ use std::thread;
 use crate::Workspace;
 use crate::cargo::cargo;
 
-/// For how long each target runs where nothing is said.
+/// The default running time of each target, in seconds.
 const SECONDS: u32 = 10;
 
-/// An input that takes longer, or more memory, has found something.
+/// The libFuzzer limits. An input that needs more time or memory counts as a failure.
 const LIMITS: [&str; 2] = ["-timeout=10", "-rss_limit_mb=1024"];
 
-/// What libFuzzer says at its end of how many inputs there were.
+/// The prefix of the line in libFuzzer's final statistics that gives the number of inputs.
 const INPUTS: &str = "stat::number_of_executed_units:";
 
-/// How many of the last lines of a target are shown that has found something.
+/// The number of trailing output lines to show for a failed target.
 const LINES_SHOWN: usize = 40;
 
-/// What was asked for.
+/// The command-line options of `cargo xtask fuzz`.
 #[derive(Debug, PartialEq, Eq)]
 struct Asked {
     seconds: u32,
-    /// All of them, if there are none.
+    /// The targets to run. Empty means all.
     targets: Vec<String>,
 }
 
@@ -38,10 +38,12 @@ impl Asked {
                 "--seconds" => {
                     let seconds =
                         rest.next().and_then(|number| number.parse().ok()).filter(|seconds| *seconds > 0);
-                    asked.seconds = seconds.ok_or("--seconds wants a whole number from 1 on")?;
+                    asked.seconds = seconds.ok_or("--seconds needs a positive integer")?;
                 }
                 option if option.starts_with('-') => {
-                    return Err(format!("{option:?} is not known: cargo xtask fuzz [--seconds N] [TARGET]…"));
+                    return Err(format!(
+                        "unknown option {option:?}; usage: cargo xtask fuzz [--seconds N] [TARGET]…"
+                    ));
                 }
                 target => asked.targets.push(target.to_owned()),
             }
@@ -49,31 +51,31 @@ impl Asked {
         Ok(asked)
     }
 
-    /// The targets that are asked for, of these.
+    /// Returns the requested targets. Fails if one of them is not in `all`.
     fn of(&self, all: Vec<String>) -> Result<Vec<String>, String> {
         match self.targets.iter().find(|target| !all.contains(target)) {
-            Some(unknown) => Err(format!("no target is called {unknown:?}; there are {}", all.join(", "))),
+            Some(unknown) => Err(format!("unknown target {unknown:?}; the targets are {}", all.join(", "))),
             None if self.targets.is_empty() => Ok(all),
             None => Ok(self.targets.clone()),
         }
     }
 }
 
-/// Runs the targets, as many at one time as there are processors. Fails where one of them has found something.
+/// Runs the targets in parallel, one per core. Fails if any of them finds a failing input.
 pub(crate) fn run(arguments: &[String]) -> Result<ExitCode, String> {
     let asked = Asked::parse(arguments)?;
     let folder = Workspace::load()?.root.join("fuzz");
     let targets = asked.of(targets(&folder)?)?;
     eprintln!(
-        "fuzz: builds {} targets in release mode first; that takes minutes the first time",
+        "fuzz: building in release mode (targets: {}); the first build takes a few minutes",
         targets.len()
     );
     let mut build = cargo(&folder);
     build.args(["build", "--release", "--quiet", "--locked"]);
     build.args(targets.iter().flat_map(|target| ["--bin", target]));
-    let built = build.status().map_err(|error| format!("cargo does not start: {error}"))?;
+    let built = build.status().map_err(|error| format!("cannot run cargo: {error}"))?;
     if !built.success() {
-        return Err("the fuzz targets do not build".to_owned());
+        return Err("cannot build the fuzz targets".to_owned());
     }
     let waiting = Mutex::new(VecDeque::from(targets));
     let next = || waiting.lock().unwrap_or_else(PoisonError::into_inner).pop_front();
@@ -83,7 +85,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode, String> {
             scope.spawn(|| {
                 while let Some(target) = next() {
                     if let Err(what) = feed(&folder, &target, asked.seconds) {
-                        eprintln!("{target}: FOUND something:\n{what}");
+                        eprintln!("{target}: FAILED:\n{what}");
                         found.lock().unwrap_or_else(PoisonError::into_inner).push(target);
                     }
                 }
@@ -94,24 +96,26 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode, String> {
     if found.is_empty() {
         return Ok(ExitCode::SUCCESS);
     }
-    Err(format!("{} found something: fuzz/README.md says how to see it again", found.join(", ")))
+    Err(format!("fuzzing failed for {}; see fuzz/README.md for how to reproduce it", found.join(", ")))
 }
 
-/// The targets by their files.
+/// Returns the sorted names of the targets, taken from their file names.
 fn targets(folder: &Path) -> Result<Vec<String>, String> {
     let folder = folder.join("fuzz_targets");
-    let files = std::fs::read_dir(&folder).map_err(|error| format!("{}: {error}", folder.display()))?;
+    let files =
+        std::fs::read_dir(&folder).map_err(|error| format!("cannot read {}: {error}", folder.display()))?;
     let names = files.flatten().filter_map(|file| file.path().file_stem()?.to_str().map(str::to_owned));
     let mut names: Vec<String> = names.collect();
     names.sort();
     Ok(names)
 }
 
-/// Gives a target inputs for so long. The error is what it said last.
+/// Fuzzes `target` for `seconds`. On failure, returns the last lines of its output.
 fn feed(folder: &Path, target: &str, seconds: u32) -> Result<(), String> {
     let corpus = format!("corpus/{target}");
     for place in [&*corpus, "artifacts"] {
-        std::fs::create_dir_all(folder.join(place)).map_err(|error| format!("{place}: {error}"))?;
+        std::fs::create_dir_all(folder.join(place))
+            .map_err(|error| format!("cannot create {place}: {error}"))?;
     }
     let mut command = cargo(folder);
     command.args(["run", "--release", "--quiet", "--locked", "--bin", target, "--", &corpus]);
@@ -121,14 +125,14 @@ fn feed(folder: &Path, target: &str, seconds: u32) -> Result<(), String> {
         &format!("-max_total_time={seconds}"),
     ]);
     let output = command.args(LIMITS).stdin(Stdio::null()).output();
-    let output = output.map_err(|error| format!("cargo does not start: {error}"))?;
+    let output = output.map_err(|error| format!("cannot run cargo: {error}"))?;
     let said = String::from_utf8_lossy(&output.stderr);
     if !output.status.success() {
         let lines: Vec<&str> = said.lines().collect();
         return Err(lines[lines.len().saturating_sub(LINES_SHOWN)..].join("\n"));
     }
     let inputs = said.lines().find_map(|line| line.strip_prefix(INPUTS)).map_or("?", str::trim);
-    println!("{target:12} {inputs:>12} inputs in {seconds} s, and nothing found");
+    println!("{target:12} {inputs:>12} inputs in {seconds} s, no failures");
     Ok(())
 }
 
@@ -162,15 +166,18 @@ mod tests {
         );
     }
 
-    /// A file without its entry would never be built.
+    /// A target that is missing from `Cargo.toml` would never be built.
     #[test]
     fn each_target_has_its_entry_and_its_line() {
-        let root = Workspace::load().expect("the tests run inside of it").root.join("fuzz");
-        let read = |name| std::fs::read_to_string(root.join(name)).expect("it is there");
+        let root = Workspace::load().expect("the tests run inside the workspace").root.join("fuzz");
+        let read = |name| std::fs::read_to_string(root.join(name)).expect("the file exists");
         let (manifest, page) = (read("Cargo.toml"), read("README.md"));
-        for target in targets(&root).expect("there are some") {
-            assert!(manifest.contains(&format!("name = \"{target}\"")), "{target} in Cargo.toml");
-            assert!(page.contains(&format!("| `{target}` |")), "{target} in README.md");
+        for target in targets(&root).expect("the targets can be listed") {
+            assert!(
+                manifest.contains(&format!("name = \"{target}\"")),
+                "{target} is missing from Cargo.toml"
+            );
+            assert!(page.contains(&format!("| `{target}` |")), "{target} is missing from README.md");
         }
     }
 }

@@ -1,7 +1,8 @@
-//! `cargo xtask instructions`: how many instructions the hot paths take, beside what they took before.
+//! `cargo xtask instructions`: counts the instructions of the hot paths, and compares them with the recorded
+//! counts.
 //!
-//! valgrind counts them, the same whatever else the machine does, so that a change of some hundredths is seen. Each subject runs so many times
-//! and twice as often; the difference is its own, without what the program does before.
+//! Valgrind's counts do not depend on the machine's load, so changes of a few percent are visible. Each
+//! subject runs N times and then 2N times, and the difference excludes the program's setup.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -12,19 +13,19 @@ use std::process::{Command, ExitCode};
 use crate::Workspace;
 use crate::cargo::cargo;
 
-/// The benches with such subjects, by package, and how often theirs are repeated.
+/// The benchmarks to count, each as its package, name and number of repetitions.
 const BENCHES: [(&str, &str, u64); 2] =
     [("phalanx-jobs", "cores", 2_000), ("phalanx-placement", "placement", 10)];
 
-/// Where the table is kept, so that its history shows the change.
+/// The file that records the counts, so that its history shows how they changed.
 const TABLE: &str = "docs/reference/benchmarks/instructions.md";
 
-/// Counts all subjects, prints the table, and writes it where `--write` is said.
+/// Counts all subjects and prints the table. With `--write`, also updates the recorded table.
 pub(crate) fn run(arguments: &[String]) -> Result<ExitCode, String> {
     let writes = match arguments {
         [] => false,
         [word] if word == "--write" => true,
-        _ => return Err("cargo xtask instructions takes --write or nothing".to_owned()),
+        _ => return Err("usage: cargo xtask instructions [--write]".to_owned()),
     };
     let root = Workspace::load()?.root;
     let before = read(&fs::read_to_string(root.join(TABLE)).unwrap_or_default());
@@ -48,17 +49,17 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode, String> {
     }
     print!("{table}");
     if writes {
-        fs::write(root.join(TABLE), table).map_err(|error| format!("{TABLE}: {error}"))?;
+        fs::write(root.join(TABLE), table).map_err(|error| format!("cannot write {TABLE}: {error}"))?;
     }
     Ok(ExitCode::SUCCESS)
 }
 
-/// One bench, run by cargo.
+/// A benchmark target that is run through cargo.
 struct Bench<'a> {
     root: &'a Path,
     package: &'a str,
     bench: &'a str,
-    /// What cargo runs programs with: the name of the variable, and the command.
+    /// Cargo's target runner, as the name of its environment variable and the command.
     runner: Option<(String, String)>,
 }
 
@@ -73,39 +74,41 @@ impl Bench<'_> {
     }
 }
 
-/// Lets cargo run programs of this machine under valgrind.
+/// Returns the environment variable and value that make cargo run host programs under valgrind.
 fn runner() -> Result<(String, String), String> {
     let version = output({
         let mut rustc = Command::new("rustc");
         rustc.arg("-vV");
         rustc
     })?;
-    let host =
-        version.lines().find_map(|line| line.strip_prefix("host: ")).ok_or("rustc does not name its host")?;
+    let host = version
+        .lines()
+        .find_map(|line| line.strip_prefix("host: "))
+        .ok_or("cannot find the host triple in the output of `rustc -vV`")?;
     let name = format!("CARGO_TARGET_{}_RUNNER", host.to_uppercase().replace('-', "_"));
     Ok((name, "valgrind --tool=callgrind --callgrind-out-file=/dev/null".to_owned()))
 }
 
 fn output(mut command: Command) -> Result<String, String> {
-    let output = command.output().map_err(|error| format!("{command:?} does not start: {error}"))?;
+    let output = command.output().map_err(|error| format!("cannot run {command:?}: {error}"))?;
     if !output.status.success() {
-        return Err(format!("{command:?}: {}", String::from_utf8_lossy(&output.stderr).trim()));
+        return Err(format!("{command:?} failed: {}", String::from_utf8_lossy(&output.stderr).trim()));
     }
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
-/// What valgrind has counted in a run.
+/// Runs `command`, and returns the instruction count that valgrind reports.
 fn counted(mut command: Command) -> Result<u64, String> {
-    let output = command.output().map_err(|error| format!("{command:?} does not start: {error}"))?;
+    let output = command.output().map_err(|error| format!("cannot run {command:?}: {error}"))?;
     let said = String::from_utf8_lossy(&output.stderr);
     let count =
         said.lines().find_map(|line| line.split_once("Collected : ")).map(|(_, count)| count.trim().parse());
     count
         .and_then(Result::ok)
-        .ok_or_else(|| format!("valgrind has counted nothing; is it installed? {}", said.trim()))
+        .ok_or_else(|| format!("valgrind reported no instruction count; is it installed? {}", said.trim()))
 }
 
-/// The instructions of each subject in a table that was written before.
+/// Parses a recorded table into the instruction count of each subject.
 fn read(table: &str) -> BTreeMap<String, u64> {
     let row = |line: &str| {
         let mut cells = line.split('|').skip(1).map(str::trim);

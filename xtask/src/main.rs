@@ -1,7 +1,7 @@
-//! The tasks of this workspace that cargo does not have, as `cargo xtask TASK`.
+//! The workspace's development tasks, run as `cargo xtask TASK`.
 //!
-//! One place for what must run before a change is good (`test`, `tidy`) and for showing what the project does
-//! (`cluster-demo`), in Rust, so that it runs wherever the project builds. This file only chooses the task.
+//! They include the checks that a change must pass (`test`, `tidy`) and the demo (`cluster-demo`). They are
+//! written in Rust, so that they run wherever the project builds. This file only dispatches to a task.
 
 mod bench;
 mod cargo;
@@ -19,40 +19,39 @@ use std::process::ExitCode;
 
 use workspace::Workspace;
 
-/// What `cargo xtask` prints when it is not told what to do.
-const USAGE: &str = "\
-cargo xtask TASK
+/// The help text, which is also printed when no task is given.
+const USAGE: &str = "cargo xtask TASK
 
   test [--quick | --full] [--list] [--keep-going] [--only STEP]…
-      everything that must hold before a change is good, cheapest first; stops at the first failure
-        --quick       what the last edit can break: all is compiled, and the changed packages are tested but for long tests
-        --full        also what takes an hour: ignored tests, simulated clusters, planted mistakes, the last release
-        --list        print the steps and what each one runs, and run none
-        --keep-going  run the other steps after a failure
-        --only STEP   run the steps of that name (first word) only; may be given several times
+      run all checks that a change must pass, cheapest first; stops at the first failure
+        --quick       compile everything, but test only the changed packages and skip long tests
+        --full        also run the slow checks (an hour): ignored tests, simulations, mutants, earlier releases
+        --list        print the steps and their commands without running them
+        --keep-going  run the remaining steps after a failure
+        --only STEP   run only the steps whose name starts with this word; may be repeated
   tidy
-      the rules of this workspace that no compiler checks, and its longest files and functions
+      check the workspace's conventions, and list its longest files and functions
   cluster-demo [ARGUMENT]…
-      a cluster of real processes on this machine that does real work while some of it is killed;
+      run a workload on a cluster of real processes on this machine, while nodes are killed and added;
       cargo xtask cluster-demo --help lists its arguments
   sim [ARGUMENT]…
-      simulated clusters under faults, by the hundred, each in one thread and in virtual time;
+      run simulated clusters with injected faults, each on one thread and in virtual time;
       cargo xtask sim --help lists its arguments
   bench [ARGUMENT]…
-      what we cost beside other ways to the same end (TCP, TLS, QUIC, gRPC, NATS, Erlang), in ratios;
+      compare the performance of Phalanx with alternatives (TCP, TLS, QUIC, gRPC, NATS, Erlang);
       cargo xtask bench --help lists its arguments
   fuzz [--seconds N] [TARGET]…
-      gives each decoder that faces others arbitrary input, for ten seconds unless told otherwise
+      fuzz the decoders of untrusted input, for ten seconds each by default
   instructions [--write]
-      how many instructions the hot paths take, beside what they took before; needs valgrind
+      count the instructions of the hot paths, and compare them with the recorded counts; needs valgrind
   release [--profile PROFILE]
-      the program as it is shipped, with a list of its parts and the hashes of both, in target/release-VERSION
+      build the release archive, its bill of materials and their checksums in target/release-VERSION
   compat REVISION [--program PATH] [--without-examples]
-      whether the nodes, the command line and the examples of an earlier version work with this one; takes minutes
-        --program PATH      the earlier version's program, where it is built already
-        --without-examples  leave the examples out
+      check that the nodes, CLI and examples of an earlier version work with this one; takes minutes
+        --program PATH      use this prebuilt executable of the earlier version
+        --without-examples  skip the examples
   help
-      this text
+      print this help
 ";
 
 fn main() -> ExitCode {
@@ -75,7 +74,7 @@ fn main() -> ExitCode {
             print!("{USAGE}");
             Ok(ExitCode::SUCCESS)
         }
-        unknown => Err(format!("no task is called {unknown:?}; `cargo xtask help` lists them")),
+        unknown => Err(format!("unknown task {unknown:?}; see `cargo xtask help`")),
     };
     outcome.unwrap_or_else(|error| {
         eprintln!("error: {error}");

@@ -1,6 +1,8 @@
-//! `cargo xtask release`: the program as it is shipped, with a list of its parts and the hashes of both.
+//! `cargo xtask release`: builds the release archive, its software bill of materials, and the checksums of
+//! both.
 //!
-//! The same commit and compiler give the same bytes in any folder, so that others can check what they are given.
+//! The build is reproducible: the same commit and compiler produce the same bytes in any directory, so others
+//! can verify a release.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -9,27 +11,28 @@ use std::process::{Command, ExitCode};
 use crate::Workspace;
 use crate::cargo::cargo;
 
-/// The package whose program is shipped.
+/// The package and the executable that are released.
 const PACKAGE: &str = "phalanx-cli";
 const PROGRAM: &str = "phalanx";
 
-/// How the program is built unless something else is asked for.
+/// The default cargo profile of a release.
 const PROFILE: &str = "dist";
 
-/// What goes along, from the root.
+/// The files and directories that are packed with the executable, relative to the workspace root.
 const BESIDE: [&str; 4] = ["LICENSE-APACHE", "LICENSE-MIT", "README.md", "deploy"];
 
-/// Without these there is no release: what they add is what users check it by.
+/// The required cargo subcommands and their packages. They produce the dependency lists that users audit a
+/// release with.
 const TOOLS: [(&str, &str); 2] = [("auditable", "cargo-auditable"), ("cyclonedx", "cargo-cyclonedx")];
 
-/// What a release is made of.
+/// The inputs of a release build.
 struct Release {
     workspace: Workspace,
     profile: String,
     version: String,
-    /// The machines that it is for.
+    /// The target triple.
     target: String,
-    /// Of the commit, in seconds since the Unix epoch: files have that time.
+    /// The commit time in seconds since the Unix epoch. It is used as the timestamp of all files.
     time: String,
 }
 
@@ -38,15 +41,17 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode, String> {
     let profile = match arguments {
         [] => PROFILE,
         [option, profile] if option == "--profile" => profile,
-        _ => return Err("cargo xtask release [--profile PROFILE]".to_owned()),
+        _ => return Err("usage: cargo xtask release [--profile PROFILE]".to_owned()),
     };
     let workspace = Workspace::load()?;
     for (command, package) in TOOLS {
         said(cargo(&workspace.root).args([command, "--help"]))
-            .map_err(|_| format!("{package} is missing: cargo install --locked {package}"))?;
+            .map_err(|_| format!("{package} is not installed: run `cargo install --locked {package}`"))?;
     }
     if !git(&workspace.root, &["status", "--porcelain"])?.is_empty() {
-        return Err("the release would have changes that no commit has: commit them first".to_owned());
+        return Err(
+            "the working tree has uncommitted changes: commit them before building a release".to_owned()
+        );
     }
     let time = git(&workspace.root, &["log", "-1", "--format=%ct"])?;
     let release = Release {
@@ -57,21 +62,22 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode, String> {
         workspace,
     };
     let folder = release.workspace.target.join(format!("release-{}", release.version));
-    // Of an earlier try.
+    // Remove the output of an earlier run.
     let _ = fs::remove_dir_all(&folder);
-    fs::create_dir_all(&folder).map_err(|error| format!("{}: {error}", folder.display()))?;
+    fs::create_dir_all(&folder).map_err(|error| format!("cannot create {}: {error}", folder.display()))?;
     let program = release.build()?;
     let parts = release.list_parts(&folder)?;
     let archive = release.pack(&program, &folder)?;
     let sums = said(Command::new("sha256sum").args([&archive, &parts]).current_dir(&folder))?;
-    fs::write(folder.join("SHA256SUMS"), &sums).map_err(|error| format!("SHA256SUMS: {error}"))?;
+    fs::write(folder.join("SHA256SUMS"), &sums)
+        .map_err(|error| format!("cannot write SHA256SUMS: {error}"))?;
     print!("{sums}");
     println!("{}", folder.display());
     Ok(ExitCode::SUCCESS)
 }
 
 impl Release {
-    /// Builds the program with the list of its crates inside, which `cargo audit bin` reads.
+    /// Builds the executable with an embedded list of its crates, which `cargo audit bin` reads.
     fn build(&self) -> Result<PathBuf, String> {
         let mut command = cargo(&self.workspace.root);
         command.args(["auditable", "build", "--locked", "--package", PACKAGE, "--profile", &self.profile]);
@@ -79,27 +85,28 @@ impl Release {
         let name = self.profile.to_uppercase().replace('-', "_");
         command.env(format!("CARGO_PROFILE_{name}_STRIP"), "symbols");
         run_it(&mut command)?;
-        // Cargo's folder for `dev` has another name.
+        // Cargo puts the output of the `dev` profile in `debug`.
         let folder = if self.profile == "dev" { "debug" } else { &self.profile };
         Ok(self.workspace.target.join(folder).join(PROGRAM))
     }
 
-    /// The program names its source files in messages: not by where they lie on this machine.
+    /// Returns the compiler flags that replace this machine's paths, which would otherwise appear in the
+    /// executable's messages.
     fn flags(&self) -> String {
         let home = std::env::var_os("HOME").map(PathBuf::from).unwrap_or_default();
         let registry = std::env::var_os("CARGO_HOME").map_or_else(|| home.join(".cargo"), PathBuf::from);
         let builds = std::env::var_os("CARGO_BUILD_BUILD_DIR").map(PathBuf::from);
-        // Of several that fit, the last one counts.
+        // If several prefixes match, rustc uses the last one.
         let folders = [(registry, "/cargo"), (self.workspace.root.clone(), "/phalanx")];
         let of_builds = [Some(self.workspace.target.clone()), builds];
         let folders = folders.into_iter().chain(of_builds.into_iter().flatten().map(|path| (path, "/build")));
         folders.map(|(from, to)| format!("--remap-path-prefix={}={to} ", from.display())).collect()
     }
 
-    /// Writes the crates that the program is made of, as CycloneDX has it.
+    /// Writes the CycloneDX bill of materials to `directory`, and returns its file name.
     fn list_parts(&self, folder: &Path) -> Result<String, String> {
         let package = self.workspace.packages.iter().find(|package| package.name == PACKAGE);
-        let manifest = &package.ok_or("the program's package is gone")?.manifest_path;
+        let manifest = &package.ok_or("cannot find the phalanx-cli package in the workspace")?.manifest_path;
         let name = format!("{PROGRAM}-{}.cdx", self.version);
         let mut command = cargo(&self.workspace.root);
         command.args([
@@ -113,23 +120,25 @@ impl Release {
         ]);
         run_it(command.arg("--manifest-path").arg(manifest).env("SOURCE_DATE_EPOCH", &self.time))?;
         let name = format!("{name}.json");
-        // It writes one beside each manifest of the workspace that the package needs.
+        // cargo-cyclonedx writes a file next to the manifest of every workspace package that the CLI depends
+        // on.
         for package in &self.workspace.packages {
             let written = package.manifest_path.with_file_name(&name);
             if package.name == PACKAGE {
-                let failed = |error| format!("{name}: {error}");
+                let failed = |error| format!("cannot copy {name}: {error}");
                 let parts = fs::read_to_string(&written).map_err(failed)?;
-                // It names our own crates by where they lie on this machine.
+                // The file identifies the workspace's crates by their local paths.
                 let parts = parts.replace(&*self.workspace.root.to_string_lossy(), "/phalanx");
                 fs::write(folder.join(&name), parts).map_err(failed)?;
             }
-            // Where there is none, none is left.
+            // This fails for a package that got no file.
             let _ = fs::remove_file(written);
         }
         Ok(name)
     }
 
-    /// Packs the program with what goes along. Order, owners and times are the same wherever it is done.
+    /// Packs the executable and the extra files, and returns the archive's name. File order, owners and times
+    /// are fixed, so that the archive is reproducible.
     fn pack(&self, program: &Path, folder: &Path) -> Result<String, String> {
         let name = format!("{PROGRAM}-{}-{}", self.version, self.target);
         let archive = format!("{name}.tar.gz");
@@ -149,28 +158,29 @@ fn version(workspace: &Workspace) -> Result<String, String> {
     Ok(version.to_owned())
 }
 
-/// What this machine is, in the compiler's words.
+/// Returns the host's target triple, as reported by rustc.
 fn host(root: &Path) -> Result<String, String> {
     let output = said(Command::new("rustc").arg("-vV").current_dir(root))?;
     let host = output.lines().find_map(|line| line.strip_prefix("host: "));
-    host.map(str::to_owned).ok_or_else(|| "rustc does not say for which machines it compiles".to_owned())
+    host.map(str::to_owned)
+        .ok_or_else(|| "cannot find the host triple in the output of `rustc -vV`".to_owned())
 }
 
 fn git(root: &Path, arguments: &[&str]) -> Result<String, String> {
     Ok(said(Command::new("git").arg("-C").arg(root).args(arguments))?.trim().to_owned())
 }
 
-/// Runs a command whose output is shown.
+/// Runs a command without capturing its output.
 fn run_it(command: &mut Command) -> Result<(), String> {
-    let status = command.status().map_err(|error| format!("{command:?}: {error}"))?;
-    if status.success() { Ok(()) } else { Err(format!("{command:?}: {status}")) }
+    let status = command.status().map_err(|error| format!("cannot run {command:?}: {error}"))?;
+    if status.success() { Ok(()) } else { Err(format!("{command:?} failed: {status}")) }
 }
 
-/// Runs a command, and gives what it has said.
+/// Runs a command, and returns its stdout.
 fn said(command: &mut Command) -> Result<String, String> {
-    let output = command.output().map_err(|error| format!("{command:?}: {error}"))?;
+    let output = command.output().map_err(|error| format!("cannot run {command:?}: {error}"))?;
     if !output.status.success() {
-        return Err(format!("{command:?}: {}", String::from_utf8_lossy(&output.stderr).trim()));
+        return Err(format!("{command:?} failed: {}", String::from_utf8_lossy(&output.stderr).trim()));
     }
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }

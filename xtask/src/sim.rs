@@ -1,7 +1,7 @@
-//! `cargo xtask sim`: builds the simulator in release mode and becomes it.
+//! `cargo xtask sim`: builds the simulator in release mode, and replaces this process with it.
 //!
-//! It is a build of its own, in a folder of its own: tokio draws by the seed there, so that a seed is the same run each time. With
-//! planted mistakes it is yet another one, so that no other build ever has one.
+//! The simulator has its own target directory, because it needs a build in which tokio's random choices are
+//! seeded. Mutants use a third directory, so that no other build ever contains one.
 
 use std::io::{IsTerminal, stderr};
 use std::path::Path;
@@ -10,21 +10,24 @@ use std::process::{Command, ExitCode};
 use crate::Workspace;
 use crate::cargo::{become_it, cargo};
 
-/// What is added to the compiler's flags: tokio then takes the seed of its draws.
+/// The extra compiler flags that allow seeding tokio's random number generator.
 const SEEDED: &str = "--cfg tokio_unstable";
 
-/// The same where mistakes are wanted too.
+/// The extra compiler flags for a seeded build that also contains the mutants.
 const PLANTED: &str = "--cfg tokio_unstable --cfg phalanx_planted";
 
-/// Mistakes in what the simulator does not run, and the tests that have to find them: these simulate the clients of MQTT at several nodes.
+/// The mutants in code that the simulator does not run, each with the test that must detect it. These tests
+/// simulate MQTT clients on several nodes.
 const IN_TESTS: [(&str, &str); 1] =
     [("no-marks", "moving::a_client_that_hops_between_nodes_gets_each_message")];
 
-/// Builds and runs the simulator with these arguments. Returns only where a process cannot be replaced.
+/// Builds and runs the simulator with `arguments`. On Unix this replaces the process, and returns only on
+/// error.
 pub(crate) fn run(arguments: &[String]) -> Result<ExitCode, String> {
     let root = Workspace::load()?.root;
-    eprintln!("sim: builds in release mode first; that takes minutes the first time, then seconds");
-    let here = std::env::current_dir().map_err(|error| format!("the current folder is gone: {error}"))?;
+    eprintln!("sim: building in release mode; the first build takes a few minutes");
+    let here =
+        std::env::current_dir().map_err(|error| format!("cannot get the current directory: {error}"))?;
     let mut command = cargo(&here);
     command
         .args(["run", "--release", "--package", "cluster-sim", "--manifest-path"])
@@ -48,28 +51,30 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode, String> {
     become_it(command.arg("--").args(arguments))
 }
 
-/// Lets cargo build with mistakes.
+/// Configures a cargo command to build with the mutants.
 fn plant(command: &mut Command, root: &Path) {
     build_with(command, PLANTED, &root.join("target/planted"));
 }
 
-/// Lets cargo build with more flags, and keep what comes of them apart.
+/// Configures a cargo command to build with extra compiler flags, in a separate target directory.
 fn build_with(command: &mut Command, added: &str, folder: &Path) {
     let flags = std::env::var("RUSTFLAGS").map_or(added.to_owned(), |flags| format!("{flags} {added}"));
     command.env("RUSTFLAGS", flags).arg("--target-dir").arg(folder);
 }
 
-/// Runs a test without the mistake and with it: only then it has to fail.
+/// Checks that `test` passes without the mutant `name`, and fails with it.
 fn find_by_test(root: &Path, name: &str, test: &str) -> Result<(), String> {
     for planted in ["", name] {
         let mut command = cargo(root);
         command.args(["test", "--quiet", "--package", "phalanx-mqtt", "--test", "clients"]);
         plant(&mut command, root);
         command.args(["--", "--exact", test]).env("PHALANX_PLANTED", planted);
-        let output = command.output().map_err(|error| format!("cargo does not start: {error}"))?;
+        let output = command.output().map_err(|error| format!("cannot run cargo: {error}"))?;
         if output.status.success() != planted.is_empty() {
             let said = String::from_utf8_lossy(&output.stdout);
-            return Err(format!("with the mistake {planted:?} the test {test} ends like this:\n{said}"));
+            return Err(format!(
+                "the test {test} had an unexpected result with the mutant {planted:?}:\n{said}"
+            ));
         }
     }
     eprintln!("{name:28} found by the test {test}");

@@ -1,4 +1,4 @@
-//! What cargo knows about this workspace: its packages, what they depend on, and their features.
+//! Cargo's metadata about this workspace: its packages, their dependencies and their features.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -27,15 +27,15 @@ pub(crate) struct Package {
     pub(crate) targets: Vec<Target>,
 }
 
-/// One dependency that a manifest declares, whatever feature or platform it is for.
+/// A dependency that a manifest declares, for any feature or platform.
 #[derive(Debug, Clone, Deserialize)]
 pub(crate) struct Dependency {
     pub(crate) name: String,
-    /// `None` for an ordinary one, otherwise `dev` or `build`.
+    /// `None` for a normal dependency, otherwise `dev` or `build`.
     pub(crate) kind: Option<String>,
 }
 
-/// One thing that is built from a package.
+/// A build target of a package, such as a library or an executable.
 #[derive(Debug, Clone, Deserialize)]
 pub(crate) struct Target {
     pub(crate) name: String,
@@ -43,20 +43,20 @@ pub(crate) struct Target {
 }
 
 impl Workspace {
-    /// Asks cargo about the workspace that the current folder belongs to.
+    /// Runs `cargo metadata` for the workspace that contains the current directory.
     pub(crate) fn load() -> Result<Self, String> {
         let output = cargo(Path::new("."))
             .args(["metadata", "--format-version", "1", "--no-deps"])
             .output()
-            .map_err(|error| format!("cargo metadata does not start: {error}"))?;
+            .map_err(|error| format!("cannot run cargo metadata: {error}"))?;
         if !output.status.success() {
-            return Err(format!("cargo metadata: {}", String::from_utf8_lossy(&output.stderr).trim()));
+            return Err(format!("cargo metadata failed: {}", String::from_utf8_lossy(&output.stderr).trim()));
         }
         serde_json::from_slice(&output.stdout)
-            .map_err(|error| format!("cargo metadata answers oddly: {error}"))
+            .map_err(|error| format!("cannot parse the output of cargo metadata: {error}"))
     }
 
-    /// The packages under `crates/` that are libraries, ordered by what they build on: base first, facade last.
+    /// Returns the library packages under `crates/` in dependency order, from the base crate up.
     pub(crate) fn libraries(&self) -> Vec<&Package> {
         let mut libraries: Vec<&Package> = self
             .packages
@@ -67,18 +67,18 @@ impl Workspace {
         libraries
     }
 
-    /// The folder of a package, from the root, with forward slashes.
+    /// Returns a package's directory relative to the workspace root, with forward slashes.
     pub(crate) fn folder(&self, package: &Package) -> String {
         let folder = package.manifest_path.parent().unwrap_or(&self.root);
         folder.strip_prefix(&self.root).unwrap_or(folder).to_string_lossy().replace('\\', "/")
     }
 
-    /// Whether a package lies in `crates/`, the folder of what the project ships.
+    /// Returns whether a package is in `crates/`, which holds the released code.
     pub(crate) fn is_in_crates(&self, package: &Package) -> bool {
         self.folder(package).starts_with("crates/")
     }
 
-    /// How many layers of our own packages lie below one.
+    /// Returns the length of the longest chain of workspace packages that `package` depends on.
     fn internal_depth(&self, package: &Package) -> usize {
         let below = package.dependencies.iter().filter(|dependency| dependency.kind.is_none());
         below
@@ -99,7 +99,7 @@ impl Package {
 pub(crate) mod tests {
     use super::*;
 
-    /// A library `name` in `crates/name` of a workspace at `/w`, with ordinary dependencies.
+    /// Returns a library `name` in `crates/name` of a workspace at `/w`, with normal dependencies.
     pub(crate) fn package(name: &str, dependencies: &[&str]) -> Package {
         Package {
             name: name.to_owned(),
@@ -110,12 +110,12 @@ pub(crate) mod tests {
         }
     }
 
-    /// A dependency of any kind.
+    /// Returns a dependency of the given kind.
     pub(crate) fn dependency(name: &str, kind: Option<&str>) -> Dependency {
         Dependency { name: name.to_owned(), kind: kind.map(str::to_owned) }
     }
 
-    /// A workspace at `/w` of these packages.
+    /// Returns a workspace at `/w` with these packages.
     pub(crate) fn workspace(packages: Vec<Package>) -> Workspace {
         Workspace { packages, root: "/w".into(), target: "/w/target".into() }
     }
@@ -142,7 +142,7 @@ pub(crate) mod tests {
                  "features": {"default": ["x"], "x": []}, "targets": [{"kind": ["lib"], "name": "a"}]}],
                 "workspace_root": "/w", "target_directory": "/w/target"}"#,
         )
-        .expect("the fields that we name are there");
+        .expect("the metadata has all required fields");
         let package = &workspace.packages[0];
         assert_eq!(workspace.folder(package), "crates/a");
         assert_eq!(package.dependencies[0].kind.as_deref(), Some("dev"));

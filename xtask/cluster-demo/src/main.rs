@@ -1,9 +1,9 @@
-//! `cargo xtask cluster-demo`: starts a cluster of real processes on this machine, gives it real work, kills and adds
-//! processes meanwhile, and checks every result.
+//! `cargo xtask cluster-demo`: starts a cluster of real processes on this machine, runs a workload on it
+//! while nodes are killed and added, and checks every result.
 //!
-//! The program starts itself again for each node (`node …`); parent and nodes talk in lines of JSON over the nodes'
-//! standard input and output. A node ends when its input ends, so that nothing outlives the parent. At a terminal the
-//! parent shows the cluster as it works, and acts on it by keys.
+//! The program runs itself as a child process for each node (`node …`). The parent and the nodes exchange
+//! JSON lines over the nodes' stdin and stdout. A node exits when its stdin closes, so no node outlives the
+//! parent. In a terminal, the parent shows a live view of the cluster and takes keyboard commands.
 
 mod cluster;
 mod demo;

@@ -1,47 +1,46 @@
-//! What the demo was asked to do.
+//! The demo's command-line options.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use crate::protocol::{NodeOptions, Tcp};
 
-pub(crate) const USAGE: &str = "\
-cargo xtask cluster-demo [OPTIONS]
+pub(crate) const USAGE: &str = "cargo xtask cluster-demo [OPTIONS]
 
-  --controls N     control nodes to start with (default 3)
-  --workers N      workers to start with (default 5)
-  --input FOLDER   ship the files of this folder (default: this repository; what git tracks, elsewhere all
-                   but .git and target)
-  --seconds N      go on for at least so long (default 10)
-  --seed N         choose workers, victims and ways by this number (default 1)
-  --with PART      do this to the cluster too; may be given several times
-                     kill     a control node and a worker are killed (unless --no-faults is given)
-                     join     a control node and a worker are added (unless --no-faults is given)
-                     leave    a control node leaves in order
-                     pause    a control node is stopped for 20 s, and goes on (3 control nodes or more)
-                     silence  a worker and a control node are stopped until they are given up, then killed
-                     all      all of it until here
-                     jobs     a job of 3 is kept at 3 while a worker that has one is killed and another one joins
-                     topics   programs and MQTT clients publish and subscribe at all control nodes, and every
-                              acknowledged message is looked for at every subscriber
-                     data     control nodes write objects and records all the time, and what was acknowledged is looked for
-                     wasm     code is shipped to all workers, called all the time, exchanged and rolled back
-                     docker   containers run at all workers: end, fail, and are stopped (needs a Docker daemon, or
-                              root and the programs to start one: Debian's docker.io and busybox-static)
-                   parts can be given with commas: --with wasm,docker,jobs,topics
-  --no-faults      nothing but what --with asks for
-  --tcp WAY        take links over TCP in this way only, tls or wss (default: both); it matters where no UDP passes
-  --headless       plain lines only; so it is wherever the output is not a terminal
-  --script         at a terminal: first kill and add by the script, as in a headless run
-  --json FILE      write the results there
-  --report FILE    leave the dashboard there as a record, with plots (default demo-report.html)
-  --help           this text
+  --controls N     number of control nodes at the start (default 3)
+  --workers N      number of workers at the start (default 5)
+  --input DIR      send the files in this directory to the workers (default: this repository); uses the
+                   files that git tracks, or outside a repository everything except .git and target
+  --seconds N      run for at least this many seconds (default 10)
+  --seed N         seed for choosing the control node and worker of each file (default 1)
+  --with SCENARIO  also run this scenario; may be repeated
+                     kill     kill a control node and a worker (default, unless --no-faults is given)
+                     join     add a control node and a worker (default, unless --no-faults is given)
+                     leave    make a control node leave gracefully
+                     pause    freeze a control node for 20 s, then resume it (needs 3 control nodes)
+                     silence  freeze a worker and a control node until they are declared dead, then kill them
+                     all      all of the above
+                     jobs     keep 3 instances of a job running while a worker is killed and another joins
+                     topics   publish and subscribe with applications and MQTT clients on all control nodes,
+                              and verify that every acknowledged message reaches every subscriber
+                     data     write objects and records continuously, and verify every acknowledged write
+                     wasm     push a WebAssembly module to all workers, then call, upgrade and roll it back
+                     docker   run containers that succeed, fail or are stopped on all workers (needs a Docker
+                              daemon, or root and the Debian packages docker.io and busybox-static)
+                   separate several scenarios with commas: --with wasm,docker,jobs,topics
+  --no-faults      run only the scenarios given with --with
+  --tcp TRANSPORT  accept TCP links over tls or wss only (default: both); matters only if UDP is blocked
+  --headless       print plain lines instead of the live view (default if stdout is not a terminal)
+  --script         in the live view, first run the scenarios as a headless run does
+  --json FILE      write the results to this file
+  --report FILE    write a recording of the dashboard, with plots, to this file (default demo-report.html)
+  --help           print this help
 
-At a terminal the cluster is shown as it works, until you quit:
-  k kill a control node    c add a control node    d let a control node leave in order
+In a terminal, a live view shows the cluster until you quit:
+  k kill a control node    c add a control node    d drain a control node
   w kill a worker          n add a worker          q quit";
 
-/// A part of the script: something that is done to the cluster, in this order.
+/// A scenario that `--with` enables. The script runs the faults in the order of the variants.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Part {
     Kill,
@@ -96,7 +95,7 @@ pub(crate) enum Command {
     Help,
 }
 
-/// The most nodes one machine is asked to carry.
+/// The maximum number of control nodes, and of workers.
 pub(crate) const NODES_MAX: usize = 64;
 
 pub(crate) fn parse(arguments: &[String]) -> Result<Command, String> {
@@ -118,7 +117,7 @@ pub(crate) fn parse(arguments: &[String]) -> Result<Command, String> {
                 options.tcp = match value()?.as_str() {
                     "tls" => Tcp::Tls,
                     "wss" => Tcp::WebSocket,
-                    other => return Err(format!("--tcp takes tls or wss, not {other:?}")),
+                    other => return Err(format!("invalid value {other:?} for --tcp: expected tls or wss")),
                 }
             }
             "--no-faults" => has_usual_parts = false,
@@ -157,20 +156,23 @@ fn parts(what: &str) -> Result<&'static [Part], String> {
         "wasm" => Ok(&[Part::Wasm]),
         "docker" => Ok(&[Part::Docker]),
         other => Err(format!(
-            "--with takes kill, join, leave, pause, silence, all, jobs, topics, data, wasm or docker, not {other:?}"
+            "invalid value {other:?} for --with: expected kill, join, leave, pause, silence, all, jobs, \
+             topics, data, wasm or docker"
         )),
     }
 }
 
-/// Enough nodes for all that is to be done, and no more than the machine carries.
+/// Checks that there are enough nodes for the enabled scenarios, and no more than `NODES_MAX` of each role.
 fn check(options: &Options) -> Result<(), String> {
     let least = if options.parts.is_empty() { 1 } else { 2 };
     let fits = |count: usize| (least..=NODES_MAX).contains(&count);
     if !fits(options.controls) || !fits(options.workers) {
-        return Err(format!("give {least} to {NODES_MAX} control nodes and as many workers"));
+        return Err(format!("--controls and --workers must each be between {least} and {NODES_MAX}"));
     }
     if options.parts.contains(&Part::Pause) && options.controls < 3 {
-        return Err("--with pause needs 3 control nodes: the others must stay more than half".to_owned());
+        return Err(
+            "--with pause needs at least 3 control nodes, so that a majority keeps running".to_owned()
+        );
     }
     Ok(())
 }
@@ -190,30 +192,34 @@ mod tests {
     #[test]
     fn options_are_taken_and_mistakes_named() {
         let Ok(Command::Demo(options)) = parse_words("--controls 5 --no-faults --json out.json") else {
-            panic!("these are good options");
+            panic!("the options are valid");
         };
         assert_eq!((options.controls, options.workers, options.parts.len()), (5, 5, 0));
         assert_eq!(parse_words("--help"), Ok(Command::Help));
         assert!(parse_words("--tcp quic").unwrap_err().contains("quic"));
         assert!(parse_words("--workers many").unwrap_err().contains("--workers"));
         assert!(parse_words("--frobnicate").unwrap_err().contains("--frobnicate"));
-        assert!(parse_words("--controls 1").is_err(), "who is killed last cannot be moved");
+        assert!(parse_words("--controls 1").is_err(), "a kill needs a second control node to fail over to");
     }
 
     #[test]
     fn parts_add_up_and_need_enough_nodes() {
         let Ok(Command::Demo(options)) = parse_words("--with leave --with pause --with leave") else {
-            panic!("these are good options");
+            panic!("the options are valid");
         };
         assert_eq!(options.parts, BTreeSet::from([Part::Kill, Part::Join, Part::Leave, Part::Pause]));
         let Ok(Command::Demo(options)) = parse_words("--with join --no-faults") else {
-            panic!("these are good options");
+            panic!("the options are valid");
         };
-        assert_eq!(options.parts, BTreeSet::from([Part::Join]), "what was asked for is done");
+        assert_eq!(
+            options.parts,
+            BTreeSet::from([Part::Join]),
+            "--no-faults keeps the scenarios given with --with"
+        );
         let Ok(Command::Demo(options)) = parse_words("--no-faults --with wasm,docker --with all") else {
-            panic!("these are good options");
+            panic!("the options are valid");
         };
-        assert_eq!(options.parts.len(), 7, "what needs more than the system is in no other part");
+        assert_eq!(options.parts.len(), 7, "`all` adds only the five fault scenarios");
         assert!(!options.parts.contains(&Part::Jobs));
         assert!(parse_words("--with wasm,cheese").unwrap_err().contains("cheese"));
         assert!(parse_words("--with cheese").unwrap_err().contains("cheese"));

@@ -1,4 +1,4 @@
-//! The demo from its start to its report.
+//! Runs the demo from loading its input to writing its report.
 
 use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
@@ -9,7 +9,7 @@ use crate::report::Report;
 use crate::work::{self, Work};
 use crate::{AnyError, page};
 
-/// Runs the demo. Says whether everything that must hold did.
+/// Runs the demo. Returns whether all checks passed.
 pub(crate) async fn run(options: Options) -> Result<bool, AnyError> {
     let folder = match &options.input {
         Some(folder) => folder.clone(),
@@ -17,10 +17,10 @@ pub(crate) async fn run(options: Options) -> Result<bool, AnyError> {
     };
     let files = work::load(&folder)?;
     if files.is_empty() {
-        return Err(format!("there is no file in {}", folder.display()).into());
+        return Err(format!("no files found in {}", folder.display()).into());
     }
     let bytes: u64 = files.iter().map(|file| file.summary.bytes).sum();
-    println!("{} files, {bytes} bytes, from {}", files.len(), folder.display());
+    println!("input: {} files, {bytes} bytes, from {}", files.len(), folder.display());
     let is_live = !options.headless && std::io::stdout().is_terminal();
     let screen = if is_live { Some(Screen::open()?) } else { None };
     let mut demo = Demo::new(Work::new(files, options.seed), screen)?;
@@ -30,11 +30,11 @@ pub(crate) async fn run(options: Options) -> Result<bool, AnyError> {
         Err(error) if error.is::<Quit>() => demo.wind_up().await,
         other => other,
     };
-    // Whatever comes now is printed: the terminal has to be as it was.
+    // Restore the terminal first, because everything from here on is printed.
     let was_live = demo.screen.take().is_some();
     if was_live {
         demo.journal.lines.iter().for_each(|line| println!("{line}"));
-        println!("ending every process …");
+        println!("stopping all processes …");
     }
     let orphans = demo.processes.stop().await;
     demo.clear_containers().await;
@@ -44,7 +44,8 @@ pub(crate) async fn run(options: Options) -> Result<bool, AnyError> {
     finish(&options, &report, &page)
 }
 
-/// The repository that a folder is in, or the folder itself.
+/// Returns the nearest ancestor of `directory` that has a `Cargo.lock`, or `directory` itself if there is
+/// none.
 fn repository_of(folder: &Path) -> PathBuf {
     let root = folder.ancestors().find(|folder| folder.join("Cargo.lock").is_file());
     root.unwrap_or(folder).to_owned()
@@ -57,9 +58,9 @@ fn finish(options: &Options, report: &Report, page: &str) -> Result<bool, AnyErr
         std::fs::write(path, format!("{json}\n"))?;
     }
     std::fs::write(&options.report, page)
-        .map_err(|error| format!("{} is not written: {error}", options.report.display()))?;
+        .map_err(|error| format!("cannot write {}: {error}", options.report.display()))?;
     let path = std::path::absolute(&options.report)?;
-    println!("\nthe dashboard as it was, with the plots: {}", path.display());
+    println!("\nreport with the recorded dashboard and plots: {}", path.display());
     let failures = report.failures(options);
     if failures.is_empty() {
         println!("\neverything holds");

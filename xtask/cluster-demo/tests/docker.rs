@@ -1,4 +1,5 @@
-//! The demo's containers on a real daemon: that of the machine, or one that the demo starts, for which it must be root.
+//! Tests the container scenario on a real Docker daemon: the machine's own, or one that the demo starts,
+//! which requires root.
 
 #![cfg(all(feature = "docker", unix))]
 
@@ -8,7 +9,7 @@ use common::{demo, input, must_have, must_hold};
 
 #[test]
 fn containers_end_as_they_should_and_none_is_left() {
-    let folder = tempfile::tempdir().expect("there is room for a folder");
+    let folder = tempfile::tempdir().expect("a temporary directory can be created");
     let input = input(folder.path());
     let only = ["--no-faults", "--with", "docker"];
     let run =

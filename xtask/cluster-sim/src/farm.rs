@@ -1,4 +1,5 @@
-//! Several processes that run seeds: one a core, each given the next seed when it has finished one.
+//! A pool of child processes that run seeds. There is one per core, and each gets the next seed when it
+//! finishes one.
 
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, ChildStdin, Command, Stdio};
@@ -11,11 +12,11 @@ use phalanx_sim::ONLY;
 use crate::options::Options;
 use crate::seed::SeedResult;
 
-/// How many results wait until they are printed.
+/// The capacity of the channels that carry results.
 const RESULTS_MAX: usize = 64;
 
-/// Runs seeds in other processes, with this mistake planted in them if there is one. `each` sees the results as they come,
-/// in any order, and says whether to go on.
+/// Runs `seeds` in child processes, with `mutant` enabled if there is one. Calls `each` with every result in
+/// order of completion, and stops when it returns false.
 pub(crate) fn run(
     options: &Options,
     planted: Option<&str>,
@@ -36,7 +37,7 @@ pub(crate) fn run(
                 break;
             }
         }
-        // The others find that their results are not read any more, and end.
+        // Closing the channel makes the worker threads exit.
         drop(results);
         for worker in workers {
             worker.join().map_err(|_| "a thread panicked".to_owned())??;
@@ -45,7 +46,7 @@ pub(crate) fn run(
     })
 }
 
-/// One process: it is given seeds until there are none, or nobody wants results.
+/// Feeds seeds to one child process, until they run out or the result channel closes.
 fn work(
     options: &Options,
     planted: Option<&str>,
@@ -57,7 +58,7 @@ fn work(
     while let Some(seed) = next() {
         let result = process.run(seed)?;
         if result.hash.is_empty() {
-            // That process has ended, or was killed.
+            // An empty hash means that the process crashed or was killed, so start a new one.
             process = Process::start(options, planted)?;
         }
         if results.send(result).is_err() {
@@ -67,15 +68,17 @@ fn work(
     Ok(())
 }
 
-/// How long a simulated minute may take: a hundred times as long as it does. A run that goes in a circle never ends.
+/// The time limit per simulated minute, about a hundred times the usual time. It catches runs that are stuck
+/// in a loop.
 ///
-/// It is time on a core where the system tells that, since other programs may want the cores too.
+/// The limit applies to CPU time where the platform reports it, because other programs may compete for the
+/// cores.
 const MINUTE_TIME_MAX: Duration = Duration::from_secs(20);
 
-/// How often that time is looked at.
+/// The interval at which a child's CPU time is checked.
 const LOOK_INTERVAL: Duration = Duration::from_secs(2);
 
-/// How long a run may stand still, without any time on a core.
+/// How long a child may go without using any CPU time before it counts as hung.
 const STILL_MAX: Duration = Duration::from_secs(120);
 
 struct Process {
@@ -102,11 +105,11 @@ impl Process {
             command.env("PHALANX_PLANTED", planted);
         }
         let spawned = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
-        let mut child = spawned.map_err(|error| format!("a process does not start: {error}"))?;
+        let mut child = spawned.map_err(|error| format!("cannot start a simulator process: {error}"))?;
         let (input, output) = (child.stdin.take(), child.stdout.take());
-        let output = BufReader::new(output.ok_or("a process has no output")?);
+        let output = BufReader::new(output.ok_or("the simulator process has no stdout pipe")?);
         let (sender, lines) = sync_channel(RESULTS_MAX);
-        // It ends with the output of the process.
+        // This thread exits when the child's stdout closes.
         std::thread::spawn(move || {
             output.lines().map_while(Result::ok).try_for_each(|line| sender.send(line))
         });
@@ -122,22 +125,22 @@ impl Process {
     }
 
     fn run(&mut self, seed: u64) -> Result<SeedResult, String> {
-        let input = self.input.as_mut().ok_or("a process has no input")?;
+        let input = self.input.as_mut().ok_or("the simulator process has no stdin pipe")?;
         writeln!(input, "{seed}").and_then(|()| input.flush()).map_err(|error| error.to_string())?;
         let (begun, mut last, mut still) = (self.used(), self.used(), Duration::ZERO);
         let mut unexplained = None;
         loop {
             match self.lines.recv_timeout(LOOK_INTERVAL) {
                 Ok(line) => {
-                    let result: SeedResult =
-                        serde_json::from_str(&line).map_err(|error| format!("seed {seed}: {error}"))?;
+                    let result: SeedResult = serde_json::from_str(&line)
+                        .map_err(|error| format!("cannot parse the result of seed {seed}: {error}"))?;
                     if !result.is_explained_later {
                         return Ok(result);
                     }
                     unexplained = Some(SeedResult { hash: String::new(), ..result });
                 }
                 Err(RecvTimeoutError::Disconnected) => {
-                    let broken = || SeedResult::broken(seed, "the run ends its process");
+                    let broken = || SeedResult::broken(seed, "the simulator process crashed");
                     return Ok(unexplained.unwrap_or_else(broken));
                 }
                 Err(RecvTimeoutError::Timeout) => {
@@ -146,7 +149,7 @@ impl Process {
                     last = used;
                     if used.saturating_sub(begun) > self.patience || still > STILL_MAX {
                         let _ = self.child.kill();
-                        let broken = || SeedResult::broken(seed, "the run goes in a circle, and never ends");
+                        let broken = || SeedResult::broken(seed, "the simulation hung, and was killed");
                         return Ok(unexplained.unwrap_or_else(broken));
                     }
                 }
@@ -154,7 +157,7 @@ impl Process {
         }
     }
 
-    /// How much time on a core the process has had; elsewhere how long this one runs.
+    /// Returns the child's CPU time on Linux, and the real time since it started on other platforms.
     fn used(&self) -> Duration {
         #[cfg(target_os = "linux")]
         {

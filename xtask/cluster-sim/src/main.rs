@@ -1,6 +1,8 @@
-//! `cargo xtask sim`: simulated clusters under faults, by the hundred; and the proof that it would find mistakes.
+//! `cargo xtask sim`: runs many simulated clusters with injected faults, and uses mutants to check that the
+//! simulator finds bugs.
 //!
-//! Each seed is a whole cluster in one thread, in virtual time. Several processes share the seeds, one a core.
+//! Each seed simulates an entire cluster on one thread, in virtual time. The seeds are distributed over
+//! several processes, one per core.
 
 mod farm;
 mod mutants;
@@ -50,13 +52,13 @@ fn list() {
     for Scenario { name, what, .. } in SCENARIOS {
         println!("  {name:12} {what}");
     }
-    println!("mistakes to plant");
+    println!("mutants");
     for mutant in mutants::MUTANTS {
         println!("  {:28} {}", mutant.name, mutant.what);
     }
 }
 
-/// Does what was asked, and says whether all is well.
+/// Runs the seeds or mutants that `options` selects. Returns whether the run passed.
 fn run(options: &Options) -> Result<bool, String> {
     let begin = now();
     Scenario::find(&options.scenario)?;
@@ -73,7 +75,7 @@ fn run(options: &Options) -> Result<bool, String> {
     }
     if let Some(file) = &options.json {
         let text = serde_json::to_string_pretty(&outcome).map_err(|error| error.to_string())?;
-        std::fs::write(file, text).map_err(|error| format!("{}: {error}", file.display()))?;
+        std::fs::write(file, text).map_err(|error| format!("cannot write {}: {error}", file.display()))?;
     }
     Ok(outcome.is_good())
 }
@@ -96,11 +98,14 @@ fn run_seeds(options: &Options, outcome: &mut Outcome) -> Result<(), String> {
         true
     })?;
     if options.twice {
-        // Other processes, in another order: backwards.
+        // Run the seeds again, in new processes and in reverse order.
         farm::run(options, None, (options.first..last).rev(), |result| {
             outcome.compared += 1;
             if hashes.get(&result.seed) != Some(&result.hash) {
-                eprintln!("seed {} is another run in another process: {}", result.seed, result.hash);
+                eprintln!(
+                    "seed {} is not deterministic: its hash in another process is {}",
+                    result.seed, result.hash
+                );
                 outcome.differing.push(result.seed);
             }
             true
@@ -109,16 +114,16 @@ fn run_seeds(options: &Options, outcome: &mut Outcome) -> Result<(), String> {
     Ok(())
 }
 
-/// The time of the machine, for the report alone.
+/// Measures elapsed real time. The simulation never sees it.
 struct Stopwatch(Instant);
 
-#[allow(clippy::disallowed_methods, reason = "what is measured is how long this program takes")]
+#[allow(clippy::disallowed_methods, reason = "measures the real running time of this program")]
 fn now() -> Stopwatch {
     Stopwatch(Instant::now())
 }
 
 impl Stopwatch {
-    #[allow(clippy::disallowed_methods, reason = "what is measured is how long this program takes")]
+    #[allow(clippy::disallowed_methods, reason = "measures the real running time of this program")]
     fn elapsed(&self) -> std::time::Duration {
         self.0.elapsed()
     }

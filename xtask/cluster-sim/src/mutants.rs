@@ -1,64 +1,64 @@
-//! Mistakes that are planted in the framework, one at a time, to see that the simulator finds them.
+//! Mutants: bugs that are injected into the framework one at a time, to check that the simulator finds them.
 //!
-//! They are in the code behind `--cfg phalanx_planted` and chosen by name when a process starts, so that one build has all
-//! of them, and no other build has any.
+//! Mutants are compiled only with `--cfg phalanx_planted`, and are selected by name when a process starts.
+//! One build therefore contains all of them, and no other build contains any.
 
 use crate::farm;
 use crate::options::Options;
 use crate::outcome::MutantResult;
 
-/// A mistake.
+/// A bug that can be injected into the framework.
 pub(crate) struct Mutant {
     pub(crate) name: &'static str,
     pub(crate) what: &'static str,
-    /// In which scenario it is looked for.
+    /// The scenario that is expected to find the bug.
     pub(crate) scenario: &'static str,
 }
 
-/// All of them.
+/// All mutants that the simulator can find.
 pub(crate) const MUTANTS: &[Mutant] = &[
+    Mutant { name: "equal-fence", what: "a worker grants the same fence twice", scenario: "soak" },
     Mutant {
-        name: "equal-fence",
-        what: "a worker grants the fence that it has granted before",
+        name: "no-fence-check",
+        what: "a worker runs calls without checking their fence",
         scenario: "soak",
     },
-    Mutant { name: "no-fence-check", what: "a worker runs what comes under any fence", scenario: "soak" },
     Mutant {
         name: "no-generation-check",
-        what: "a worker runs what was meant for an earlier boot",
+        what: "a worker runs calls that were meant for an earlier boot",
         scenario: "soak",
     },
     Mutant {
         name: "forgotten-calls",
-        what: "a worker does not know which calls it has answered",
+        what: "a worker forgets which calls it has answered",
         scenario: "soak",
     },
     Mutant {
         name: "forgotten-outbox",
-        what: "a worker takes events that it has sent for handled when it gets an owner",
+        what: "a worker treats sent events as handled when it gets a new owner",
         scenario: "soak",
     },
     Mutant {
         name: "checkpoint-lost",
-        what: "a worker does not tell the next owner the state of the last one",
+        what: "a worker does not pass the previous owner's checkpoint to the next owner",
         scenario: "soak",
     },
-    Mutant { name: "gap-not-told", what: "an owner does not tell the handler of a gap", scenario: "soak" },
+    Mutant {
+        name: "gap-not-told",
+        what: "an owner does not report a gap to the event handler",
+        scenario: "soak",
+    },
     Mutant {
         name: "changing-end",
-        what: "a worker tells another end of a task when it is asked again",
+        what: "a worker reports a different result for a task when it is queried again",
         scenario: "soak",
     },
     Mutant {
         name: "token-without-cursors",
-        what: "a worker takes a handover token whatever it has acknowledged since",
+        what: "a worker accepts a handover token whose event cursors are out of date",
         scenario: "soak",
     },
-    Mutant {
-        name: "one-round",
-        what: "a worker looks for its owner once, and then no more",
-        scenario: "partitions",
-    },
+    Mutant { name: "one-round", what: "a worker tries only once to find its owner", scenario: "partitions" },
     Mutant {
         name: "ack-before-handler",
         what: "an owner acknowledges an event before its handler has returned",
@@ -66,32 +66,32 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         name: "lost-cursor",
-        what: "an owner does not take over how far events were handled",
+        what: "a new owner ignores the event cursors of the previous owner",
         scenario: "soak",
     },
     Mutant {
         name: "closing-state-lost",
-        what: "an owner forgets a handler's state when the worker starts anew",
+        what: "an owner loses a handler's state when the worker restarts",
         scenario: "restarts",
     },
     Mutant {
         name: "offer-while-busy",
-        what: "an owner offers a worker while a handler has its events in hand",
+        what: "an owner offers a worker for handover while its events are being handled",
         scenario: "soak",
     },
     Mutant {
         name: "never-gives",
-        what: "an owner keeps a worker that belongs to another one",
+        what: "an owner never hands over a worker that belongs to another node",
         scenario: "soak",
     },
     Mutant {
         name: "panic-on-loss",
-        what: "an owner panics when a link is lost while calls are under way",
+        what: "an owner panics when a link is lost while calls are in flight",
         scenario: "soak",
     },
     Mutant {
         name: "lost-is-not-executed",
-        what: "an owner says that calls were not executed when their link is lost",
+        what: "an owner reports calls as not executed when their link is lost",
         scenario: "soak",
     },
     Mutant {
@@ -99,35 +99,31 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         what: "a caller forgets that the outcome of an earlier attempt is unknown",
         scenario: "soak",
     },
-    Mutant {
-        name: "late-deadline",
-        what: "a caller waits a minute more than its deadline allows",
-        scenario: "soak",
-    },
-    Mutant { name: "dropped-chunk", what: "a transfer comes without its last chunk", scenario: "soak" },
+    Mutant { name: "late-deadline", what: "a caller waits a minute past its deadline", scenario: "soak" },
+    Mutant { name: "dropped-chunk", what: "a transfer loses its last chunk", scenario: "soak" },
     Mutant {
         name: "no-redial",
-        what: "a control node never dials one that it has held down",
+        what: "a control node never redials a node that it has marked as down",
         scenario: "soak",
     },
     Mutant {
         name: "same-generation",
-        what: "a node that starts anew takes the generation that it had",
+        what: "a restarted node reuses its previous generation",
         scenario: "soak",
     },
     Mutant {
         name: "counted-twice",
-        what: "a control node takes itself for two when it computes who owns what",
+        what: "a control node counts itself twice when it computes the placement",
         scenario: "soak",
     },
     Mutant {
         name: "stopped-succeeds",
-        what: "a task that was told to stop counts as succeeded when it returns its output",
+        what: "a stopped task counts as succeeded if it returns its output",
         scenario: "drains",
     },
     Mutant {
         name: "stop-is-an-end",
-        what: "a task that was stopped from outside counts as ended by itself",
+        what: "a task that was stopped externally counts as having ended by itself",
         scenario: "drains",
     },
     Mutant {
@@ -147,67 +143,67 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         name: "drained-at-once",
-        what: "a drain stops all tasks of a worker at one time",
+        what: "a drain stops all tasks of a worker at once",
         scenario: "drains",
     },
     Mutant {
         name: "beside-each-other",
-        what: "an instance that moves runs twice also where its policy forbids that",
+        what: "a moving instance runs twice even if its policy forbids that",
         scenario: "drains",
     },
     Mutant {
         name: "nothing-remembered",
-        what: "a control node shows nothing of what its store remembers, and writes none of it again",
+        what: "a control node neither serves nor republishes the state loaded from its store",
         scenario: "blackouts",
     },
     Mutant {
         name: "own-clock-only",
-        what: "a control node stamps what it writes by its own clock, however wrong that is",
+        what: "a control node timestamps writes with its own clock only, even if that is wrong",
         scenario: "blackouts",
     },
     Mutant {
         name: "store-left-behind",
-        what: "a node never stores again what its disk has refused once",
+        what: "a node never retries a write to its store that failed once",
         scenario: "blackouts",
     },
     Mutant {
         name: "ack-before-taken",
-        what: "a publisher hears that its message is with the subscribers before other control nodes have it",
+        what: "a publish is acknowledged before the other control nodes have the message",
         scenario: "topics",
     },
     Mutant {
         name: "repeats-unknown",
-        what: "a control node does not know a message that another one sends again",
+        what: "a control node does not recognize a message that another node resends",
         scenario: "topics",
     },
     Mutant {
         name: "stale-routes",
-        what: "a control node keeps the filters of one that has started anew, and says that they are right",
+        what: "a control node keeps the stale filters of a restarted node, and confirms them as current",
         scenario: "topics",
     },
     Mutant {
         name: "unsorted",
-        what: "tasks are served in an order that is another one in each process",
+        what: "tasks are served in an order that differs between processes",
         scenario: "soak",
     },
     Mutant {
         name: "data-not-synced",
-        what: "a worker says that an object is on its disk before it is",
+        what: "a worker acknowledges an object before it is synced to disk",
         scenario: "data-blackouts",
     },
     Mutant {
         name: "data-released-at-once",
-        what: "a worker deletes a copy under other places than those for which it had nothing left to give",
+        what: "a worker deletes a replica although the replica set changed after it passed on its data",
         scenario: "data",
     },
     Mutant {
         name: "data-sums-apart",
-        what: "a worker changes an entry and not the sum of its copy",
+        what: "a worker changes an entry without updating its replica's checksum",
         scenario: "data",
     },
     Mutant {
         name: "data-stamp-stays",
-        what: "a writer that meets a later word does not write above it",
+        what: "a writer that meets a newer write does not retry with a higher timestamp",
         scenario: "data",
     },
     Mutant {
@@ -232,13 +228,13 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     },
 ];
 
-/// How many seeds may be spent on one mistake.
+/// The maximum number of seeds to try per mutant.
 const SEEDS_MAX: u64 = 300;
 
-/// Plants each mistake, and runs seeds until one finds it.
+/// Enables each selected mutant in turn, and runs seeds until one detects it.
 pub(crate) fn run(options: &Options) -> Result<Vec<MutantResult>, String> {
     if !cfg!(phalanx_planted) {
-        return Err("this program was built without mistakes: use cargo xtask sim --mutants".to_owned());
+        return Err("this simulator was built without mutants: run `cargo xtask sim --mutants`".to_owned());
     }
     let wanted =
         |mutant: &&Mutant| options.mutant.is_empty() || options.mutant.iter().any(|name| name == mutant.name);
@@ -262,10 +258,10 @@ fn look_for(options: &Options, mutant: &Mutant) -> Result<MutantResult, String> 
     Ok(MutantResult { name: mutant.name.to_owned(), found, seeds_needed, property })
 }
 
-/// A mistake that breaks no promise of the cluster, but that of the simulator: one seed is one run.
+/// The mutant that breaks the simulator's determinism instead of a property of the cluster.
 const UNSORTED: &str = "unsorted";
 
-/// Runs each seed in two processes, until they differ.
+/// Runs each seed in two processes, until their trace hashes differ.
 fn compare(options: &Options, mutant: &Mutant) -> Result<MutantResult, String> {
     let options = Options { jobs: 2, ..options.clone() };
     for seeds_needed in 1..=SEEDS_MAX {
@@ -276,7 +272,7 @@ fn compare(options: &Options, mutant: &Mutant) -> Result<MutantResult, String> {
             true
         })?;
         if hashes.windows(2).any(|pair| pair[0] != pair[1]) {
-            let property = Some("one seed is one run, whatever process it is in".to_owned());
+            let property = Some("a seed produces the same run in every process".to_owned());
             eprintln!("{:28} {seeds_needed:4} seeds  the hashes of two processes differ", mutant.name);
             return Ok(MutantResult { name: mutant.name.to_owned(), found: true, seeds_needed, property });
         }
@@ -284,7 +280,7 @@ fn compare(options: &Options, mutant: &Mutant) -> Result<MutantResult, String> {
     Ok(MutantResult { name: mutant.name.to_owned(), found: false, seeds_needed: SEEDS_MAX, property: None })
 }
 
-/// What people read.
+/// Returns a one-line summary of the mutants' results.
 pub(crate) fn summary(mutants: &[MutantResult]) -> String {
     let found: Vec<u64> = {
         let mut needed: Vec<u64> =
@@ -294,7 +290,7 @@ pub(crate) fn summary(mutants: &[MutantResult]) -> String {
     };
     let median = found.get(found.len() / 2).copied().unwrap_or_default();
     format!(
-        "{} of {} planted mistakes were found, after {median} seeds in the middle\n",
+        "{} of {} mutants were found; median number of seeds needed: {median}\n",
         found.len(),
         mutants.len()
     )

@@ -1,22 +1,21 @@
-//! What the simulator was asked to do.
+//! The simulator's command-line options.
 
 use std::path::PathBuf;
 
-pub(crate) const USAGE: &str = "\
-cargo xtask sim [OPTIONS]
+pub(crate) const USAGE: &str = "cargo xtask sim [OPTIONS]
 
-  --seeds N        how many seeds (default 20)
-  --seed S         the first of them (default 1); with --seeds 1 a replay
-  --minutes M      simulated minutes for each (default 10), the last two of them without faults
-  --scenario NAME  what goes wrong (default soak); --list names all
-  --only N,N,…     of the schedule only these episodes: a replay of a failure that was made shorter
-  --twice          each seed again in another process, to compare the hashes of both
-  --mutants        plants mistakes in the framework, one after the other, and counts the seeds that find each
-  --mutant NAME    only this one; may be given several times
-  --jobs N         so many processes (default: one a core)
-  --json FILE      write the results there
-  --list           name the scenarios and the mistakes
-  --help           this text";
+  --seeds N        number of seeds to run (default 20)
+  --seed S         first seed (default 1); use with --seeds 1 to replay a run
+  --minutes M      simulated minutes per seed (default 10); the last two have no faults
+  --scenario NAME  which faults to inject (default soak); see --list
+  --only N,N,…     inject only these episodes of the fault schedule, to replay a shrunk failure
+  --twice          run each seed again in another process, and compare the trace hashes
+  --mutants        inject bugs into the framework one at a time, and count the seeds needed to find each
+  --mutant NAME    inject only this bug; may be repeated
+  --jobs N         number of processes (default: one per core)
+  --json FILE      write the results to this file
+  --list           list the scenarios and mutants
+  --help           print this help";
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Options {
@@ -52,13 +51,13 @@ impl Default for Options {
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Command {
     Run(Options),
-    /// One process of several: seeds come by its input, results go to its output.
+    /// Runs as a child process, which reads seeds from stdin and writes results to stdout.
     Child(Options),
     List,
     Help,
 }
 
-/// The least time for faults and the quiet time after them.
+/// The minimum length of a run: one minute of faults, plus the quiet period.
 const MINUTES_MIN: u64 = 3;
 
 pub(crate) fn parse(arguments: impl IntoIterator<Item = String>) -> Result<Command, String> {
@@ -81,7 +80,7 @@ pub(crate) fn parse(arguments: impl IntoIterator<Item = String>) -> Result<Comma
             "--child" => child = true,
             "--list" => return Ok(Command::List),
             "--help" | "-h" => return Ok(Command::Help),
-            unknown => return Err(format!("unknown argument {unknown:?}; --help lists them all")),
+            unknown => return Err(format!("unknown argument {unknown:?}; see --help")),
         }
     }
     options.mutants |= !options.mutant.is_empty();
@@ -102,13 +101,17 @@ mod tests {
 
     #[test]
     fn a_replay_is_one_seed() {
-        let Ok(Command::Run(options)) = parsed("--seeds 1 --seed 41 --minutes 10") else { panic!("no run") };
+        let Ok(Command::Run(options)) = parsed("--seeds 1 --seed 41 --minutes 10") else {
+            panic!("expected a run command")
+        };
         assert_eq!((options.seeds, options.first, options.minutes), (1, 41, 10));
     }
 
     #[test]
     fn one_mutant_is_enough_to_plant() {
-        let Ok(Command::Run(options)) = parsed("--mutant equal-fence") else { panic!("no run") };
+        let Ok(Command::Run(options)) = parsed("--mutant equal-fence") else {
+            panic!("expected a run command")
+        };
         assert!(options.mutants);
     }
 

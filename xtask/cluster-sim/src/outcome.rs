@@ -1,4 +1,4 @@
-//! What came of all seeds, for people and for programs.
+//! The combined results of all seeds, as text and as JSON.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -29,7 +29,7 @@ pub(crate) struct MutantResult {
     pub(crate) property: Option<String>,
 }
 
-/// The results of a run, as they are written.
+/// The results of a run, in the format of `--json`.
 #[derive(Debug, Clone, Default, Serialize)]
 pub(crate) struct Outcome {
     pub(crate) scenario: String,
@@ -38,7 +38,7 @@ pub(crate) struct Outcome {
     pub(crate) faults: BTreeMap<String, u64>,
     pub(crate) violations: Vec<Violation>,
     pub(crate) traces: Vec<SeedTrace>,
-    /// Seeds that were run twice, in two processes, and how many of them were not the same run.
+    /// The number of seeds that were run in two processes, and the seeds whose trace hashes differed.
     pub(crate) compared: u64,
     pub(crate) differing: Vec<u64>,
     pub(crate) datagrams: u64,
@@ -89,13 +89,14 @@ impl Outcome {
         self.violations.is_empty() && self.differing.is_empty() && all_found
     }
 
-    /// What people read.
+    /// Returns a human-readable summary of the results.
     pub(crate) fn summary(&self) -> String {
         let episodes: u64 = self.faults.values().sum();
         let hours = self.simulated_hours.max(f64::EPSILON);
         let mut text = format!(
-            "{} seeds, {:.1} simulated hours in {:.0} s ({:.0} times as fast as time)\n\
-             {} fault episodes, {:.0} an hour; {} calls ({} of unknown end), {} events ({} again), {} grants ({} by handover)\n",
+            "{} seeds, {:.1} simulated hours in {:.0} s ({:.0} times real time)\n{} fault episodes, \
+             {:.0} per hour; {} calls ({} with unknown outcome), {} events ({} redelivered), {} grants \
+             ({} by handover)\n",
             self.seeds,
             self.simulated_hours,
             self.seconds,
@@ -114,8 +115,10 @@ impl Outcome {
         }
         if self.compared > 0 {
             let differing = self.differing.len();
-            text +=
-                &format!("{} seeds were run in two processes; {differing} of them differ\n", self.compared);
+            text += &format!(
+                "seeds run in two processes: {}, with different hashes: {differing}\n",
+                self.compared
+            );
         }
         text += &format!("{} violations\n", self.violations.len());
         for violation in &self.violations {
@@ -125,7 +128,7 @@ impl Outcome {
     }
 }
 
-/// The one command that shows a failure again.
+/// Returns the command that replays a failed seed.
 pub(crate) fn replay(options: &Options, result: &SeedResult) -> String {
     let only = result.only.as_ref().map(|only| format!(" --only {only}")).unwrap_or_default();
     let (scenario, minutes) = (&options.scenario, options.minutes);

@@ -1,16 +1,16 @@
-//! What goes wrong, by name.
+//! The named scenarios: which faults are injected, and which workload runs.
 
 use std::time::Duration;
 
 use phalanx_sim::{Blackout, Class, Cluster, Config, Fault, Faults, Report, Sim, cluster};
 
-/// How long the cluster is watched after the last fault.
+/// The number of fault-free minutes at the end of a run.
 const QUIET_MINUTES: u64 = 2;
 
-/// So little room for events have workers with every other seed, so that some do not fit.
+/// The outbox size for odd seeds. It is small enough that some events are dropped.
 const SMALL_OUTBOX_BYTES: usize = 256;
 
-/// A named way to make trouble.
+/// A named combination of fault classes and a workload.
 pub(crate) struct Scenario {
     pub(crate) name: &'static str,
     pub(crate) what: &'static str,
@@ -19,43 +19,44 @@ pub(crate) struct Scenario {
     beside: Beside,
 }
 
-/// What happens beside the faults.
+/// The workload or operator activity that runs alongside the faults.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Beside {
     Nothing,
-    /// Workers are drained, one after the other, and taken back.
+    /// Workers are drained one at a time, and then returned to service.
     Drains,
-    /// An operator runs finite jobs and rolling updates, and workers are cut off meanwhile.
+    /// An operator runs finite jobs and rolling updates, while workers are disconnected.
     JobLifecycles,
-    /// All nodes stop at one moment, now in order, now by a crash, and start again.
+    /// All nodes stop at once and restart, alternating between graceful stops and crashes.
     Blackouts,
-    /// Programs at the control nodes publish and subscribe, and there are no workers.
+    /// Applications on the control nodes publish and subscribe. There are no workers.
     Topics,
-    /// Programs at the control nodes write objects, of which workers keep copies.
+    /// Applications on the control nodes write objects, which workers replicate.
     Data,
-    /// The same, while all nodes stop at one moment and start again.
+    /// The `Data` workload, while all nodes stop at once and restart.
     DataBlackouts,
-    /// The data disks of workers are damaged.
+    /// The workers' data disks are corrupted.
     DiskDamage,
 }
 
-/// How many control nodes there are.
+/// The default number of control nodes.
 const CONTROLS: usize = 3;
 
-/// Where nodes do nothing but publish and subscribe there is one more, so that two can be cut off from two.
+/// The number of control nodes in the topics scenario. Four allow an even network split.
 const TALKING_CONTROLS: usize = 4;
 
-/// Of so many seeds one has programs that publish and subscribe, whatever else happens.
+/// One in this many seeds adds the topics workload to a scenario that uses the default workload.
 const SEEDS_FOR_TOPICS: u64 = 4;
 
-/// How often there is a blackout, and what leads to it. A supervised simulation changes nothing in the second half of each of these
-/// rounds: what was accepted while no disk wrote must be stored all the same.
+/// The length of a blackout round, and the times in it at which disks fill up and the blackout begins. A
+/// supervised simulation makes no changes in the second half of a round, so changes that were accepted while
+/// the disks were full must be persisted without a later write.
 const ROUND: Duration = Duration::from_secs(90);
 const DISKS_FULL_AT: Duration = Duration::from_secs(35);
 const DISKS_FULL_FOR: Duration = Duration::from_secs(20);
 const BLACKOUT_AT: Duration = Duration::from_secs(75);
 
-/// All of them, the usual one first.
+/// All scenarios. The first is the default.
 pub(crate) const SCENARIOS: &[Scenario] = &[
     Scenario {
         name: "soak",
@@ -66,91 +67,91 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "calm",
-        what: "nothing goes wrong",
+        what: "no faults",
         classes: &[],
         episodes_per_minute: 0.0,
         beside: Beside::Nothing,
     },
     Scenario {
         name: "moves",
-        what: "nodes leave in order and come back",
+        what: "nodes leave gracefully and rejoin",
         classes: &[Class::Leave],
         episodes_per_minute: 4.0,
         beside: Beside::Nothing,
     },
     Scenario {
         name: "crashes",
-        what: "processes and machines die",
+        what: "processes and machines crash",
         classes: &[Class::Crash, Class::SilentCrash, Class::LostDisk],
         episodes_per_minute: 4.0,
         beside: Beside::Nothing,
     },
     Scenario {
         name: "restarts",
-        what: "workers and control nodes start anew while others sleep",
+        what: "workers and control nodes restart while others are paused",
         classes: &[Class::Crash, Class::Pause, Class::Leave],
         episodes_per_minute: 12.0,
         beside: Beside::Nothing,
     },
     Scenario {
         name: "partitions",
-        what: "nodes do not hear each other",
+        what: "network partitions, including one-way and partial ones",
         classes: &[Class::OneWay, Class::Partition, Class::PartialPartition],
         episodes_per_minute: 4.0,
         beside: Beside::Nothing,
     },
     Scenario {
         name: "weather",
-        what: "the network is bad",
+        what: "packets are lost, duplicated, reordered and delayed",
         classes: &[Class::Loss, Class::Duplication, Class::Reordering, Class::Delay],
         episodes_per_minute: 6.0,
         beside: Beside::Nothing,
     },
     Scenario {
         name: "sleep",
-        what: "nodes stop, and are slow",
+        what: "nodes pause or slow down, and clocks jump",
         classes: &[Class::Pause, Class::Slow, Class::ClockJump],
         episodes_per_minute: 4.0,
         beside: Beside::Nothing,
     },
     Scenario {
         name: "drains",
-        what: "nothing goes wrong, and workers are drained and taken back",
+        what: "no faults; workers are drained and returned to service",
         classes: &[],
         episodes_per_minute: 0.0,
         beside: Beside::Drains,
     },
     Scenario {
         name: "jobs",
-        what: "finite jobs and rolling updates, while workers are cut off and nodes leave and come back",
+        what: "finite jobs and rolling updates, while workers are disconnected and nodes leave and rejoin",
         classes: &[Class::Leave, Class::Duplication, Class::Reordering],
         episodes_per_minute: 3.0,
         beside: Beside::JobLifecycles,
     },
     Scenario {
         name: "blackouts",
-        what: "all nodes stop and start again, beside disks that do not write and clocks that jump",
+        what: "all nodes stop and restart, with full or failing disks and clock jumps",
         classes: &[Class::DiskFull, Class::DiskFailure, Class::ClockJump],
         episodes_per_minute: 3.0,
         beside: Beside::Blackouts,
     },
     Scenario {
         name: "topics",
-        what: "every class of fault, while programs at control nodes publish and subscribe",
+        what: "every class of fault, while applications on control nodes publish and subscribe",
         classes: &Class::ALL,
         episodes_per_minute: 8.0,
         beside: Beside::Topics,
     },
     Scenario {
         name: "data",
-        what: "every class of fault, while programs at control nodes write objects with copies",
+        what: "every class of fault, while applications on control nodes write replicated objects",
         classes: &Class::ALL,
         episodes_per_minute: 6.0,
         beside: Beside::Data,
     },
     Scenario {
         name: "data-blackouts",
-        what: "all nodes stop and start again, while programs at control nodes write objects with copies",
+        what: "all nodes stop and restart, while applications on control nodes write replicated objects",
         classes: &[Class::Crash, Class::ClockJump],
         episodes_per_minute: 3.0,
         beside: Beside::DataBlackouts,
@@ -167,7 +168,7 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
 impl Scenario {
     pub(crate) fn find(name: &str) -> Result<&'static Self, String> {
         let found = SCENARIOS.iter().find(|scenario| scenario.name == name);
-        found.ok_or_else(|| format!("no scenario is called {name:?}; --list names all"))
+        found.ok_or_else(|| format!("unknown scenario {name:?}; see --list"))
     }
 
     fn sim(&self, seed: u64, minutes: u64) -> Sim {
@@ -195,7 +196,7 @@ impl Scenario {
         if self.beside == Beside::Drains { sim.drained() } else { sim }
     }
 
-    /// What happens until the faults are over.
+    /// Runs the scenario's scripted blackouts, if any, and waits until `fault_time` has elapsed.
     async fn play(&self, cluster: Cluster, seed: u64, fault_time: Duration) {
         let until = async |time: Duration| cluster.sleep(time.saturating_sub(cluster.elapsed())).await;
         let mut begin = Duration::ZERO;
@@ -206,7 +207,7 @@ impl Scenario {
                 cluster.fault(Fault::DiskFull { node: format!("control-{control}") }, DISKS_FULL_FOR);
             }
             until(begin + BLACKOUT_AT).await;
-            // Each seed begins with another one.
+            // Alternate between the two kinds of blackout. The seed decides which comes first.
             let how = if (seed + begin.as_secs() / ROUND.as_secs()).is_multiple_of(2) {
                 Blackout::Leave
             } else {
@@ -226,7 +227,7 @@ impl Scenario {
         sim.run_seed(seed, |cluster| self.play(cluster, seed, fault_time))
     }
 
-    /// The same with fewer episodes, where a promise is broken all the same.
+    /// Shrinks a failed run to fewer fault episodes that still violate a property.
     pub(crate) fn shrink(&self, report: &Report, minutes: u64) -> Report {
         let fault_time = Duration::from_secs(60 * minutes.saturating_sub(QUIET_MINUTES));
         self.sim(report.seed, minutes).shrink(report, &|cluster| self.play(cluster, report.seed, fault_time))

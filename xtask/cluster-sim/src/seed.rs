@@ -1,4 +1,4 @@
-//! One seed, and what became of it, as it travels between processes.
+//! Runs seeds in a child process, and defines the result that it sends to the parent.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, Write, stdin, stdout};
@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::options::Options;
 use crate::scenario::Scenario;
 
-/// What became of one seed.
+/// The result of simulating one seed.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct SeedResult {
     pub(crate) seed: u64,
@@ -17,7 +17,7 @@ pub(crate) struct SeedResult {
     pub(crate) simulated_s: f64,
     pub(crate) faults: BTreeMap<String, u64>,
     pub(crate) violations: Vec<String>,
-    /// The first promise that was broken, by its name.
+    /// The name of the first property that was violated.
     pub(crate) property: Option<String>,
     pub(crate) datagrams: u64,
     pub(crate) calls: u64,
@@ -27,17 +27,17 @@ pub(crate) struct SeedResult {
     pub(crate) events_again: u64,
     pub(crate) handovers: u64,
     pub(crate) grants: u64,
-    /// What somebody needs who wants to know what happened.
+    /// A human-readable account of the failure, for debugging.
     pub(crate) explanation: Option<String>,
-    /// The episodes that are enough for the violation.
+    /// The comma-separated numbers of the episodes that suffice to reproduce the violation.
     pub(crate) only: Option<String>,
-    /// Whether the same result follows, with an explanation.
+    /// Whether this is a preliminary result, which is sent again with an explanation after shrinking.
     #[serde(default)]
     pub(crate) is_explained_later: bool,
 }
 
 impl SeedResult {
-    /// Of a run of which nothing is known but how it failed.
+    /// Returns the result of a run that crashed or hung, for which only the cause is known.
     pub(crate) fn broken(seed: u64, how: &str) -> Self {
         let (property, violations) = (Some(how.to_owned()), vec![how.to_owned()]);
         Self { seed, property, violations, ..Self::default() }
@@ -72,8 +72,8 @@ impl From<&Report> for SeedResult {
     }
 }
 
-/// Runs a seed; where it fails, and there is time for it, the schedule is made as short as it can be. That may take long, so the
-/// failure is told before.
+/// Runs a seed and sends the result to the parent. Unless mutants are enabled, a failed run is then shrunk.
+/// Shrinking can take long, so the failure is reported first.
 fn run(options: &Options, scenario: &Scenario, seed: u64) -> Result<(), String> {
     let report = scenario.run(seed, options.minutes, options.mutants);
     let mut result = SeedResult::from(&report);
@@ -92,12 +92,13 @@ fn tell(result: &SeedResult) -> Result<(), String> {
     writeln!(out, "{text}").and_then(|()| out.flush()).map_err(|error| error.to_string())
 }
 
-/// A process that runs what it is told: a seed a line. The last line of its answer is the result.
+/// Runs the child's main loop, which reads one seed per line from stdin. The last line written for a seed is
+/// its final result.
 pub(crate) fn serve(options: &Options) -> Result<(), String> {
     let scenario = Scenario::find(&options.scenario)?;
     for line in stdin().lock().lines() {
         let line = line.map_err(|error| error.to_string())?;
-        let seed = line.trim().parse().map_err(|_| format!("{line:?} is no seed"))?;
+        let seed = line.trim().parse().map_err(|_| format!("invalid seed {line:?}"))?;
         run(options, scenario, seed)?;
     }
     Ok(())

@@ -1,4 +1,5 @@
-//! `cargo xtask bench`: builds the bench in release mode, without what it does not need, and becomes it.
+//! `cargo xtask bench`: builds the benchmark in release mode without default features, and replaces this
+//! process with it.
 
 use std::io::{IsTerminal, stderr};
 use std::path::Path;
@@ -7,17 +8,19 @@ use std::process::ExitCode;
 use crate::Workspace;
 use crate::cargo::{become_it, cargo};
 
-/// Builds and runs the bench with these arguments. Returns only where a process cannot be replaced.
+/// Builds and runs the benchmark with `arguments`. On Unix this replaces the process, and returns only on
+/// error.
 pub(crate) fn run(arguments: &[String]) -> Result<ExitCode, String> {
     let root = Workspace::load()?.root;
-    let here = std::env::current_dir().map_err(|error| format!("the current folder is gone: {error}"))?;
-    eprintln!("bench: builds in release mode first; that takes minutes the first time, then seconds");
+    let here =
+        std::env::current_dir().map_err(|error| format!("cannot get the current directory: {error}"))?;
+    eprintln!("bench: building in release mode; the first build takes a few minutes");
     if wants_demo(arguments) {
         let mut demo = cargo(&root);
         demo.args(["build", "--release", "--quiet", "--package", "cluster-demo"]);
-        let built = demo.status().map_err(|error| format!("cargo does not start: {error}"))?;
+        let built = demo.status().map_err(|error| format!("cannot run cargo: {error}"))?;
         if !built.success() {
-            return Err("cluster-demo does not build".to_owned());
+            return Err("cannot build cluster-demo".to_owned());
         }
     }
     let mut command = cargo(&root);
@@ -28,7 +31,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode, String> {
     become_it(command.arg("--").args(from_here(arguments, &here)))
 }
 
-/// Whether a row is asked for that runs the demonstration.
+/// Returns whether the arguments select a row that runs the demo.
 fn wants_demo(arguments: &[String]) -> bool {
     let rows: Vec<&String> = std::iter::zip(arguments, arguments.iter().skip(1))
         .filter(|(word, _)| *word == "--row")
@@ -37,7 +40,8 @@ fn wants_demo(arguments: &[String]) -> bool {
     rows.is_empty() || rows.iter().any(|row| row.starts_with("no_udp") || "no_udp".starts_with(row.as_str()))
 }
 
-/// The same arguments with whole paths: cargo lets a bench run in the folder of its package.
+/// Returns the arguments with their paths made absolute, because cargo runs a benchmark in its package's
+/// directory.
 fn from_here(arguments: &[String], here: &Path) -> Vec<String> {
     let mut is_path = false;
     let whole = arguments.iter().map(|argument| {

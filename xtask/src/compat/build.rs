@@ -1,4 +1,4 @@
-//! An earlier version's source, its program, and its examples with today's crates.
+//! Extracts and builds an earlier version, and runs its examples against the current crates.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -7,16 +7,16 @@ use std::process::{Command, Stdio};
 use crate::Workspace;
 use crate::cargo::cargo;
 
-/// What belongs to an earlier version, below the target folder.
+/// The directories of an earlier version, under the workspace's target directory.
 #[derive(Debug)]
 pub(super) struct Source {
-    /// Its files, as they were committed.
+    /// The directory with the version's committed files.
     files: PathBuf,
-    /// What is built of them.
+    /// The target directory for building that version.
     target: PathBuf,
 }
 
-/// Takes the files of a revision out of the repository.
+/// Extracts the files of `revision` from the repository, unless an earlier run has done so.
 pub(super) fn source(workspace: &Workspace, revision: &str) -> Result<Source, String> {
     let name = output(git(&workspace.root).args([
         "rev-parse",
@@ -27,25 +27,26 @@ pub(super) fn source(workspace: &Workspace, revision: &str) -> Result<Source, St
     let folder = workspace.target.join("compat").join(name.trim());
     let source = Source { files: folder.join("source"), target: folder.join("target") };
     if !source.files.join("Cargo.toml").exists() {
-        fs::create_dir_all(&source.files).map_err(|error| format!("{}: {error}", source.files.display()))?;
+        fs::create_dir_all(&source.files)
+            .map_err(|error| format!("cannot create {}: {error}", source.files.display()))?;
         let mut archive = git(&workspace.root)
             .args(["archive", "--format=tar", revision])
             .stdout(Stdio::piped())
             .spawn()
-            .map_err(|error| format!("git does not start: {error}"))?;
-        let packed = archive.stdout.take().ok_or("git has no output")?;
+            .map_err(|error| format!("cannot run git: {error}"))?;
+        let packed = archive.stdout.take().ok_or("git archive has no stdout pipe")?;
         run(Command::new("tar").arg("-x").arg("-C").arg(&source.files).stdin(packed))?;
-        archive.wait().map_err(|error| format!("git archive: {error}"))?;
+        archive.wait().map_err(|error| format!("cannot wait for git archive: {error}"))?;
     }
     Ok(source)
 }
 
-/// Builds the program of an earlier version.
+/// Builds the `phalanx` executable of an earlier version, and returns its path.
 pub(super) fn program_of(source: &Source) -> Result<PathBuf, String> {
     build(&source.files, &source.target)
 }
 
-/// Builds today's program.
+/// Builds the current `phalanx` executable, and returns its path.
 pub(super) fn program(workspace: &Workspace) -> Result<PathBuf, String> {
     build(&workspace.root, &workspace.target)
 }
@@ -55,16 +56,19 @@ fn build(folder: &Path, target: &Path) -> Result<PathBuf, String> {
     Ok(target.join("debug").join(format!("phalanx{}", std::env::consts::EXE_SUFFIX)))
 }
 
-/// Builds and runs the examples of an earlier version with today's crates: each must compile as it was, and end well.
+/// Builds and runs the examples of an earlier version against the current crates. Each must compile unchanged
+/// and exit successfully.
 pub(super) fn examples(workspace: &Workspace, source: &Source) -> Result<(), String> {
     let folder = workspace.target.join("compat/examples");
-    // What an earlier run has left may be of another version.
+    // An earlier run may have left the examples of another version.
     let _ = fs::remove_dir_all(&folder);
     copy(&source.files.join("examples"), &folder.join("examples"))?;
-    let read =
-        |path: PathBuf| fs::read_to_string(&path).map_err(|error| format!("{}: {error}", path.display()));
+    let read = |path: PathBuf| {
+        fs::read_to_string(&path).map_err(|error| format!("cannot read {}: {error}", path.display()))
+    };
     let write = |name: &str, text: String| {
-        fs::write(folder.join(name), text).map_err(|error| format!("{name} of the examples: {error}"))
+        fs::write(folder.join(name), text)
+            .map_err(|error| format!("cannot write {name} for the examples: {error}"))
     };
     write("Cargo.toml", manifest(&read(source.files.join("Cargo.toml"))?, &workspace.root))?;
     write("Cargo.lock", read(workspace.root.join("Cargo.lock"))?)?;
@@ -79,8 +83,8 @@ pub(super) fn examples(workspace: &Workspace, source: &Source) -> Result<(), Str
     Ok(())
 }
 
-/// The manifest of a workspace that has the examples alone, with the dependencies and features that they were written for, and finds
-/// today's crates below `root`.
+/// Rewrites the earlier version's workspace manifest so that the examples are its only member. It keeps their
+/// dependencies and features, but points the paths at the current crates under `root`.
 fn manifest(theirs: &str, root: &Path) -> String {
     let line = |line: &str| match line {
         line if line.starts_with("members = ") => "members = [\"examples\"]".to_owned(),
@@ -90,9 +94,10 @@ fn manifest(theirs: &str, root: &Path) -> String {
     theirs.lines().map(line).collect::<Vec<_>>().join("\n")
 }
 
-/// The names of the examples, in their order.
+/// Returns the sorted names of the examples in `directory`.
 fn programs(folder: &Path) -> Result<Vec<String>, String> {
-    let entries = fs::read_dir(folder).map_err(|error| format!("{}: {error}", folder.display()))?;
+    let entries =
+        fs::read_dir(folder).map_err(|error| format!("cannot read {}: {error}", folder.display()))?;
     let paths = entries.flatten().map(|entry| entry.path());
     let sources = paths.filter(|path| path.extension().is_some_and(|extension| extension == "rs"));
     let mut names: Vec<String> =
@@ -102,7 +107,7 @@ fn programs(folder: &Path) -> Result<Vec<String>, String> {
 }
 
 fn copy(from: &Path, to: &Path) -> Result<(), String> {
-    fs::create_dir_all(to).map_err(|error| format!("{}: {error}", to.display()))?;
+    fs::create_dir_all(to).map_err(|error| format!("cannot create {}: {error}", to.display()))?;
     run(Command::new("cp").arg("-R").arg(from.join(".")).arg(to))
 }
 
@@ -113,16 +118,16 @@ fn git(folder: &Path) -> Command {
 }
 
 fn output(command: &mut Command) -> Result<String, String> {
-    let output = command.output().map_err(|error| format!("{command:?} does not start: {error}"))?;
+    let output = command.output().map_err(|error| format!("cannot run {command:?}: {error}"))?;
     match output.status.success() {
         true => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
-        false => Err(format!("{command:?}: {}", String::from_utf8_lossy(&output.stderr).trim())),
+        false => Err(format!("{command:?} failed: {}", String::from_utf8_lossy(&output.stderr).trim())),
     }
 }
 
 fn run(command: &mut Command) -> Result<(), String> {
-    let status = command.status().map_err(|error| format!("{command:?} does not start: {error}"))?;
-    if status.success() { Ok(()) } else { Err(format!("{command:?} has failed: {status}")) }
+    let status = command.status().map_err(|error| format!("cannot run {command:?}: {error}"))?;
+    if status.success() { Ok(()) } else { Err(format!("{command:?} failed: {status}")) }
 }
 
 #[cfg(test)]

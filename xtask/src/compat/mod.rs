@@ -1,7 +1,8 @@
-//! `cargo xtask compat REVISION`: whether an earlier version and this one work together.
+//! `cargo xtask compat REVISION`: checks that an earlier version and the current one work together.
 //!
-//! Three things that a release promises: programs that were written against it compile and run with today's crates; its nodes and
-//! today's form one cluster, whichever are exchanged first; and its command line and today's operate both.
+//! The task checks three guarantees of a release. Programs written against it compile and run with the
+//! current crates. Its nodes form one cluster with current nodes, whichever role is upgraded first. Either
+//! version's CLI can operate nodes of both versions.
 
 mod build;
 mod node;
@@ -13,25 +14,25 @@ use std::process::ExitCode;
 use crate::Workspace;
 use story::Order;
 
-/// What the user asked for.
+/// The command-line options of `cargo xtask compat`.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Options {
-    /// The earlier version, as git knows it.
+    /// The git revision of the earlier version.
     revision: String,
-    /// Its program, where that is built already.
+    /// The path of a prebuilt executable of the earlier version, if there is one.
     program: Option<PathBuf>,
-    /// Whether the programs that were written against it are left out.
+    /// Whether to skip the earlier version's examples.
     without_examples: bool,
 }
 
-/// The two programs that have to work together.
+/// The `phalanx` executables of the earlier and the current version.
 #[derive(Debug, Clone)]
 struct Programs {
     before: PathBuf,
     now: PathBuf,
 }
 
-/// The command. It stops at the first thing that does not hold.
+/// Runs the task. Stops at the first failed check.
 pub(crate) fn run(arguments: &[String]) -> Result<ExitCode, String> {
     let options = parse(arguments)?;
     let workspace = Workspace::load()?;
@@ -42,14 +43,14 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode, String> {
     };
     let programs = Programs { before, now: build::program(&workspace)? };
     for order in [Order::ControlsFirst, Order::WorkersFirst] {
-        println!("==> a cluster of {} is upgraded, {order}", options.revision);
+        println!("==> upgrading a cluster from {}, {order}", options.revision);
         story::run(&programs, order)?;
     }
     if !options.without_examples {
-        println!("==> the examples of {} with today's crates", options.revision);
+        println!("==> running the examples of {} with the current crates", options.revision);
         build::examples(&workspace, &source)?;
     }
-    println!("{} and this version work together", options.revision);
+    println!("{} is compatible with this version", options.revision);
     Ok(ExitCode::SUCCESS)
 }
 
@@ -59,7 +60,7 @@ fn parse(arguments: &[String]) -> Result<Options, String> {
     while let Some(argument) = arguments.next() {
         match argument.as_str() {
             "--program" => {
-                let path = arguments.next().ok_or("--program needs the path of a program phalanx")?;
+                let path = arguments.next().ok_or("--program needs the path of a phalanx executable")?;
                 options.program = Some(path.into());
             }
             "--without-examples" => options.without_examples = true,
@@ -67,12 +68,15 @@ fn parse(arguments: &[String]) -> Result<Options, String> {
                 options.revision = revision.to_owned();
             }
             unknown => {
-                return Err(format!("compat has no argument {unknown:?}; `cargo xtask help` lists them"));
+                return Err(format!("unknown argument {unknown:?} for compat; see `cargo xtask help`"));
             }
         }
     }
     if options.revision.is_empty() {
-        return Err("compat needs the revision of an earlier version: cargo xtask compat 1a76be2".to_owned());
+        return Err(
+            "compat needs the revision of an earlier version, for example: cargo xtask compat 1a76be2"
+                .to_owned(),
+        );
     }
     Ok(options)
 }

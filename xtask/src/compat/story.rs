@@ -1,4 +1,5 @@
-//! A cluster of the earlier version that works, is upgraded node by node, and works after each step.
+//! The rolling upgrade test. A cluster of the earlier version is upgraded node by node, and is checked after
+//! each step.
 
 use std::fmt;
 use std::path::Path;
@@ -11,10 +12,10 @@ use super::node::{Node, Place, Said, eventually};
 const CONTROLS: [&str; 3] = ["control-1", "control-2", "control-3"];
 const WORKERS: [&str; 2] = ["worker-1", "worker-2"];
 
-/// How many tasks the job has.
+/// The number of instances of the test job.
 const TASKS: usize = 4;
 
-/// Each task is started again however it has ended: the earlier version takes a task that was stopped for one that is done.
+/// The test job. It uses `when = "always"`, because the earlier version treats a stopped task as completed.
 const JOB: &str = r#"
 name = "web"
 count = 4
@@ -25,7 +26,7 @@ program = "sleep"
 arguments = ["100000"]
 "#;
 
-/// Which nodes are exchanged first.
+/// Which role is upgraded first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Order {
     ControlsFirst,
@@ -50,12 +51,12 @@ impl Order {
     }
 }
 
-/// Upgrades a cluster in this order.
+/// Starts a cluster of the earlier version, and upgrades its nodes in the given order.
 pub(super) fn run(programs: &Programs, order: Order) -> Result<(), String> {
     let place = Place(std::env::temp_dir().join(format!("phalanx-compat-{}", std::process::id())));
     let outcome = upgrade(programs, order, &place);
     match &outcome {
-        // The folder is of use where something has failed.
+        // Keep the directory after a failure, for debugging.
         Ok(()) => drop(std::fs::remove_dir_all(&place.0)),
         Err(_) => eprintln!("the logs of all nodes are in {}", place.0.display()),
     }
@@ -77,16 +78,17 @@ fn upgrade(programs: &Programs, order: Order, place: &Place) -> Result<(), Strin
         nodes[at] = Node::start(place, &programs.now, name, true)?;
         cluster.ready(&nodes)?;
         let checks = cluster.works(&nodes)?;
-        println!("    {name} runs this version: {checks} checks hold");
+        println!("    upgraded {name}: {checks} checks passed");
     }
     Ok(())
 }
 
-/// Makes the folder of the cluster, with what its nodes and commands read.
+/// Creates the cluster's directory, with the secrets, configuration files and inputs.
 fn prepare(programs: &Programs, place: &Place) -> Result<(), String> {
     let folder = place.0.display();
     for name in ["work", "box", "nodes"] {
-        std::fs::create_dir_all(place.0.join(name)).map_err(|error| format!("{folder}/{name}: {error}"))?;
+        std::fs::create_dir_all(place.0.join(name))
+            .map_err(|error| format!("cannot create {folder}/{name}: {error}"))?;
     }
     for (file, arguments) in [
         ("secret", &["secret", "generate"][..]),
@@ -120,22 +122,23 @@ fn prepare(programs: &Programs, place: &Place) -> Result<(), String> {
 fn only_for_me(path: &Path) -> Result<(), String> {
     use std::os::unix::fs::PermissionsExt;
     let rights = std::fs::Permissions::from_mode(0o600);
-    std::fs::set_permissions(path, rights).map_err(|error| format!("{}: {error}", path.display()))
+    std::fs::set_permissions(path, rights)
+        .map_err(|error| format!("cannot set the permissions of {}: {error}", path.display()))
 }
 
 #[cfg(not(unix))]
-fn only_for_me(_: &Path) -> Result<(), String> {
+fn restrict_to_owner(_: &Path) -> Result<(), String> {
     Ok(())
 }
 
-/// A cluster of both versions, as its operators see it.
+/// A mixed-version cluster, accessed through the CLI as an operator would.
 struct Cluster<'a> {
     place: &'a Place,
     programs: &'a Programs,
 }
 
 impl Cluster<'_> {
-    /// Asks a node by a command of either version.
+    /// Runs a CLI command of either version against `node`.
     fn ask(&self, program: &Path, node: &str, arguments: &[&str]) -> Result<Said, String> {
         let socket = format!("{node}.sock");
         let place = arguments.iter().position(|argument| *argument == "--").unwrap_or(arguments.len());
@@ -143,7 +146,7 @@ impl Cluster<'_> {
         self.place.ask(program, &[before, &["--socket", &socket], behind].concat())
     }
 
-    /// Has something done that must go well in the end.
+    /// Retries a CLI command until it succeeds.
     fn does(&self, program: &Path, node: &str, arguments: &[&str]) -> Result<Said, String> {
         eventually(&format!("{node}: {}", arguments.join(" ")), || {
             let said = self.ask(program, node, arguments)?;
@@ -157,7 +160,8 @@ impl Cluster<'_> {
             .try_for_each(|node| self.does(&self.programs.now, node.name, &["status", "--ready"]).map(drop))
     }
 
-    /// What operators do works, by either command line, at a control node of each version. Says how much was looked at.
+    /// Checks common operator commands with both CLI versions, against a control node of each version.
+    /// Returns the number of checks.
     fn works(&self, nodes: &[Node]) -> Result<usize, String> {
         let control = |is_new| {
             nodes
@@ -185,7 +189,7 @@ impl Cluster<'_> {
             program,
             control,
             &["job", "describe", "web", "-o", "json"],
-            "the job has its tasks",
+            "all instances of the job are running",
             |job| {
                 let instances = job["instances"].as_array();
                 instances.map_or(0, |all| all.iter().filter(|one| one["state"] == "running").count()) == TASKS
@@ -195,7 +199,7 @@ impl Cluster<'_> {
             program,
             control,
             &["node", "describe", WORKERS[0], "-o", "json"],
-            "the label stands",
+            "the label is still set",
             |node| node["worker"]["labels"].as_str().is_some_and(|labels| labels.contains("gpu=a100")),
         )?;
         for worker in WORKERS {
@@ -208,13 +212,13 @@ impl Cluster<'_> {
             self.does(program, control, &["kv", "put", worker, "mode", "night"])?;
             let value = self.does(program, control, &["kv", "get", worker, "mode"])?;
             if value.out != "night" {
-                return Err(format!("{worker} has another value: {value}"));
+                return Err(format!("kv get on {worker} returned the wrong value: {value}"));
             }
             self.does(program, control, &["cp", "page", &format!("{worker}:box/page")])?;
             self.does(program, control, &["cp", &format!("{worker}:box/page"), "back"])?;
             let back = std::fs::read_to_string(self.place.0.join("back")).unwrap_or_default();
             if back != "a page\n" {
-                return Err(format!("{worker} gave back {back:?}"));
+                return Err(format!("the file copied back from {worker} has the wrong content: {back:?}"));
             }
             let task = self.does(program, control, &["task", "run", worker, "--", "sleep", "1000"])?;
             let task = task.out.trim();
@@ -226,7 +230,7 @@ impl Cluster<'_> {
         Ok(5 + WORKERS.len() * 7)
     }
 
-    /// A command's answer is so in the end.
+    /// Retries a CLI command until its JSON output satisfies `matches`.
     fn says(
         &self,
         program: &Path,
@@ -235,7 +239,7 @@ impl Cluster<'_> {
         what: &str,
         is_so: impl Fn(&Value) -> bool,
     ) -> Result<(), String> {
-        eventually(&format!("{what}, by {control}"), || {
+        eventually(&format!("{what} on {control}"), || {
             let said = self.ask(program, control, arguments)?;
             let is_so = said.json().is_some_and(|answer| is_so(&answer));
             if is_so { Ok(()) } else { Err(said.to_string()) }

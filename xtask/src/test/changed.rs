@@ -1,4 +1,5 @@
-//! What an edit can break: the packages whose files differ from the last commit, or were changed by it where nothing differs.
+//! Finds the packages that the latest edit changed: those with uncommitted changes, or else those that the
+//! last commit changed.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -7,7 +8,7 @@ use std::process::Command as Process;
 use crate::Workspace;
 use crate::workspace::Package;
 
-/// The names of the packages with changes, in their order.
+/// Returns the sorted names of the changed packages.
 pub(super) fn packages(workspace: &Workspace) -> Result<Vec<String>, String> {
     let root = &workspace.root;
     let mut files = git(root, &["diff", "--name-only", "HEAD"])?;
@@ -18,20 +19,20 @@ pub(super) fn packages(workspace: &Workspace) -> Result<Vec<String>, String> {
     Ok(holding(workspace, &files))
 }
 
-/// The lines that git answers with.
+/// Runs git, and returns the lines of its output.
 fn git(root: &Path, arguments: &[&str]) -> Result<Vec<String>, String> {
     let output = Process::new("git").arg("-C").arg(root).args(arguments).output();
-    let output = output.map_err(|error| format!("git does not start: {error}"))?;
+    let output = output.map_err(|error| format!("cannot run git: {error}"))?;
     if !output.status.success() {
-        return Err(format!("git: {}", String::from_utf8_lossy(&output.stderr).trim()));
+        return Err(format!("git failed: {}", String::from_utf8_lossy(&output.stderr).trim()));
     }
     Ok(String::from_utf8_lossy(&output.stdout).lines().map(str::to_owned).collect())
 }
 
-/// The package whose tests read the pages.
+/// The package whose tests check the documentation pages.
 const READS_PAGES: &str = "phalanx-cli";
 
-/// The packages that have these files. Of packages inside each other it is the innermost.
+/// Returns the packages that contain `files`. With nested packages, a file belongs to the innermost one.
 fn holding(workspace: &Workspace, files: &[String]) -> Vec<String> {
     let owner = |file: &String| {
         if file.starts_with("docs/") || file.ends_with(".md") && !file.contains('/') {

@@ -1,25 +1,25 @@
-//! The sets of features that a crate must compile with.
+//! The feature sets that each crate must compile with.
 
 use std::collections::BTreeSet;
 
 use crate::workspace::Package;
 
-/// Features that bring a compiler. To look at one anew, with the features that it has here, takes longer than all else
-/// of the crate.
+/// The features that pull in a compiler as a dependency. Checking that dependency again takes longer than the
+/// rest of the crate.
 const COMPILERS: &[&str] = &["wasm"];
 
-/// A set of features, as cargo's arguments.
+/// A selection of a package's features to build with.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum FeatureSet {
     Default,
     None,
-    /// All but those that bring a compiler.
+    /// All features except those in `COMPILERS`.
     Light,
     All,
 }
 
 impl FeatureSet {
-    /// What cargo is told.
+    /// Returns the cargo arguments that select this set.
     pub(super) fn argument(self, package: &Package) -> String {
         match self {
             FeatureSet::Default => String::new(),
@@ -34,7 +34,8 @@ impl FeatureSet {
     }
 }
 
-/// The sets that differ: where the default is all there is, or nothing, it need not be built twice.
+/// Returns the feature sets to check. Omits a set that equals the default features, so that nothing is built
+/// twice.
 pub(super) fn distinct_sets(package: &Package) -> Vec<FeatureSet> {
     let default = enabled_by_default(package);
     let mut sets = vec![FeatureSet::Default];
@@ -47,7 +48,7 @@ pub(super) fn distinct_sets(package: &Package) -> Vec<FeatureSet> {
     sets
 }
 
-/// Whether a feature of the package brings a compiler, so that `Light` is not all.
+/// Returns whether the package has a feature in `COMPILERS`, in which case `Light` differs from `All`.
 pub(super) fn brings_compiler(package: &Package) -> bool {
     COMPILERS.iter().any(|name| package.features.contains_key(*name))
 }
@@ -56,7 +57,7 @@ fn all(package: &Package) -> BTreeSet<&str> {
     package.features.keys().map(String::as_str).filter(|name| *name != "default").collect()
 }
 
-/// The features of the package that `default` brings with it, itself excepted.
+/// Returns the package's features that `default` enables, directly or indirectly.
 fn enabled_by_default(package: &Package) -> BTreeSet<&str> {
     let mut enabled = BTreeSet::new();
     let mut to_visit = vec!["default"];

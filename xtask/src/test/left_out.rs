@@ -1,19 +1,19 @@
-//! Tests that cannot run on this machine. The run leaves them out, and names each with its reason.
+//! Finds the tests that cannot run on this machine. The run skips them, and reports the reason for each.
 
 use std::fmt;
 
 use super::{machine, servers};
 
-/// Some of the tests.
+/// A selection of tests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Tests {
-    /// All of a test binary.
+    /// All tests of the named test binary.
     Binary(&'static str),
-    /// Those whose names begin like this, with the modules that they are in.
+    /// The tests whose full name, including the module path, starts with this prefix.
     Within(&'static str),
 }
 
-/// Tests that are left out, and why.
+/// A selection of tests that is skipped, with the reason.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct LeftOut {
     pub(super) tests: Tests,
@@ -21,7 +21,7 @@ pub(super) struct LeftOut {
 }
 
 impl Tests {
-    /// What nextest selects them by.
+    /// Returns the nextest filter expression that selects these tests.
     pub(super) fn filter(self) -> String {
         match self {
             Tests::Binary(name) => format!("binary(={name})"),
@@ -39,12 +39,12 @@ impl fmt::Display for Tests {
     }
 }
 
-/// What cannot run here, for want of a server or of a right.
+/// Returns the tests that cannot run here, because a server or a permission is missing.
 pub(super) fn find() -> Vec<LeftOut> {
     once_each(servers::without_server().chain(machine::refused()))
 }
 
-/// What lacks two things is left out once, for the first reason.
+/// Removes duplicate selections, keeping the first reason for each.
 fn once_each(found: impl Iterator<Item = (Tests, String)>) -> Vec<LeftOut> {
     let mut left_out: Vec<LeftOut> = Vec::new();
     for (tests, reason) in found {

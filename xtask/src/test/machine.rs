@@ -1,17 +1,17 @@
-//! What a machine may not let tests do, such as to mount a disk, and the tests that need it.
+//! Capabilities that some tests need from the machine, such as mounting a disk.
 //!
-//! Rights, kernels and sandboxes differ, so each is tried.
+//! Each capability is probed, because permissions, kernels and sandboxes differ.
 
 use std::path::Path;
 use std::process::{Command as Process, Stdio};
 
 use super::left_out::Tests;
 
-/// Something that not every machine allows.
+/// A capability that not every machine has, and the tests that need it.
 #[derive(Debug)]
 struct Right {
     is_given: fn() -> bool,
-    /// Why its tests are left out where it is not.
+    /// The reason that is reported when the tests are skipped.
     refused: &'static str,
     tests: &'static [Tests],
 }
@@ -19,17 +19,17 @@ struct Right {
 const RIGHTS: &[Right] = &[
     Right {
         is_given: can_make_namespaces,
-        refused: "no network namespace can be made here (run as root)",
+        refused: "cannot create a network namespace (run as root)",
         tests: &[Tests::Binary("multicast_netns"), Tests::Binary("namespaces")],
     },
     Right {
         is_given: can_translate_addresses,
-        refused: "no router that translates addresses can be made here (run as root; Debian: apt-get install iptables)",
+        refused: "cannot create a NAT router (run as root; Debian: apt-get install iptables)",
         tests: &[Tests::Within("whereabouts::behind_routers")],
     },
     Right {
         is_given: can_run_containers,
-        refused: "no container can be run here (run as root)",
+        refused: "cannot run containers (run as root)",
         tests: &[Tests::Binary("docker")],
     },
     Right {
@@ -39,12 +39,12 @@ const RIGHTS: &[Right] = &[
     },
     Right {
         is_given: can_mount,
-        refused: "no disk can be mounted here (run as root)",
+        refused: "cannot mount a file system (run as root)",
         tests: &[Tests::Binary("disks"), Tests::Within("files::going_on::a_full_disk")],
     },
     Right {
         is_given: can_group,
-        refused: "no control group of version 1 can be made here (run as root)",
+        refused: "cannot create a version 1 cgroup (run as root)",
         tests: &[
             Tests::Within("process::cgroups::"),
             Tests::Within("limits::a_limit_that_the_daemon_cannot_hold"),
@@ -52,12 +52,12 @@ const RIGHTS: &[Right] = &[
     },
     Right {
         is_given: can_count_processes,
-        refused: "no control group for processes can be made here (run as root)",
+        refused: "cannot create a cgroup with the pids controller (run as root)",
         tests: &[Tests::Within("process::permits::in_control_groups")],
     },
     Right {
         is_given: is_root,
-        refused: "programs cannot be run as another user here (run as root)",
+        refused: "cannot run programs as another user (run as root)",
         tests: &[Tests::Within("process::permits::as_another_user")],
     },
     Right {
@@ -67,7 +67,7 @@ const RIGHTS: &[Right] = &[
     },
     Right {
         is_given: can_start_machines,
-        refused: "systemd cannot be the first process of a namespace here (run as root; Debian: apt-get install systemd)",
+        refused: "cannot run systemd as PID 1 of a namespace (run as root; Debian: apt-get install systemd)",
         tests: &[Tests::Within("boot::")],
     },
     Right {
@@ -77,7 +77,7 @@ const RIGHTS: &[Right] = &[
     },
 ];
 
-/// The tests that this machine does not let run, and why.
+/// Returns the tests that this machine cannot run, each with the reason.
 pub(super) fn refused() -> impl Iterator<Item = (Tests, String)> {
     let refused = RIGHTS.iter().filter(|right| !(right.is_given)());
     refused.flat_map(|right| right.tests.iter().map(|tests| (*tests, right.refused.to_owned())))
@@ -89,7 +89,7 @@ fn can_make_namespaces() -> bool {
     made && succeeds(Process::new("ip").args(["netns", "delete", &namespace]))
 }
 
-/// Tries all that makes a router, in a namespace that goes at once.
+/// Returns whether a NAT router can be set up, by trying it in a temporary network namespace.
 fn can_translate_addresses() -> bool {
     let route = "echo 1 > /proc/sys/net/ipv4/ip_forward \
                  && iptables -t nat -A POSTROUTING -j MASQUERADE \
@@ -97,17 +97,18 @@ fn can_translate_addresses() -> bool {
     succeeds(Process::new("unshare").args(["--net", "sh", "-c", route]))
 }
 
-/// Tries it, in a namespace that goes at once.
+/// Returns whether a file system can be mounted, by trying it in a temporary mount namespace.
 fn can_mount() -> bool {
     succeeds(Process::new("unshare").args(["--mount", "mount", "-t", "tmpfs", "tmpfs", "/mnt"]))
 }
 
-/// Makes a group with each of the controllers that the tests use, and removes it.
+/// Returns whether a version 1 cgroup can be created for each controller that the tests use.
 fn can_group() -> bool {
     ["memory", "pids", "cpu"].iter().all(|controller| can_group_in(&format!("/sys/fs/cgroup/{controller}")))
 }
 
-/// In version 2 the root hands the controller down, or the group is of no use.
+/// Returns whether a cgroup with the pids controller can be created. With cgroup v2, the root must delegate
+/// that controller.
 fn can_count_processes() -> bool {
     let handed_down = std::fs::read_to_string("/sys/fs/cgroup/cgroup.subtree_control").unwrap_or_default();
     can_group_in("/sys/fs/cgroup/pids")
@@ -132,12 +133,13 @@ fn has_podman() -> bool {
     succeeds(Process::new("podman").arg("--version"))
 }
 
-/// Where agents look for programs that are allowed by their names.
+/// Returns whether Node.js is in one of the directories where agents look up programs that are allowed by
+/// name.
 fn has_node() -> bool {
     ["/usr/local/bin/node", "/usr/bin/node", "/bin/node"].iter().any(|path| Path::new(path).exists())
 }
 
-/// Tries what makes a machine for systemd, in namespaces that go at once.
+/// Returns whether systemd can boot in a set of namespaces, by trying the setup in temporary ones.
 fn can_start_machines() -> bool {
     let mount =
         "mount -t cgroup2 cgroup2 /mnt && mount -t tmpfs tmpfs /run && /lib/systemd/systemd --version";
@@ -148,8 +150,8 @@ fn can_start_machines() -> bool {
         && succeeds(Process::new("unshare").args(unshare).args(["sh", "-c", mount]))
 }
 
-/// Whether a Docker daemon would come as far as running something: tries what it does for each container, a mount in
-/// namespaces of its own, and looks for the control groups that it needs.
+/// Returns whether a Docker daemon could run containers. Tries the mounts that it makes in each container's
+/// namespaces, and looks for the cgroups that it needs.
 fn can_run_containers() -> bool {
     let mount = "mount -t tmpfs none /mnt && mount -t proc proc /mnt";
     let unshare = [

@@ -1,8 +1,8 @@
-//! `cargo xtask test`: everything that must hold before a change is good. What continuous integration runs is this.
+//! `cargo xtask test`: runs all checks that a change must pass. Continuous integration runs this task.
 //!
-//! The steps are data (`plan`), so that they can be listed without running any; each becomes a process (`process`)
-//! whose tests are counted (`tally`). The last line says how many checks passed, failed and were skipped: each test is
-//! one, and so is each step that runs no tests.
+//! The steps are data (`plan`), so they can be listed without running them. Each runs as a process
+//! (`process`) whose tests are counted (`tally`). The last line of output gives the numbers of passed, failed
+//! and skipped checks. Each test is one check, and so is each step that runs no tests.
 
 mod changed;
 mod features;
@@ -22,39 +22,39 @@ use crate::Workspace;
 use step::{Action, Step};
 use tally::Tally;
 
-/// How much is tested.
+/// The set of checks to run.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 enum Scope {
-    /// What the last edit can break, in a minute where most is built.
+    /// Only the checks that the latest edit can break. Takes about a minute with a warm build cache.
     Quick,
-    /// What continuous integration runs.
+    /// The checks that continuous integration runs.
     #[default]
     Usual,
-    /// The same, and what takes an hour.
+    /// The standard checks, plus slow ones that take about an hour.
     Full,
 }
 
-/// What the user asked for.
+/// The command-line options of `cargo xtask test`.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Options {
     scope: Scope,
     list: bool,
     keep_going: bool,
-    /// The first words of the steps to run; none for all.
+    /// The steps to run, by the first word of their names. Empty means all.
     only: Vec<String>,
 }
 
-/// How a step ended.
+/// The result of a step.
 #[derive(Debug)]
 enum Outcome {
     Passed(Tally),
     Failed(Tally, String),
     Skipped(String),
-    /// An earlier failure ended the run.
+    /// The step was not run, because an earlier one failed.
     NotRun,
 }
 
-/// A step that is over.
+/// A step with its outcome and duration.
 #[derive(Debug)]
 struct Finished<'a> {
     step: &'a Step,
@@ -62,7 +62,7 @@ struct Finished<'a> {
     time: Duration,
 }
 
-/// The command: lists the steps, or runs them and sums up.
+/// Runs the task: lists the steps, or runs them and prints a summary.
 pub(crate) fn run(arguments: &[String]) -> Result<ExitCode, String> {
     let options = parse(arguments)?;
     let workspace = Workspace::load()?;
@@ -101,7 +101,7 @@ fn parse(arguments: &[String]) -> Result<Options, String> {
                 options.only.push(name.clone());
             }
             unknown => {
-                return Err(format!("test has no argument {unknown:?}; `cargo xtask help` lists them"));
+                return Err(format!("unknown argument {unknown:?} for test; see `cargo xtask help`"));
             }
         }
     }
@@ -111,16 +111,16 @@ fn parse(arguments: &[String]) -> Result<Options, String> {
 fn chosen(mut steps: Vec<Step>, only: &[String]) -> Result<Vec<Step>, String> {
     let names: Vec<String> = steps.iter().map(|step| step.first_word().to_owned()).collect();
     if let Some(unknown) = only.iter().find(|name| !names.contains(name)) {
-        return Err(format!("no step is called {unknown:?}; --list shows them"));
+        return Err(format!("unknown step {unknown:?}; see --list"));
     }
     steps.retain(|step| only.is_empty() || only.iter().any(|name| name == step.first_word()));
     Ok(steps)
 }
 
-/// Runs the steps in order. After a failure the others are not run, unless told to keep going.
+/// Runs the steps in order. After a failure, the remaining steps run only if `keep_going` is set.
 #[expect(
     clippy::disallowed_methods,
-    reason = "how long a step takes is measured on the real clock; no simulation replays it"
+    reason = "measures the real duration of a step, which no simulation replays"
 )]
 fn run_all<'a>(
     steps: &'a [Step],
@@ -166,7 +166,7 @@ impl Finished<'_> {
         }
     }
 
-    /// One line on what became of the step.
+    /// Returns the step's line in the summary.
     fn line(&self) -> String {
         let name = &self.step.name;
         let seconds = self.time.as_secs_f64();
@@ -183,7 +183,7 @@ impl Finished<'_> {
     }
 }
 
-/// A line for each step, then the sum on a line of its own, which is the last one.
+/// Returns the summary: one line per step, and the totals on the last line.
 fn summary(finished: &[Finished<'_>]) -> String {
     let lines: String = finished.iter().map(|step| step.line() + "\n").collect();
     let time: Duration = finished.iter().map(|step| step.time).sum();

@@ -1,17 +1,19 @@
-//! How nextest runs our tests: a test that hangs is ended and fails, instead of the whole run.
+//! The nextest configuration. It terminates and fails a test that hangs, so that the rest of the run
+//! continues.
 
 use std::path::Path;
 
-/// Where the settings are, from the root. What the workspace itself says in `.config/nextest.toml` comes before them.
+/// The path of the nextest settings, relative to the workspace root. The workspace's own
+/// `.config/nextest.toml` takes precedence.
 const SETTINGS: &str = "xtask/src/test/nextest.toml";
 
-/// The value of `--tool-config-file`.
+/// Returns the value for nextest's `--tool-config-file`.
 pub(super) fn tool_configuration(root: &Path) -> String {
     format!("xtask:{}", root.join(SETTINGS).display())
 }
 
-/// How many tests run at one time. Most wait for a network or a process, which costs no processor; those that do not take two places
-/// (`nextest.toml`).
+/// Returns the number of tests to run at once: two per core, because most tests wait for the network or a
+/// process. CPU-bound tests take two slots (see `nextest.toml`).
 pub(super) fn threads() -> usize {
     2 * std::thread::available_parallelism().map_or(1, usize::from)
 }
@@ -23,7 +25,7 @@ mod tests {
 
     #[test]
     fn the_settings_are_where_we_say() {
-        let root = Workspace::load().expect("the tests run inside of it").root;
+        let root = Workspace::load().expect("the tests run inside the workspace").root;
         assert!(root.join(SETTINGS).exists());
     }
 }

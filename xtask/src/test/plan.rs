@@ -1,4 +1,4 @@
-//! The steps in their order: what takes seconds first, then what most changes break.
+//! Defines the steps and their order: the fastest first, then those that changes break most often.
 
 use std::env;
 use std::path::Path;
@@ -12,18 +12,18 @@ use crate::Workspace;
 use crate::cargo::cargo;
 use crate::workspace::Package;
 
-/// Which optional tools are here.
+/// The optional tools that are installed on this machine.
 #[derive(Debug, Clone)]
 pub(super) struct Tools {
     nextest: bool,
     deny: bool,
     cxx: bool,
-    /// The tests that cannot run here.
+    /// The tests that cannot run on this machine.
     left_out: Vec<LeftOut>,
 }
 
 impl Tools {
-    /// Looks for each.
+    /// Probes for each tool, and for the tests that must be skipped.
     pub(super) fn find(root: &Path) -> Self {
         let cxx = env::var_os("CXX").unwrap_or_else(|| "c++".into());
         Self {
@@ -40,11 +40,12 @@ fn answers(command: &mut Process) -> bool {
     silent.status().is_ok_and(|status| status.success())
 }
 
-/// All code, tests too. With all features, as the tests are built: what is compiled for the compiler itself, such as procedural macros,
-/// is then there already. Other sets of features are looked at crate by crate (`alone`).
+/// The clippy arguments for all code, including tests. It uses all features, as the test build does, so that
+/// the two share procedural macros and other host artifacts. `alone` checks other feature sets crate by
+/// crate.
 const CLIPPY: &str = "clippy --workspace --all-targets --all-features -- -D warnings";
 
-/// Everything that must hold.
+/// Returns the steps of a standard run.
 pub(super) fn steps(workspace: &Workspace, tools: &Tools) -> Vec<Step> {
     let mut steps = vec![
         step("fmt", Action::Run(Command::cargo("fmt --all --check"))),
@@ -65,11 +66,12 @@ pub(super) fn steps(workspace: &Workspace, tools: &Tools) -> Vec<Step> {
     steps
 }
 
-/// The tests of which some take over five seconds, for nextest: test binaries, and modules of the packages' suites.
+/// A nextest filter for the test binaries and suite modules that contain tests slower than five seconds.
 const LONG: &str = "binary(/^(clients|data|processes|program|scenarios|stories)$/) or binary(=suite) and \
                     test(/^(convergence|detection|endurance|evidence|failures|faults|forming|healing|jobs|losses|one_seed|probed|regressions|stories)::/)";
 
-/// What an edit of these packages can break: that all compiles and keeps the rules, and their own tests but the long ones.
+/// Returns the steps of a quick run: formatting and lints for the whole workspace, and the tests of
+/// `packages` except the long ones.
 pub(super) fn quick(packages: &[String], tools: &Tools) -> Vec<Step> {
     let mut steps = vec![
         step("fmt", Action::Run(Command::cargo("fmt --all --check"))),
@@ -81,9 +83,9 @@ pub(super) fn quick(packages: &[String], tools: &Tools) -> Vec<Step> {
         "test",
         match (packages.is_empty(), tools.nextest) {
             (true, _) => Action::Skip("no package has changed".to_owned()),
-            (false, false) => {
-                Action::Skip("cargo-nextest is not installed: it leaves out long tests".to_owned())
-            }
+            (false, false) => Action::Skip(
+                "cargo-nextest is not installed, and is needed to skip the long tests".to_owned(),
+            ),
             (false, true) => {
                 let mut command =
                     Command::cargo(&format!("nextest run {} --no-tests pass --filterset", chosen.join(" ")));
@@ -95,14 +97,14 @@ pub(super) fn quick(packages: &[String], tools: &Tools) -> Vec<Step> {
     steps
 }
 
-/// The releases that the present version must work with, as `cargo xtask compat` takes them.
+/// The git revisions of the releases that the current version must be compatible with.
 const RELEASED: &[&str] = &[
     "1a76be2", "abcbe2c", "db1f318", "6dc67fa", "46584e1", "271dd52", "46ca9e8", "4308666", "93cde7f",
     "881f2c1", "216aa15", "4a3dcf3", "a87fc83",
 ];
 
-/// Everything that must hold, and what takes too long for each change: tests that are ignored otherwise, simulated clusters by the
-/// hundred, planted mistakes, and an earlier version beside this one.
+/// Returns the steps of a full run. These are the standard steps, plus those too slow for every change:
+/// ignored tests, simulations, mutants, fuzzing and compatibility with each release.
 pub(super) fn full(workspace: &Workspace, tools: &Tools) -> Vec<Step> {
     let mut steps = steps(workspace, tools);
     steps.extend(alone_with_more(workspace));
@@ -126,9 +128,9 @@ fn step(name: &str, action: Action) -> Step {
     Step { name: name.to_owned(), action }
 }
 
-/// What has tests, and the programs that these start; `clippy` has looked at the other examples. All features: what is off
-/// by default is tested too. Where there is no nextest nothing is left out, and a test that lacks its server fails and says
-/// what to install.
+/// Returns the command that runs the tests, with all features so that optional code is tested too. It builds
+/// only the tests and the programs they start, since `clippy` has checked the other examples. Without nextest
+/// no test is skipped, and a test whose server is missing fails with advice on what to install.
 fn tests(workspace: &Workspace, tools: &Tools) -> Command {
     if tools.nextest {
         let mut command = Command::cargo(
@@ -148,15 +150,16 @@ fn tests(workspace: &Workspace, tools: &Tools) -> Command {
     }
 }
 
-/// Each library on its own, so that none lives from the features that another one turns on. By clippy rather than by
-/// `cargo check`: what it has checked before with the same features it need not check again, and code that a feature
-/// leaves without a use is a warning here only. With the fewest features, which is where most is missing; each set takes half a minute.
+/// Returns the steps that check each library on its own, so that none relies on features that another crate
+/// enables. They use clippy instead of `cargo check`, which reuses earlier results and reports code that a
+/// feature set leaves unused. Each set takes half a minute, so only the smallest is checked, which is the
+/// most likely to break.
 fn alone(workspace: &Workspace) -> Vec<Step> {
     let packages = workspace.libraries().into_iter();
     packages.filter_map(|package| Some(alone_with(package, *distinct_sets(package).first()?))).collect()
 }
 
-/// The sets of features that `alone` leaves out.
+/// Returns the steps for the feature sets that `alone` omits.
 fn alone_with_more(workspace: &Workspace) -> Vec<Step> {
     let mut steps = Vec::new();
     for package in workspace.libraries() {
@@ -176,8 +179,9 @@ fn alone_with(package: &Package, features: FeatureSet) -> Step {
     step(name.trim_end(), Action::Run(Command::cargo(&arguments)))
 }
 
-/// With examples, which have no documentation: cargo then gives the dependencies the features that they have with tests, and takes from
-/// `clippy` what it has read of them. The program `phalanx` has the name of the library.
+/// Returns the command that builds the documentation. Including the examples gives the dependencies the same
+/// features as in tests, so cargo can reuse the output of `clippy`. The CLI is excluded, because its
+/// executable has the same name as the `phalanx` library.
 fn documentation() -> Command {
     let mut command = Command::cargo(
         "doc --workspace --exclude phalanx-cli --no-deps --all-features --lib --bins --examples",
@@ -186,19 +190,19 @@ fn documentation() -> Command {
     command
 }
 
-/// From the root, not from their folder: without the compiler flags of fuzzing, which change nothing of what is checked, and with the
-/// profile of this workspace, most of it has been checked before.
+/// Returns the action that type-checks the fuzz targets. It runs from the workspace root, with the
+/// workspace's profile and without the fuzzing flags, so that most dependencies are already checked. Those
+/// flags do not affect the check.
 fn fuzz(workspace: &Workspace, tools: &Tools) -> Action {
     if !tools.cxx {
-        return Action::Skip(
-            "there is no C++ compiler for libFuzzer (Debian: apt-get install g++)".to_owned(),
-        );
+        return Action::Skip("no C++ compiler found for libFuzzer (Debian: apt-get install g++)".to_owned());
     }
     let mut command = Command::cargo(
         "check --manifest-path fuzz/Cargo.toml --locked --bins --config Cargo.toml --target-dir",
     );
     command.arguments.push(workspace.target.to_string_lossy().into_owned());
-    // What the environment says of the profile would otherwise hold for all but this.
+    // `--config` overrides the environment, so repeat this setting to keep the same profile as the other
+    // steps.
     if let Ok(debug) = env::var("CARGO_PROFILE_DEV_DEBUG") {
         command.arguments.extend(["--config".to_owned(), format!("profile.dev.debug={debug}")]);
     }

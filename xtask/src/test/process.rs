@@ -1,4 +1,4 @@
-//! Runs the command of a step where everybody sees what it prints, and counts its tests on the way.
+//! Runs a step's command, passing its output through and counting the tests that it reports.
 
 use std::io::{BufRead, BufReader, IsTerminal, Read, Write, stderr, stdout};
 use std::process::{Command as Process, ExitStatus, Stdio};
@@ -12,18 +12,18 @@ use crate::cargo::cargo;
 /// Runs a command that must succeed.
 pub(super) fn run(command: &Command, workspace: &Workspace) -> Result<(), String> {
     let status = process(command, workspace).status();
-    succeeded(status.map_err(|error| format!("cargo does not start: {error}"))?)
+    succeeded(status.map_err(|error| format!("cannot run cargo: {error}"))?)
 }
 
-/// Runs a command that must succeed and must run at least one test. The count comes with the error too.
+/// Runs a command that must succeed and must run at least one test. An error includes the tally too.
 pub(super) fn run_tests(command: &Command, workspace: &Workspace) -> Result<Tally, (Tally, String)> {
     let mut process = process(command, workspace);
     if stderr().is_terminal() {
-        // It writes into our pipe, but we write to a terminal.
+        // Cargo sees only a pipe, but its output ends up in a terminal.
         process.env("CARGO_TERM_COLOR", "always");
     }
     let (status, tally) = run_counting(&mut process)
-        .map_err(|error| Tally::one_failed(format!("cargo does not start: {error}")))?;
+        .map_err(|error| Tally::one_failed(format!("cannot run cargo: {error}")))?;
     judged(succeeded(status), tally)
 }
 
@@ -37,7 +37,8 @@ fn succeeded(status: ExitStatus) -> Result<(), String> {
     if status.success() { Ok(()) } else { Err(status.to_string()) }
 }
 
-/// Whether a run of tests is good. A run that failed without a failed test, because it did not compile, counts as one.
+/// Decides whether a test run passed. A run that failed without a failed test, for example on a compile
+/// error, counts as one failure.
 fn judged(status: Result<(), String>, tally: Tally) -> Result<Tally, (Tally, String)> {
     match status {
         Ok(()) if tally.failed > 0 => Err((tally, "tests failed".to_owned())),
@@ -47,7 +48,7 @@ fn judged(status: Result<(), String>, tally: Tally) -> Result<Tally, (Tally, Str
     }
 }
 
-/// Runs a process whose output passes through us: everybody sees it, and we count.
+/// Runs a process, forwarding its stdout and stderr while counting the test results in them.
 fn run_counting(process: &mut Process) -> std::io::Result<(ExitStatus, Tally)> {
     let mut child = process.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
     let (out, err) = (child.stdout.take(), child.stderr.take());
@@ -59,7 +60,8 @@ fn run_counting(process: &mut Process) -> std::io::Result<(ExitStatus, Tally)> {
     Ok((child.wait()?, tally))
 }
 
-/// Copies lines until the end and counts what they report. A reader that went away does not stop the tests.
+/// Copies lines from `from` to `to`, and counts the test results in them. Write errors are ignored, so that a
+/// closed reader does not stop the tests.
 fn pass_on(from: impl Read, mut to: impl Write) -> Tally {
     let mut from = BufReader::new(from);
     let mut tally = Tally::default();
@@ -97,7 +99,8 @@ mod tests {
 
     #[test]
     fn what_does_not_compile_counts_as_a_failure() {
-        let (tally, _) = judged(Err("exit code 101".to_owned()), Tally::default()).expect_err("it failed");
+        let (tally, _) =
+            judged(Err("exit code 101".to_owned()), Tally::default()).expect_err("the run failed");
         assert_eq!(tally.failed, 1);
     }
 
@@ -105,15 +108,15 @@ mod tests {
     fn failed_tests_are_counted_once() {
         let both = Tally { passed: 5, failed: 2, skipped: 0 };
         assert_eq!(judged(Err("exit code 100".to_owned()), both), Err((both, "exit code 100".to_owned())));
-        assert!(judged(Ok(()), both).is_err(), "whatever the exit code says");
+        assert!(judged(Ok(()), both).is_err(), "a failed test fails the run, whatever the exit code");
         assert!(judged(Ok(()), Tally::ONE_PASSED).is_ok());
     }
 
     #[test]
     fn a_real_process_is_counted() {
-        let workspace = Workspace::load().expect("the tests run inside of it");
+        let workspace = Workspace::load().expect("the tests run inside the workspace");
         let mut process = process(&Command::cargo("--version"), &workspace);
-        let (status, tally) = run_counting(&mut process).expect("cargo runs us");
+        let (status, tally) = run_counting(&mut process).expect("cargo is available");
         assert!(status.success());
         assert_eq!(tally, Tally::default());
     }

@@ -1,4 +1,5 @@
-//! The servers and tools that some tests run for real: Debian's packages, installed where we may.
+//! The real servers and tools that some tests run. They come from Debian packages, which are installed
+//! automatically when running as root.
 
 use std::path::Path;
 use std::process::{Command as Process, Stdio};
@@ -9,11 +10,11 @@ use super::machine::is_root;
 /// A program that some tests need.
 #[derive(Debug)]
 struct Server {
-    /// The program, as it is looked for in the path and where administrators' programs are.
+    /// The program's name, which is looked up in `PROGRAM_DIRS`, or the absolute path of a file.
     program: &'static str,
-    /// The package that brings it.
+    /// The Debian package that provides the program.
     package: &'static str,
-    /// The tests that need it.
+    /// The tests that need the program.
     tests: &'static [Tests],
 }
 
@@ -45,13 +46,13 @@ const SERVERS: &[Server] = &[
     },
 ];
 
-/// The part of the MQTT client in Python that tests call.
+/// The file of the Paho MQTT client for Python that tests use.
 const PAHO: &str = "/usr/lib/python3/dist-packages/paho/mqtt/client.py";
 
-/// Where programs are that are not in everybody's path.
+/// The directories to search for programs, including the `sbin` ones that are not in every user's `PATH`.
 const FOLDERS: &[&str] = &["/usr/local/sbin", "/usr/sbin", "/sbin", "/usr/local/bin", "/usr/bin", "/bin"];
 
-/// Installs what is missing, where this may be done.
+/// Installs the missing packages, if running as root on a machine with apt.
 pub(super) fn install() {
     let packages: Vec<&str> = missing().map(|server| server.package).collect();
     if packages.is_empty() || !may_install() {
@@ -61,17 +62,17 @@ pub(super) fn install() {
     let apt = |arguments: &[&str]| {
         let mut apt = Process::new("apt-get");
         apt.args(arguments).args(["--yes", "--quiet", "--no-install-recommends"]);
-        // The tests start the servers themselves, each its own.
+        // Keep the packages from starting their services. Each test starts its own server.
         apt.env("DEBIAN_FRONTEND", "noninteractive").env("RUNLEVEL", "1").stdin(Stdio::null());
         apt.status().is_ok_and(|status| status.success())
     };
-    // Lists of packages may be old or absent: they are fetched only where that is so.
+    // The package lists may be stale or missing. Update them only if the first attempt fails.
     let arguments = [&["install"], &packages[..]].concat();
     let installed = apt(&arguments) || (apt(&["update"]) && apt(&arguments));
     println!("<== servers {}\n", if installed { "installed" } else { "NOT installed" });
 }
 
-/// The tests that lack their server, and what to install.
+/// Returns the tests whose server is missing, each with advice on what to install.
 pub(super) fn without_server() -> impl Iterator<Item = (Tests, String)> {
     missing().flat_map(|server| {
         let reason = format!("{} is missing (Debian: apt-get install {})", server.program, server.package);
@@ -84,7 +85,7 @@ fn missing() -> impl Iterator<Item = &'static Server> {
     SERVERS.iter().filter(move |server| !is_there(server.program))
 }
 
-/// Whether this is root on a machine with apt.
+/// Returns whether this process runs as root on a machine with apt.
 fn may_install() -> bool {
     let apt = Process::new("apt-get").arg("--version").stdin(Stdio::null()).stdout(Stdio::null()).status();
     is_root() && apt.is_ok_and(|status| status.success())

@@ -1,45 +1,45 @@
-//! A step of the run, as data: its name and what it does.
+//! The description of a test step: its name and its action.
 
 use std::fmt;
 
-/// One step.
+/// One step of `cargo xtask test`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Step {
-    /// Its name; the first word is what `--only` takes.
+    /// The step's name. `--only` matches its first word.
     pub(super) name: String,
     pub(super) action: Action,
 }
 
-/// What a step does.
+/// The work that a step performs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Action {
-    /// The rules of `cargo xtask tidy`, in this process.
+    /// Runs the rules of `cargo xtask tidy` in this process.
     Tidy,
-    /// A command that must succeed.
+    /// Runs a command that must succeed.
     Run(Command),
-    /// A command that must succeed, and whose tests are counted: none at all is a failure.
+    /// Runs a command that must succeed, and counts its tests. Running no test is a failure.
     Tests(Command),
-    /// Nothing, because a tool is missing: the reason.
+    /// Skips the step for the given reason, such as a missing tool.
     Skip(String),
 }
 
-/// A call of cargo, at the root of the workspace.
+/// A cargo invocation in the workspace root.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Command {
     pub(super) arguments: Vec<String>,
-    /// What it finds in its environment besides ours.
+    /// Additional environment variables for the command.
     pub(super) variables: Vec<(&'static str, &'static str)>,
 }
 
 impl Step {
-    /// What `--only` takes.
+    /// Returns the first word of the step's name, which `--only` matches.
     pub(super) fn first_word(&self) -> &str {
         self.name.split_whitespace().next().unwrap_or_default()
     }
 }
 
 impl Command {
-    /// Cargo with the words of `arguments`.
+    /// Creates a cargo command from whitespace-separated `arguments`.
     pub(super) fn cargo(arguments: &str) -> Self {
         let arguments = arguments.split_whitespace().map(str::to_owned).collect();
         Self { arguments, variables: Vec::new() }
@@ -57,7 +57,7 @@ impl fmt::Display for Step {
     }
 }
 
-/// As one would type it into a shell.
+/// Formats the command as it would be typed in a shell.
 impl fmt::Display for Command {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (name, value) in &self.variables {

@@ -1,8 +1,8 @@
-//! How many checks passed, failed and did not run, read from what test runners print.
+//! Counts passed, failed and skipped checks by parsing the output of test runners.
 
 use std::fmt;
 
-/// A count of checks.
+/// The numbers of passed, failed and skipped checks.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Tally {
     pub(super) passed: usize,
@@ -11,15 +11,15 @@ pub(super) struct Tally {
 }
 
 impl Tally {
-    /// What a step counts that runs no tests.
+    /// The tally of a successful step that runs no tests.
     pub(super) const ONE_PASSED: Tally = Tally { passed: 1, failed: 0, skipped: 0 };
 
-    /// What such a step counts when it fails, with the reason.
+    /// Returns the tally of a failed step that runs no tests, together with `reason`.
     pub(super) fn one_failed(reason: String) -> (Self, String) {
         (Tally { passed: 0, failed: 1, skipped: 0 }, reason)
     }
 
-    /// Both together.
+    /// Returns the sum of both tallies.
     #[must_use]
     pub(super) fn plus(self, other: Tally) -> Self {
         Tally {
@@ -29,10 +29,12 @@ impl Tally {
         }
     }
 
-    /// What a line of a runner's output reports: the summary of nextest, or the result of one binary of `cargo test`.
+    /// Parses a line of runner output: the summary of nextest, or the result of one `cargo test` binary. Any
+    /// other line yields zero counts.
     pub(super) fn of_line(line: &str) -> Self {
         let line = without_colours(line);
-        // Indented it is what nextest shows of a test that has failed, and counts itself.
+        // Ignore an indented result line. Nextest echoes it for a failed test, which its own summary already
+        // counts.
         if let Some((_, counts)) =
             line.strip_prefix("test result: ").and_then(|result| result.split_once(". "))
         {
@@ -49,7 +51,7 @@ impl fmt::Display for Tally {
     }
 }
 
-/// Adds up parts such as `3 passed`, `1 timed out`, `2 ignored`, and leaves others out.
+/// Adds up counts such as `3 passed`, `1 timed out` and `2 ignored`, and ignores anything else.
 fn of_counts<'a>(parts: impl Iterator<Item = &'a str>) -> Tally {
     let mut tally = Tally::default();
     for part in parts {
@@ -65,13 +67,13 @@ fn of_counts<'a>(parts: impl Iterator<Item = &'a str>) -> Tally {
     tally
 }
 
-/// Drops what stands in parentheses, such as nextest's `(1 slow, 1 flaky)`.
+/// Removes text in parentheses, such as nextest's `(1 slow, 1 flaky)`.
 fn without_remarks(text: &str) -> String {
     let outside = text.split('(').map(|part| part.rsplit(')').next().unwrap_or(part));
     outside.map(str::trim_end).collect()
 }
 
-/// Drops the escape sequences that colour a terminal.
+/// Removes terminal colour escape sequences.
 fn without_colours(text: &str) -> String {
     let mut parts = text.split("\u{1b}[");
     let first = parts.next().unwrap_or_default().to_owned();

@@ -1,4 +1,4 @@
-//! The command with steps that do what a test says, instead of processes.
+//! Tests of `cargo xtask test`, with fake step outcomes instead of processes.
 
 use super::*;
 use crate::test::step::Command;
@@ -22,7 +22,7 @@ fn arguments(text: &str) -> Vec<String> {
 
 #[test]
 fn arguments_are_understood_or_refused() {
-    let options = parse(&arguments("--keep-going --only fmt --only doc")).expect("these exist");
+    let options = parse(&arguments("--keep-going --only fmt --only doc")).expect("the arguments are valid");
     let only = vec!["fmt".to_owned(), "doc".to_owned()];
     assert_eq!(options, Options { keep_going: true, only, ..Options::default() });
     assert_eq!(parse(&arguments("--quick")).map(|options| options.scope), Ok(Scope::Quick));
@@ -35,10 +35,7 @@ fn steps_are_chosen_by_their_first_word() {
     let all = || vec![step("alone a"), step("alone b"), step("fmt")];
     assert_eq!(chosen(all(), &[]).map(|steps| steps.len()), Ok(3));
     assert_eq!(chosen(all(), &arguments("alone")).map(|steps| steps.len()), Ok(2));
-    assert!(
-        chosen(all(), &arguments("alone nothing")).is_err(),
-        "a name that no step has would run less than meant"
-    );
+    assert!(chosen(all(), &arguments("alone nothing")).is_err(), "an unknown step name must not be ignored");
 }
 
 #[test]

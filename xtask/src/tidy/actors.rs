@@ -1,15 +1,15 @@
-//! Texts for users name who acts: a worker, a caller, a peer.
+//! Checks that user-facing messages name the actor, such as a worker, a caller or a peer.
 //!
-//! A text that says *nobody* or *somebody* leaves its reader to find out who is meant, and what to do.
+//! A message that says *nobody* or *somebody* leaves the reader to work out who is meant, and what to do.
 
 use super::Violation;
 use super::lexer::{literals, occurrences};
 use super::source::{Source, Sources};
 
-/// Each in two halves, so that a search for the words finds only texts that have them.
+/// The banned words. Each is split in two, so that searching the project for it does not match this list.
 const WORDS: &[(&str, &str)] = &[("no", "body"), ("some", "body"), ("any", "body"), ("who", "ever")];
 
-/// Such words in the texts of shipped code.
+/// Reports the banned words in the string literals of released code.
 pub(super) fn check(sources: &Sources) -> Vec<Violation> {
     sources.shipped().flat_map(of_file).collect()
 }
@@ -20,7 +20,7 @@ fn of_file(file: &Source) -> Vec<Violation> {
         let text = file.text[literal.clone()].to_ascii_lowercase();
         for (start, end) in WORDS {
             let word = format!("{start}{end}");
-            let message = format!("`{word}` in a text: name the worker, the caller or the peer");
+            let message = format!("`{word}` in a message: name the worker, the caller or the peer instead");
             found.extend(
                 occurrences(&text, &word)
                     .map(|at| file.violation("actors", literal.start + at, message.clone())),

@@ -1,41 +1,41 @@
-//! Words that shipped code must not use, except where a list says why.
+//! A generic rule that bans words from released code, with an allowlist of justified exceptions.
 
 use super::Violation;
 use super::lexer::occurrences;
 use super::source::{Source, Sources};
 
-/// An exception: one word in one file.
+/// An exception that allows one banned word in one file.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Allowed {
-    /// The file, from the root.
+    /// The file's path, relative to the workspace root.
     pub(super) file: &'static str,
-    /// The word.
+    /// The banned word that the file may use.
     pub(super) word: &'static str,
-    /// Why this is right there. For the reader of the list.
+    /// The justification for the exception, for readers of the list.
     pub(super) reason: &'static str,
 }
 
-/// Words under one rule, and where they are right.
+/// The words that one rule bans, and the exceptions.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Banned<'a> {
     pub(super) rule: &'static str,
     pub(super) words: &'a [&'static str],
-    /// What to do instead.
+    /// Advice on what to use instead of the banned words.
     pub(super) instead: &'static str,
     pub(super) allowed: &'a [Allowed],
-    /// The file that holds `allowed`.
+    /// The path of the file that defines `allowed`.
     pub(super) list: &'static str,
 }
 
 impl Banned<'_> {
-    /// Uses outside tests that the list does not allow, and entries of the list that nothing needs.
+    /// Reports banned words outside tests that the list does not allow, and list entries that are unused.
     pub(super) fn check(&self, sources: &Sources) -> Vec<Violation> {
         let mut found: Vec<Violation> = sources.shipped().flat_map(|file| self.uses(file)).collect();
         found.extend(self.allowed.iter().filter(|entry| !is_needed(entry, sources)).map(|entry| Violation {
             rule: self.rule,
             place: self.list.to_owned(),
             message: format!(
-                "{:?} is allowed in {} ({}), where it is not used: remove the entry",
+                "{:?} is allowed in {} ({}), but is not used there: remove the entry",
                 entry.word, entry.file, entry.reason
             ),
         }));

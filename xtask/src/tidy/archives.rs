@@ -1,22 +1,26 @@
-//! What `cargo package` makes of a crate is whole: its sources need no file outside of its folder, and its licence is with it.
+//! Checks that each crate's `cargo package` archive is self-contained: it includes the licences, and its
+//! sources need no file outside the crate's directory.
 
 use super::Violation;
 use super::source::{Source, Sources};
 use crate::Workspace;
 
-/// The texts of the licence, in the folder of each crate.
+/// The licence files that each crate's directory must contain.
 const LICENCES: &[&str] = &["LICENSE-APACHE", "LICENSE-MIT"];
 
-/// What takes a file into a source, with the path behind it.
+/// The syntax that includes another file in a source file, up to the start of the path.
 const TAKES: &[&str] = &["include_str!(\"", "include_bytes!(\"", "include!(\"", "#[path = \""];
 
-/// Crates without a licence, and sources that reach out of their crate.
+/// Reports crates that lack a licence file, and source files that include a file from outside their crate.
 pub(super) fn check(workspace: &Workspace, sources: &Sources) -> Vec<Violation> {
     let mut found: Vec<Violation> = sources.files.iter().flat_map(outside).collect();
     for package in workspace.packages.iter().filter(|package| workspace.is_in_crates(package)) {
         for licence in LICENCES.iter().filter(|name| !package.manifest_path.with_file_name(name).exists()) {
             let place = workspace.folder(package);
-            let message = format!("no {licence}: link it to the one of the project, for the archive");
+            let message = format!(
+                "{licence} is missing: add a symlink to the project's copy, so that the crate's archive \
+                 includes it"
+            );
             found.push(Violation { rule: "archives", place, message });
         }
     }
@@ -25,7 +29,7 @@ pub(super) fn check(workspace: &Workspace, sources: &Sources) -> Vec<Violation> 
 
 fn outside(file: &Source) -> Vec<Violation> {
     let folders: Vec<&str> = file.path.split('/').collect();
-    // From the folder of the file up to that of the crate.
+    // The number of levels from the file's directory up to the crate's.
     let Some(depth) = folders.len().checked_sub(3).filter(|_| folders[0] == "crates") else {
         return Vec::new();
     };
@@ -34,7 +38,9 @@ fn outside(file: &Source) -> Vec<Violation> {
         for (at, _) in file.text.match_indices(take) {
             let path = file.text[at + take.len()..].split('"').next().unwrap_or_default();
             if path.split('/').take_while(|part| *part == "..").count() > depth {
-                let message = format!("{path} is outside of the crate, and so of its archive: move it in");
+                let message = format!(
+                    "{path} is outside the crate, so its archive would lack it: move the file into the crate"
+                );
                 found.push(file.violation("archives", at, message));
             }
         }

@@ -1,12 +1,13 @@
-//! `select!` takes the first branch that is ready, in the order of the text.
+//! Checks that every `select!` is `biased`, so that it polls its branches in source order.
 //!
-//! Without `biased` it rolls a die, which no seed controls, and which hides starvation instead of showing it.
+//! Without `biased`, `select!` picks a branch at random. No seed controls that choice, and it hides
+//! starvation bugs.
 
 use super::Violation;
 use super::lexer::{name_at, occurrences};
 use super::source::{Source, Sources};
 
-/// Uses of `select!` in `crates/*/src`, tests included, that do not begin with `biased`.
+/// Reports each `select!` in `crates/*/src`, including tests, that does not start with `biased`.
 pub(super) fn check(sources: &Sources) -> Vec<Violation> {
     sources.shipped().flat_map(of_file).collect()
 }
@@ -14,11 +15,12 @@ pub(super) fn check(sources: &Sources) -> Vec<Violation> {
 fn of_file(file: &Source) -> Vec<Violation> {
     let unbiased =
         occurrences(&file.code, "select").filter(|at| is_unbiased(&file.code[at + "select".len()..]));
-    let message = "`select!` without `biased;`: put it first, and the branches in the order of their urgency";
+    let message = "`select!` without `biased;`: add it first, and order the branches by priority";
     unbiased.map(|at| file.violation("biased-select", at, message.to_owned())).collect()
 }
 
-/// Whether what follows the word `select` makes it the macro, with something else than `biased` first.
+/// Returns whether `rest`, the code after the word `select`, is a macro call that does not start with
+/// `biased`.
 fn is_unbiased(rest: &str) -> bool {
     let Some(arguments) = rest.strip_prefix('!') else { return false };
     let Some(first) = arguments.trim_start().strip_prefix(['{', '(', '[']) else { return false };

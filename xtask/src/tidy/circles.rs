@@ -1,7 +1,8 @@
-//! Few modules of a folder use each other in a circle: a reader has to know all of a circle to change one of it.
+//! Limits the size of dependency cycles among sibling modules, because changing one module of a cycle
+//! requires knowing them all.
 //!
-//! An arrow goes from a module to each sibling that it names, itself or in the files below it. Who re-exports something is
-//! not its home: the arrow goes on to where that is. Test code counts for nothing.
+//! A module has an edge to each sibling that it or one of its submodules refers to. Re-exports are followed
+//! to the module that defines the item. Test code is ignored.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,22 +10,22 @@ use super::Violation;
 use super::paths::{Named, named};
 use super::source::{Source, Sources};
 
-/// The most modules of one circle.
+/// The maximum number of modules in a cycle.
 const MODULES_MAX: usize = 5;
 
-/// How many re-exports a name may have on the way to its home.
+/// The maximum number of re-exports to follow to an item's definition.
 const EXPORTS_MAX: usize = 8;
 
-/// The way to a module from the root of its crate.
+/// The path of a module or item from the root of its crate.
 type Way<'a> = Vec<&'a str>;
 
-/// The modules of a crate, and the paths that each names.
+/// The modules of a crate, each with its file and the paths that it refers to.
 type Modules<'a> = BTreeMap<Way<'a>, (&'a Source, Vec<Named<'a>>)>;
 
-/// Positions in files.
+/// A list of locations, each a file and a byte offset.
 type Places<'a> = Vec<(&'a Source, usize)>;
 
-/// That a module uses a sibling, and where it does.
+/// A dependency of one module on a sibling, with the locations of the uses.
 #[derive(Debug, Clone)]
 struct Arrow<'a> {
     from: &'a str,
@@ -32,7 +33,7 @@ struct Arrow<'a> {
     places: Places<'a>,
 }
 
-/// Circles that are too large, each with the arrow that is cheapest to cut.
+/// Reports the cycles that are too large, each with the edge that is cheapest to cut.
 pub(super) fn check(sources: &Sources) -> Vec<Violation> {
     let mut crates: BTreeMap<&str, Modules<'_>> = BTreeMap::new();
     for file in sources.files.iter().filter(|file| !file.is_test_file()) {
@@ -45,7 +46,7 @@ pub(super) fn check(sources: &Sources) -> Vec<Violation> {
     folders.flat_map(|arrows| too_large(&arrows)).collect()
 }
 
-/// The module that a file is, from its path in `src`.
+/// Returns the module path of a file, given its path relative to `src`.
 fn way(file: &str) -> Way<'_> {
     let mut way: Way<'_> = file.trim_end_matches(".rs").split('/').collect();
     if way.last() == Some(&"mod") || matches!(way[..], ["lib" | "main"]) {
@@ -54,7 +55,7 @@ fn way(file: &str) -> Way<'_> {
     way
 }
 
-/// The arrows between the modules of each folder.
+/// Returns the edges between sibling modules, grouped by parent module.
 fn arrows<'a>(modules: &Modules<'a>) -> BTreeMap<Way<'a>, Vec<Arrow<'a>>> {
     let exports = exports(modules);
     let mut folders: BTreeMap<Way<'a>, BTreeMap<(&'a str, &'a str), Places<'a>>> = BTreeMap::new();
@@ -73,7 +74,7 @@ fn arrows<'a>(modules: &Modules<'a>) -> BTreeMap<Way<'a>, Vec<Arrow<'a>>> {
     folders.into_iter().map(|(way, folder)| (way, folder.into_iter().map(arrow).collect())).collect()
 }
 
-/// What modules re-export: the way to the name there, and to what it stands for.
+/// Returns a map from the path of each re-export to the path that it refers to.
 fn exports<'a>(modules: &Modules<'a>) -> BTreeMap<Way<'a>, Way<'a>> {
     let mut exports = BTreeMap::new();
     for (way, (_, paths)) in modules {
@@ -88,7 +89,8 @@ fn exports<'a>(modules: &Modules<'a>) -> BTreeMap<Way<'a>, Way<'a>> {
     exports
 }
 
-/// The way from the root to what a module names; `None` if that is in another crate.
+/// Resolves `path`, as written in the module `module_path`, to a path from the crate root. Returns `None` if
+/// it refers to another crate.
 fn from_root<'a>(modules: &Modules<'a>, way: &[&'a str], path: &[&'a str]) -> Option<Way<'a>> {
     let (first, rest) = path.split_first()?;
     match *first {
@@ -105,7 +107,7 @@ fn from_root<'a>(modules: &Modules<'a>, way: &[&'a str], path: &[&'a str]) -> Op
     }
 }
 
-/// The module that has what is named, whoever re-exports it.
+/// Returns the module that defines the item `named`, following re-exports.
 fn home<'a>(modules: &Modules<'a>, exports: &BTreeMap<Way<'a>, Way<'a>>, mut named: Way<'a>) -> Way<'a> {
     for _ in 0..EXPORTS_MAX {
         let length = (0..=named.len()).rev().find(|length| modules.contains_key(&named[..*length]));
@@ -127,7 +129,7 @@ fn too_large(arrows: &[Arrow<'_>]) -> Vec<Violation> {
 fn violation(circle: &BTreeSet<&str>, arrows: &[Arrow<'_>]) -> Option<Violation> {
     let is_inside = |arrow: &&Arrow<'_>| circle.contains(arrow.from) && circle.contains(arrow.to);
     let inside: Vec<Arrow<'_>> = arrows.iter().filter(is_inside).cloned().collect();
-    // What is left of the circle without an arrow, and in how many places that arrow is.
+    // Rank an edge by the largest cycle that remains without it, and then by its number of uses.
     let price = |at: &usize| {
         let others = [&inside[..*at], &inside[at + 1..]].concat();
         let left = circles(&others).iter().map(BTreeSet::len).max().unwrap_or(0);
@@ -137,17 +139,18 @@ fn violation(circle: &BTreeSet<&str>, arrows: &[Arrow<'_>]) -> Option<Violation>
     let (file, at) = cheapest.places.first()?;
     let modules: Vec<&str> = circle.iter().copied().collect();
     let message = format!(
-        "{} modules use each other in a circle, more than {MODULES_MAX}: {}; cheapest to cut is {} → {} ({} in all)",
+        "{} modules form a dependency cycle, more than {MODULES_MAX}: {}; the cheapest edge to cut is \
+         {} → {} (uses: {})",
         modules.len(),
         modules.join(", "),
         cheapest.from,
         cheapest.to,
         cheapest.places.len()
     );
-    Some(file.violation("circles", *at, message))
+    Some(file.violation("cycles", *at, message))
 }
 
-/// The sets of modules each of which leads to each other one.
+/// Returns the strongly connected components: the sets of modules that can all reach each other.
 fn circles<'a>(arrows: &[Arrow<'a>]) -> Vec<BTreeSet<&'a str>> {
     let mut next: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for arrow in arrows {
@@ -163,7 +166,7 @@ fn circles<'a>(arrows: &[Arrow<'a>]) -> Vec<BTreeSet<&'a str>> {
     circles.into_iter().filter(|circle| !circle.is_empty()).collect()
 }
 
-/// The modules to which arrows lead from this one, itself only if they do.
+/// Returns the modules that are reachable from `from`. This includes `from` only if it is in a cycle.
 fn reached<'a>(next: &BTreeMap<&'a str, Vec<&'a str>>, from: &str) -> BTreeSet<&'a str> {
     let (mut found, mut to_visit) = (BTreeSet::new(), vec![from]);
     while let Some(module) = to_visit.pop() {
@@ -181,7 +184,7 @@ mod tests {
     use super::super::source::tests::{places, sources};
     use super::*;
 
-    /// Files of a crate that name these paths, one a line.
+    /// Checks a crate that consists of `files`, given as pairs of path and content.
     fn found(files: &[(&str, &str)]) -> Vec<Violation> {
         let files: Vec<(String, String)> =
             files.iter().map(|(file, text)| (format!("crates/a/src/{file}"), (*text).to_owned())).collect();
@@ -190,7 +193,7 @@ mod tests {
         check(&sources(&files))
     }
 
-    /// Six modules in a ring, the last of which is as told.
+    /// Checks a chain of six modules, in which `last` is the content of the final one.
     fn ring(last: &str) -> Vec<Violation> {
         found(&[
             ("a.rs", "use crate::b::B;\nuse crate::b::C;"),
@@ -209,7 +212,7 @@ mod tests {
         assert_eq!(places(&found), ["crates/a/src/f.rs:2"]);
         let message = &found[0].message;
         assert!(message.contains("6 modules") && message.contains("a, b, c, d, e, f"), "{message}");
-        assert!(message.contains("f → a (1 in all)"), "{message}");
+        assert!(message.contains("f → a (uses: 1)"), "{message}");
     }
 
     #[test]
@@ -219,7 +222,7 @@ mod tests {
 
     #[test]
     fn what_does_not_close_the_circle_is_not_advised() {
-        // The arrow from `f` to `c` stands in one place, but a circle of six is left without it.
+        // The edge from `f` to `c` has only one use, but cutting it would leave a cycle of six.
         let found = ring("use crate::a::{A, B};\nuse crate::a::C;\nuse crate::c::C;");
         assert!(!found[0].message.contains("f → c"), "{}", found[0].message);
     }
@@ -246,8 +249,8 @@ mod tests {
         };
         assert_eq!(found(&files("pub use a::A as Renamed;")).len(), 1);
         assert_eq!(found(&files("pub use other::A as Renamed;")), []);
-        assert_eq!(found(&files("pub use b::A as Renamed;")), [], "these are five");
-        assert_eq!(found(&files("pub use self::Renamed;")), [], "what leads to itself ends");
+        assert_eq!(found(&files("pub use b::A as Renamed;")), [], "the cycle has only five modules");
+        assert_eq!(found(&files("pub use self::Renamed;")), [], "a self-referential re-export terminates");
     }
 
     #[test]
@@ -260,6 +263,6 @@ mod tests {
             texts.iter().map(|(file, text)| (file.as_str(), text.as_str())).collect();
         assert_eq!(found(&files).len(), 1);
         files[5].0 = "f.rs";
-        assert_eq!(found(&files), [], "`f` is elsewhere");
+        assert_eq!(found(&files), [], "`f` is in another directory");
     }
 }

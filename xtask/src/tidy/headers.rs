@@ -1,16 +1,17 @@
-//! Each file says first what it is responsible for.
+//! Checks that each Rust file starts with a doc comment that states its responsibility.
 
 use super::Violation;
 use super::source::{Source, Sources};
 
-/// Rust files whose first line is no documentation of the file.
+/// Reports the Rust files whose first line is not module documentation.
 pub(super) fn check(sources: &Sources) -> Vec<Violation> {
     let missing = sources.files.iter().filter(|file| !has_header(file));
-    let message = "begins without a `//!` header: say what the file is responsible for, and why";
+    let message = "missing `//!` header: start the file with what it is responsible for, and why";
     missing.map(|file| file.violation("headers", 0, message.to_owned())).collect()
 }
 
-/// A header is a `//!` comment with words in it, or a README taken as one.
+/// Returns whether the file starts with a non-empty `//!` comment, or with an attribute that includes a
+/// README as its documentation.
 fn has_header(file: &Source) -> bool {
     let mut lines = file.text.lines().map(str::trim).skip_while(|line| line.is_empty());
     let Some(first) = lines.next() else { return false };

@@ -1,16 +1,16 @@
-//! Arrows point down: who may depend on whom inside the workspace.
+//! Checks the layering of the workspace: a package may depend only on the layers below it.
 //!
-//! Each crate below the facade must be of use alone, so it knows the nouns below it and nothing beside or above it.
-//! Dependencies of tests count like the others: a test that needs a neighbour tests the wrong crate.
+//! Each crate below the facade must be usable alone, so it may not depend on its siblings or on higher
+//! layers. This applies to dev-dependencies too: a test that needs a sibling crate is in the wrong crate.
 
 use super::Violation;
 use crate::Workspace;
 use crate::workspace::{Dependency, Package};
 
-/// The nouns that cross crates.
+/// The crate of shared types, which is the bottom layer.
 const BASE: &str = "phalanx-base";
 
-/// What builds on the nouns only.
+/// The crates that may depend only on `BASE`.
 const SIBLINGS: &[&str] = &[
     "phalanx-membership",
     "phalanx-placement",
@@ -20,57 +20,58 @@ const SIBLINGS: &[&str] = &[
     "phalanx-metadata",
 ];
 
-/// What may build on jobs and metadata too.
+/// The crates that may also depend on jobs and metadata.
 const UPPER: &[&str] = &["phalanx-topics", DRIVERS, TELEMETRY];
-/// The job classes of ours.
+/// The crate of the built-in job classes.
 const DRIVERS: &str = "phalanx-drivers";
-/// What gives the spans of nodes to OpenTelemetry.
+/// The crate that exports spans to OpenTelemetry.
 const TELEMETRY: &str = "phalanx-telemetry";
 const BELOW_UPPER: &[&str] = &["phalanx-jobs", "phalanx-metadata"];
 
-/// The clients of topics.
+/// The crate that connects MQTT clients to topics.
 const MQTT: &str = "phalanx-mqtt";
 const BELOW_MQTT: &[&str] = &[BASE, "phalanx-topics"];
 
-/// Data with copies: it asks workers, and chooses them as placement does.
+/// The crate of replicated object storage. It calls workers, and uses placement to choose them.
 const DATA: &str = "phalanx-data";
 const BELOW_DATA: &[&str] = &[BASE, "phalanx-jobs", "phalanx-placement"];
 
-/// What keeps jobs at their number: it chooses workers as placement does.
+/// The crate that keeps a job's instances running. It uses placement to choose workers.
 const SUPERVISION: &str = "phalanx-supervision";
 const BELOW_SUPERVISION: &[&str] = &[BASE, "phalanx-placement"];
 
 const FACADE: &str = "phalanx";
 const SIMULATOR: &str = "phalanx-sim";
-/// How operators talk to a node: above the facade, so that an embedded node can be operated too.
+/// The crate of the operator protocol. It is above the facade, so that it also works with an embedded node.
 const OPERATOR: &str = "phalanx-operator";
-/// The same over HTTP.
+/// The crate that serves the operator API over HTTP.
 const WEB: &str = "phalanx-web";
 const PROGRAM: &str = "phalanx-cli";
 
-/// What shows the facade, with the drivers that it can be asked for, and its dashboard. Examples may run in the simulator, and show how to do without the facade.
+/// The demo, which may use the facade, the optional drivers and the dashboard.
 const DEMONSTRATION: &str = "cluster-demo";
-/// What runs the simulator by the hundred.
+/// The executable that runs many simulations.
 const SIMULATIONS: &str = "cluster-sim";
 const EXAMPLES: &str = "examples";
 
-/// The crates from which an example builds a stack of its own.
+/// The crates that an example may use to build its own stack without the facade. Examples may also use the
+/// simulator.
 const BELOW_EXAMPLES: &[&str] =
     &["phalanx-base", "phalanx-membership", "phalanx-placement", "phalanx-discovery", "phalanx-transport"];
 
-/// The scenarios: they may look into single crates.
+/// The integration tests, which may use the individual crates directly.
 const SCENARIOS: &str = "tests";
 
-/// The snippets of the pages, which show everything that is there to be used.
+/// The package that compiles the manual's code snippets, which may use every library.
 const PAGES: &str = "pages";
 
-/// The proof that the facade exports all that its traits need.
+/// The package that checks that the facade exports everything its traits need.
 const ALONE: &str = "facade";
 
-/// The checks, which must build when nothing else does.
+/// The package of the development tasks, which must build even when nothing else does.
 const CHECKS: &str = "xtask";
 
-/// Arrows that point up or sideways, and packages that have no place yet.
+/// Reports dependencies on a higher or sibling layer, and packages that have no layer.
 pub(super) fn check(workspace: &Workspace) -> Vec<Violation> {
     let names: Vec<&str> = workspace.packages.iter().map(|package| package.name.as_str()).collect();
     let mut found = Vec::new();
@@ -88,7 +89,7 @@ pub(super) fn check(workspace: &Workspace) -> Vec<Violation> {
 
 fn of_package(package: &Package, workspace: &[&str]) -> Vec<String> {
     if !is_known(&package.name) {
-        return vec![format!("{} has no layer: give it one in xtask/src/tidy/layers.rs", package.name)];
+        return vec![format!("{} has no layer: assign one in xtask/src/tidy/layers.rs", package.name)];
     }
     let of_ours =
         package.dependencies.iter().filter(|dependency| workspace.contains(&dependency.name.as_str()));
@@ -99,7 +100,7 @@ fn of_package(package: &Package, workspace: &[&str]) -> Vec<String> {
 fn message(from: &str, to: &Dependency) -> String {
     let kind = to.kind.as_deref().map(|kind| format!(" ({kind}-dependency)")).unwrap_or_default();
     format!(
-        "{from} must not depend on {}{kind}: arrows point down, and siblings do not import each other",
+        "{from} must not depend on {}{kind}: a package may depend only on lower layers, not on its siblings",
         to.name
     )
 }
@@ -127,7 +128,8 @@ fn is_library_below_facade(name: &str) -> bool {
     [BASE, SUPERVISION, MQTT, DATA].contains(&name) || SIBLINGS.contains(&name) || UPPER.contains(&name)
 }
 
-/// Whether the package `from` may depend on the package `to`. Each may depend on itself, to test with other features.
+/// Returns whether the package `from` may depend on the package `to`. A package may depend on itself, to
+/// enable other features in its tests.
 fn may_use(from: &str, to: &str) -> bool {
     if from == to {
         return true;
@@ -157,7 +159,7 @@ mod tests {
     use super::*;
     use crate::workspace::tests::{dependency, package, workspace};
 
-    /// What is wrong in a workspace where `from` depends on `to`.
+    /// Returns the violations in a workspace where `from` depends on `to`.
     fn found(from: &str, to: &str) -> Vec<Violation> {
         check(&workspace(vec![package(from, &[to, "serde"]), package(to, &[])]))
     }

@@ -1,12 +1,12 @@
-//! A module has one place: `name.rs`, or `name/mod.rs` where it has files of its own. Its tests are at its end, or in
-//! `name/tests.rs`.
+//! Checks the file layout of modules. A module is `name.rs`, or `name/mod.rs` if it has submodules. Its tests
+//! are at the end of that file, or in `name/tests.rs`.
 
 use std::collections::BTreeSet;
 
 use super::Violation;
 use super::source::{Source, Sources};
 
-/// Modules that stand beside their folder, and tests that stand beside their module.
+/// Reports a `name.rs` next to a directory `name`, and a `name_tests.rs` next to the module `name`.
 pub(super) fn check(sources: &Sources) -> Vec<Violation> {
     let modules: BTreeSet<&str> =
         sources.files.iter().map(|file| file.path.trim_end_matches(".rs").trim_end_matches("/mod")).collect();
@@ -19,10 +19,10 @@ pub(super) fn check(sources: &Sources) -> Vec<Violation> {
     let misplaced = |file: &Source| {
         let module = file.path.strip_suffix(".rs")?;
         let message = if folders.contains(module) {
-            format!("its folder has files too: move it to {module}/mod.rs")
+            format!("the module also has a directory: move this file to {module}/mod.rs")
         } else {
             let subject = module.strip_suffix("_tests").filter(|subject| modules.contains(subject))?;
-            format!("move it to {subject}/tests.rs, and what it tests to {subject}/mod.rs")
+            format!("move this file to {subject}/tests.rs, and the module that it tests to {subject}/mod.rs")
         };
         Some(file.violation("layout", 0, message))
     };

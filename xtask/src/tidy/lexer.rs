@@ -1,11 +1,12 @@
-//! Enough of Rust's grammar to know code from comments and from text.
+//! A minimal Rust lexer that distinguishes code from comments and literals.
 //!
-//! The rules look for words and braces; both mean nothing inside a comment or a literal. So these are replaced by
-//! spaces, byte for byte, and every position stays what it was.
+//! The rules search for words and braces, which must be ignored inside comments and literals. Those are
+//! therefore replaced with spaces byte for byte, which preserves all offsets.
 
 use std::ops::Range;
 
-/// The text with every comment and every string and character literal blanked, lines and positions kept.
+/// Returns `text` with its comments and its string and character literals replaced by spaces. Newlines and
+/// byte offsets are preserved.
 pub(super) fn blank_comments_and_literals(text: &str) -> String {
     let mut code = String::with_capacity(text.len());
     let mut at = 0;
@@ -26,7 +27,7 @@ pub(super) fn blank_comments_and_literals(text: &str) -> String {
     code
 }
 
-/// Where the string and character literals of a text are.
+/// Returns the byte ranges of the string and character literals in `text`.
 pub(super) fn literals(text: &str) -> Vec<Range<usize>> {
     let (mut found, mut at) = (Vec::new(), 0);
     while let Some(next) = text[at..].chars().next() {
@@ -41,7 +42,8 @@ pub(super) fn literals(text: &str) -> Vec<Range<usize>> {
     found
 }
 
-/// Where `word` occurs in blanked code as a whole word: not as a part of a longer name.
+/// Returns the offsets at which `word` occurs in blanked code as a whole word, and not as part of a longer
+/// identifier.
 pub(super) fn occurrences<'a>(code: &'a str, word: &'a str) -> impl Iterator<Item = usize> + 'a {
     code.match_indices(word).map(|(at, _)| at).filter(move |at| {
         let after = code.as_bytes().get(at + word.len());
@@ -49,14 +51,15 @@ pub(super) fn occurrences<'a>(code: &'a str, word: &'a str) -> impl Iterator<Ite
     })
 }
 
-/// The name that begins at `from` or after the white space there, if one does.
+/// Returns the range of the identifier that starts at `from`, after any whitespace.
 pub(super) fn name_at(code: &str, from: usize) -> Option<Range<usize>> {
     let start = from + (code[from..].len() - code[from..].trim_start().len());
     let length = code.as_bytes()[start..].iter().take_while(|byte| is_name(**byte)).count();
     (length > 0).then(|| start..start + length)
 }
 
-/// The position behind the bracket that closes the one at `open`, of whichever kind; the end if none does.
+/// Returns the offset just past the bracket that closes the one at `open`, or the end of `code` if it is
+/// never closed.
 pub(super) fn closing(code: &str, open: usize) -> usize {
     let mut depth = 0_usize;
     for (at, byte) in code.bytes().enumerate().skip(open) {
@@ -72,7 +75,7 @@ pub(super) fn closing(code: &str, open: usize) -> usize {
     code.len()
 }
 
-/// Whether a name goes on up to `at`.
+/// Returns whether the byte before `at` belongs to an identifier.
 fn ends_in_name(bytes: &[u8], at: usize) -> bool {
     at.checked_sub(1).and_then(|before| bytes.get(before)).is_some_and(|byte| is_name(*byte))
 }
@@ -81,7 +84,7 @@ fn is_name(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || byte == b'_' || byte >= 0x80
 }
 
-/// Where the comment or literal ends that begins at `at`, if one does.
+/// Returns the end of the comment or literal that starts at `at`, or `None` if none starts there.
 fn comment_or_literal_end(bytes: &[u8], at: usize) -> Option<usize> {
     match (bytes[at], bytes.get(at + 1)) {
         (b'/', Some(b'/')) => Some(find(bytes, at, |rest| rest.starts_with(b"\n"))),
@@ -93,7 +96,8 @@ fn comment_or_literal_end(bytes: &[u8], at: usize) -> Option<usize> {
     }
 }
 
-/// The first position from `at` on where the rest of the text is as asked for; the end if there is none.
+/// Returns the first offset from `at` on at which the remaining bytes satisfy `wanted`, or the end if there
+/// is none.
 fn find(bytes: &[u8], at: usize, wanted: impl Fn(&[u8]) -> bool) -> usize {
     (at..bytes.len()).find(|position| wanted(&bytes[*position..])).unwrap_or(bytes.len())
 }
@@ -117,7 +121,7 @@ fn block_comment_end(bytes: &[u8], start: usize) -> usize {
     bytes.len()
 }
 
-/// The end of a string whose content begins at `at`.
+/// Returns the end of the string literal whose content starts at `at`.
 fn string_end(bytes: &[u8], mut at: usize) -> usize {
     while at < bytes.len() {
         match bytes[at] {
@@ -129,7 +133,7 @@ fn string_end(bytes: &[u8], mut at: usize) -> usize {
     bytes.len()
 }
 
-/// The end of a character literal; `None` for a lifetime or a label.
+/// Returns the end of the character literal that starts at `quote`, or `None` for a lifetime or a label.
 fn character_end(bytes: &[u8], quote: usize) -> Option<usize> {
     let content = quote + 1;
     if bytes.get(content) == Some(&b'\\') {
@@ -140,7 +144,7 @@ fn character_end(bytes: &[u8], quote: usize) -> Option<usize> {
     (bytes.get(content + length) == Some(&b'\'')).then_some(content + length + 1)
 }
 
-/// The end of a raw string with any prefix; `None` if what begins at `at` is something else.
+/// Returns the end of the raw string, with any prefix, that starts at `at`, or `None` if none starts there.
 fn raw_string_end(bytes: &[u8], at: usize) -> Option<usize> {
     let prefix = if matches!(bytes[at], b'b' | b'c') { at + 1 } else { at };
     if bytes.get(prefix) != Some(&b'r') {
@@ -159,7 +163,7 @@ fn raw_string_end(bytes: &[u8], at: usize) -> Option<usize> {
 mod tests {
     use super::*;
 
-    /// Blanks, checks that positions stayed, and drops the spaces.
+    /// Blanks `text`, asserts that offsets are preserved, and collapses the whitespace.
     fn code_of(text: &str) -> String {
         let code = blank_comments_and_literals(text);
         assert_eq!(code.len(), text.len());

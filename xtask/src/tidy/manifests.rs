@@ -1,15 +1,17 @@
-//! Each package is laid out like the others: folder, README, licence, lints.
+//! Checks that all packages follow the same conventions for their directory name, README, licence and lints.
 
 use std::fs;
 
 use super::Violation;
 use crate::Workspace;
 
-/// What every package takes from the workspace: key, and why.
-const INHERITED: &[(&str, &str)] =
-    &[("license", "one licence for all of it"), ("rust-version", "one compiler for all of it")];
+/// The manifest keys that every package must inherit from the workspace, each with the reason.
+const INHERITED: &[(&str, &str)] = &[
+    ("license", "all packages have the same licence"),
+    ("rust-version", "all packages support the same compiler version"),
+];
 
-/// What a rule needs to know about a package.
+/// The facts about a package that this rule checks.
 #[derive(Debug)]
 struct Layout<'a> {
     name: &'a str,
@@ -19,12 +21,13 @@ struct Layout<'a> {
     has_readme: bool,
 }
 
-/// Packages that are laid out differently.
+/// Reports the packages that deviate from the conventions.
 pub(super) fn check(workspace: &Workspace) -> Result<Vec<Violation>, String> {
     let mut found = Vec::new();
     for package in &workspace.packages {
         let path = &package.manifest_path;
-        let manifest = fs::read_to_string(path).map_err(|error| format!("{}: {error}", path.display()))?;
+        let manifest =
+            fs::read_to_string(path).map_err(|error| format!("cannot read {}: {error}", path.display()))?;
         found.extend(of_package(&Layout {
             name: &package.name,
             folder: &workspace.folder(package),
@@ -39,13 +42,14 @@ pub(super) fn check(workspace: &Workspace) -> Result<Vec<Violation>, String> {
 fn of_package(package: &Layout<'_>) -> Vec<Violation> {
     let mut messages = Vec::new();
     if package.folder.rsplit('/').next() != Some(package.name) {
-        messages.push(format!("the package is called {:?}: give the folder its name", package.name));
+        messages.push(format!("the package is called {:?}: rename its directory to match", package.name));
     }
     if package.is_in_crates && !package.has_readme {
-        messages.push("no README.md: say what the crate is for, with a snippet that runs".to_owned());
+        messages
+            .push("README.md is missing: describe what the crate is for, with a runnable example".to_owned());
     }
     if package.is_in_crates && value(package.manifest, "package", "description").is_none() {
-        messages.push("no `description`: one line on what the crate is for".to_owned());
+        messages.push("`description` is missing: describe what the crate is for in one line".to_owned());
     }
     for &(key, why) in INHERITED {
         if !is_inherited(package.manifest, "package", key) {
@@ -56,30 +60,32 @@ fn of_package(package: &Layout<'_>) -> Vec<Violation> {
     match package.is_in_crates {
         true if !is_published => {
             messages.push(
-                "`publish.workspace = true` is missing: one decision for all that is shipped".to_owned(),
+                "`publish.workspace = true` is missing: all released crates share this setting".to_owned(),
             );
         }
         false if value(package.manifest, "package", "publish") != Some("false") => {
-            messages.push("`publish = false` is missing: only what is in crates/ is shipped".to_owned());
+            messages
+                .push("`publish = false` is missing: only the packages in crates/ are released".to_owned());
         }
         _ => {}
     }
     if value(package.manifest, "lints", "workspace") != Some("true") {
-        messages.push("`[lints] workspace = true` is missing: the same lints everywhere".to_owned());
+        messages.push("`[lints] workspace = true` is missing: all packages use the same lints".to_owned());
     }
     let place = format!("{}/Cargo.toml", package.folder);
     let violation = |message| Violation { rule: "manifests", place: place.clone(), message };
     messages.into_iter().map(violation).collect()
 }
 
-/// Whether a key of a section takes its value from the workspace, in either of TOML's spellings.
+/// Returns whether `key` in `section` is inherited from the workspace, in either dotted or inline table
+/// syntax.
 fn is_inherited(manifest: &str, section: &str, key: &str) -> bool {
     let inline = value(manifest, section, key).map(|value| value.replace(' ', ""));
     value(manifest, section, &format!("{key}.workspace")) == Some("true")
         || inline.as_deref() == Some("{workspace=true}")
 }
 
-/// The value of a key in a section of a manifest, as it is written.
+/// Returns the unparsed value of `key` in `section` of a manifest.
 fn value<'a>(manifest: &'a str, section: &str, key: &str) -> Option<&'a str> {
     let header = format!("[{section}]");
     let lines = manifest.lines().map(str::trim).skip_while(|line| *line != header).skip(1);
@@ -109,8 +115,8 @@ mod tests {
 
     #[test]
     fn a_folder_of_another_name_is_found() {
-        assert!(messages(&layout("crates/b", GOOD))[0].contains("give the folder its name"));
-        assert!(messages(&layout("tools/b", GOOD))[0].contains("give the folder its name"));
+        assert!(messages(&layout("crates/b", GOOD))[0].contains("rename its directory"));
+        assert!(messages(&layout("tools/b", GOOD))[0].contains("rename its directory"));
     }
 
     #[test]

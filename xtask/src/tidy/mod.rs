@@ -1,7 +1,7 @@
-//! `cargo xtask tidy`: the rules of this workspace that no compiler checks.
+//! `cargo xtask tidy`: checks the workspace conventions that the compiler cannot.
 //!
-//! Each rule is a file of this folder: a function from what it looks at to what it found wrong, with tests that show
-//! it failing. They read the text of the project and what cargo knows about it, and build nothing.
+//! Each rule is a file in this directory, with a function that returns the violations and tests that show the
+//! rule failing. The rules read the project's files and cargo's metadata, and build nothing.
 
 mod actors;
 mod allow;
@@ -30,14 +30,14 @@ use std::process::ExitCode;
 use crate::Workspace;
 use source::Sources;
 
-/// Something that breaks a rule.
+/// A violation of a tidy rule.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Violation {
-    /// The rule.
+    /// The name of the rule.
     rule: &'static str,
-    /// A file from the root, with a line where there is one, or a package.
+    /// The location: a package, or a path relative to the workspace root with an optional line number.
     place: String,
-    /// What is wrong, and what to do.
+    /// A description of the problem, and of how to fix it.
     message: String,
 }
 
@@ -47,10 +47,10 @@ impl fmt::Display for Violation {
     }
 }
 
-/// The command: every rule, then the report of sizes.
+/// Runs the task: prints the size report, and checks every rule.
 pub(crate) fn run(arguments: &[String]) -> Result<ExitCode, String> {
     if let Some(unknown) = arguments.first() {
-        return Err(format!("tidy takes no arguments, and got {unknown:?}"));
+        return Err(format!("tidy takes no arguments, but got {unknown:?}"));
     }
     match check(&Workspace::load()?) {
         Ok(()) => Ok(ExitCode::SUCCESS),
@@ -61,7 +61,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode, String> {
     }
 }
 
-/// Runs every rule and prints what it finds. Fails if there is anything.
+/// Prints the size report and every violation. Fails if there is a violation.
 pub(crate) fn check(workspace: &Workspace) -> Result<(), String> {
     let sources = Sources::load(&workspace.root)?;
     print!("{}", sizes::report(&sources));
@@ -71,7 +71,7 @@ pub(crate) fn check(workspace: &Workspace) -> Result<(), String> {
     }
     match found.len() {
         0 => {
-            println!("tidy: {} files keep the rules", sources.files.len());
+            println!("tidy: checked {} files, no violations", sources.files.len());
             Ok(())
         }
         1 => Err("1 violation".to_owned()),

@@ -1,4 +1,5 @@
-//! The pages that people read: short front pages, links that lead somewhere, a whole table of pages, and commands that there are.
+//! Checks the Markdown pages: READMEs are short, links resolve, the index is complete, and the commands they
+//! mention exist.
 
 use std::fs;
 
@@ -6,36 +7,36 @@ use super::Violation;
 use super::source::list_files;
 use crate::{USAGE, Workspace};
 
-/// The most lines of the front page.
+/// The maximum number of lines in the project's README.
 const FRONT_LINES_MAX: usize = 100;
 
-/// The most lines of a crate's README.
+/// The maximum number of lines in a crate's README.
 const README_LINES_MAX: usize = 60;
 
-/// The project's front page.
+/// The file name of the project's README.
 const FRONT: &str = "README.md";
 
 /// The page that must link to every page of the manual.
 const INDEX: &str = "docs/README.md";
 
-/// A page of the project.
+/// A Markdown file of the project.
 #[derive(Debug, PartialEq, Eq)]
 struct Page {
-    /// From the root, with forward slashes.
+    /// The path relative to the workspace root, with forward slashes.
     path: String,
     text: String,
 }
 
-/// What pages may name.
+/// The files and programs that pages may refer to.
 #[derive(Debug, Default)]
 struct Known {
-    /// Every file, from the root.
+    /// The paths of all files, relative to the workspace root.
     files: Vec<String>,
-    /// Programs and examples, each with its package.
+    /// The package name and target name of every cargo target.
     programs: Vec<(String, String)>,
 }
 
-/// What is wrong with the pages of the project.
+/// Reports the problems in all Markdown files of the project.
 pub(super) fn check(workspace: &Workspace) -> Result<Vec<Violation>, String> {
     let mut known = Known::default();
     list_files(&workspace.root, &workspace.root, &mut known.files)?;
@@ -47,8 +48,8 @@ pub(super) fn check(workspace: &Workspace) -> Result<Vec<Violation>, String> {
     let paths = known.files.iter().filter(|path| path.ends_with(".md"));
     let pages: Result<Vec<Page>, String> = paths
         .map(|path| {
-            let text =
-                fs::read_to_string(workspace.root.join(path)).map_err(|error| format!("{path}: {error}"))?;
+            let text = fs::read_to_string(workspace.root.join(path))
+                .map_err(|error| format!("cannot read {path}: {error}"))?;
             Ok(Page { path: path.clone(), text })
         })
         .collect();
@@ -73,7 +74,7 @@ impl Page {
         Violation { rule: "pages", place: format!("{}:{line}", self.path), message }
     }
 
-    /// The lines outside of blocks of code, from 1.
+    /// Returns the lines outside code blocks, with their 1-based line numbers.
     fn prose(&self) -> impl Iterator<Item = (usize, &str)> {
         let mut is_code = false;
         let lines = self.text.lines().enumerate().filter(move |(_, line)| {
@@ -84,22 +85,22 @@ impl Page {
         lines.map(|(at, line)| (at + 1, line))
     }
 
-    /// The targets of links within the project, each with its line.
+    /// Returns the targets of the page's links within the project, with their line numbers.
     fn links(&self) -> Vec<(usize, &str)> {
         let mut links = Vec::new();
         for (at, line) in self.prose() {
-            // What stands between backticks is no link.
+            // Skip inline code, which cannot contain a link.
             for text in line.split('`').step_by(2) {
                 let targets = text.split("](").skip(1).filter_map(|rest| rest.split_once(')'));
                 links.extend(targets.map(|(target, _)| (at, target)));
             }
         }
-        // Rustdoc's own links name items.
+        // Skip rustdoc links to items, and external URLs.
         links.retain(|(_, target)| !target.contains("::") && !target.contains("://"));
         links
     }
 
-    /// What a heading is called in a link.
+    /// Returns the link anchors of the page's headings.
     fn anchors(&self) -> Vec<String> {
         let headings =
             self.prose().filter_map(|(_, line)| Some(line.strip_prefix('#')?.trim_start_matches('#')));
@@ -122,11 +123,11 @@ fn length(page: &Page) -> Option<Violation> {
         _ => return None,
     };
     let lines = page.text.lines().count();
-    let message = format!("{lines} lines, more than {max}: move what is for look-up to a page under docs");
+    let message = format!("{lines} lines, more than {max}: move the reference material to a page under docs");
     (lines > max).then(|| page.violation(1, message))
 }
 
-/// The path that a link leads to, from the root.
+/// Resolves the link `target` on the page `from` to a path relative to the workspace root.
 fn resolved(from: &str, target: &str) -> String {
     let mut parts: Vec<&str> = from.split('/').collect();
     parts.pop();
@@ -145,14 +146,14 @@ fn broken(page: &Page, line: usize, link: &str, pages: &[Page], known: &Known) -
     let path = if target.is_empty() { page.path.clone() } else { resolved(&page.path, target) };
     let is_there = known.files.iter().any(|file| *file == path || file.starts_with(&format!("{path}/")));
     if !is_there {
-        return Some(page.violation(line, format!("the link to {link:?} leads nowhere: there is no {path}")));
+        return Some(page.violation(line, format!("the link to {link:?} is broken: {path} does not exist")));
     }
     let leads_to = pages.iter().find(|other| other.path == path)?;
     let is_missing = !anchor.is_empty() && !leads_to.anchors().iter().any(|other| other == anchor);
     is_missing.then(|| page.violation(line, format!("{path} has no heading #{anchor}")))
 }
 
-/// Tasks of `cargo xtask`, and programs of `cargo run`, that there are not.
+/// Reports mentions of `cargo xtask` tasks and `cargo run` programs that do not exist.
 fn commands(page: &Page, known: &Known) -> Vec<Violation> {
     let mut found = Vec::new();
     for (at, line) in page.text.lines().enumerate() {
@@ -168,7 +169,7 @@ fn commands(page: &Page, known: &Known) -> Vec<Violation> {
         for run in line.split("cargo run -p ").skip(1) {
             let after = |flag: &str| run.split_once(flag).map(|(_, rest)| name(rest));
             let Some(program) = after("--bin ").or_else(|| after("--example ")) else { continue };
-            // The text may leave the name open.
+            // The name is empty if the page uses a placeholder.
             let wanted = (name(run), program);
             if !wanted.1.is_empty() && !known.programs.contains(&wanted) {
                 found.push(page.violation(at + 1, format!("{} has no program {:?}", wanted.0, wanted.1)));
@@ -235,7 +236,7 @@ mod tests {
             "{front:?} {readme:?}"
         );
         for (text, message) in [
-            ("[a](b.md)", "leads nowhere"),
+            ("[a](b.md)", "is broken"),
             ("[a](#b)", "no heading #b"),
             ("cargo xtask fly", "no task \"fly\""),
             ("cargo run -p examples --bin fly", "no program \"fly\""),

@@ -1,25 +1,26 @@
-//! The paths that a file names: each of its `use` trees, and elsewhere those that begin with `crate`, `self` or `super`.
+//! Extracts the paths that a Rust file refers to: those in `use` trees, and any others that start with
+//! `crate`, `self` or `super`.
 
 use std::ops::Range;
 
 use super::lexer::{name_at, occurrences};
 
-/// A path in code.
+/// A path that appears in code.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Named<'a> {
     pub(super) segments: Vec<&'a str>,
-    /// Where it stands; for a part of a `use` tree, where that begins.
+    /// The byte offset of the path, or of the `use` keyword if the path is part of a `use` tree.
     pub(super) at: usize,
-    /// The name under which the file gives it to others, if it does.
+    /// The name under which the path is re-exported, if it is in a `pub use`.
     pub(super) exported_as: Option<&'a str>,
 }
 
-/// The paths in blanked code, in no certain order.
+/// Returns the paths in blanked code, in no particular order.
 pub(super) fn named(code: &str) -> Vec<Named<'_>> {
     let (mut found, mut trees) = (Vec::new(), Vec::<Range<usize>>::new());
     for at in occurrences(code, "use") {
         let tree = &code[at + "use".len()..];
-        // `impl Trait + use<'a>` says what a type borrows.
+        // In `impl Trait + use<'a>`, `use` lists captures and is not an import.
         let Some((tree, _)) = tree.split_once(';').filter(|_| !tree.starts_with('<')) else { continue };
         trees.push(at..at + "use".len() + tree.len());
         let start = code[..at].rfind([';', '{', '}', ']']).map_or(0, |before| before + 1);
@@ -40,7 +41,7 @@ pub(super) fn named(code: &str) -> Vec<Named<'_>> {
     found
 }
 
-/// The names that `::` joins from `at` on.
+/// Returns the segments of the path that starts at `at`.
 fn path(code: &str, mut at: usize) -> Vec<&str> {
     let mut segments = Vec::new();
     while let Some(name) = name_at(code, at) {
@@ -54,7 +55,8 @@ fn path(code: &str, mut at: usize) -> Vec<&str> {
     segments
 }
 
-/// The paths of a `use` tree below `before`, each with the name that it has then.
+/// Flattens a `use` tree into its paths, prefixed with `before`. Each comes with the name that it is imported
+/// as.
 fn leaves<'a>(tree: &'a str, before: &[&'a str]) -> Vec<(Vec<&'a str>, &'a str)> {
     let (head, inside) = match tree.split_once('{') {
         Some((head, rest)) => (head, rest.trim_end().strip_suffix('}')),
@@ -74,7 +76,7 @@ fn leaves<'a>(tree: &'a str, before: &[&'a str]) -> Vec<(Vec<&'a str>, &'a str)>
     name.map(|name| (segments, name)).into_iter().collect()
 }
 
-/// The parts of what stands in the braces of a `use` tree.
+/// Splits the contents of a `use` tree's braces at the top-level commas.
 fn branches(inside: &str) -> Vec<&str> {
     let (mut found, mut start, mut depth) = (Vec::new(), 0, 0_usize);
     for (at, byte) in inside.bytes().enumerate() {
@@ -97,7 +99,7 @@ fn branches(inside: &str) -> Vec<&str> {
 mod tests {
     use super::*;
 
-    /// The paths of a text, and the names under which others get them.
+    /// Returns the paths in `code` as strings, with `as NAME` appended to re-exports.
     fn paths(code: &str) -> Vec<String> {
         let text = |named: Named<'_>| {
             let exported = named.exported_as.map(|name| format!(" as {name}")).unwrap_or_default();

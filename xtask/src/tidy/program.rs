@@ -1,18 +1,19 @@
-//! The program, built alone as its users build it, has what the framework has by default.
+//! Checks that the CLI enables the framework's default features when it is built alone, as users build it.
 //!
-//! The workspace takes `phalanx` without default features, and a build of everything has them by other packages all the same.
+//! The workspace depends on `phalanx` without default features. A workspace-wide build would hide a missing
+//! feature, because other packages enable it.
 
 use super::Violation;
 use crate::Workspace;
 use crate::cargo::cargo;
 
-/// The package of the program.
+/// The package of the CLI.
 const PROGRAM: &str = "phalanx-cli";
 
-/// What it needs of the framework: the resolver of service records.
+/// The framework feature that the CLI needs: the resolver for DNS service records.
 const FEATURE: &str = "dns";
 
-/// The program without that feature.
+/// Reports a violation if the CLI, built alone, lacks `FEATURE`.
 pub(super) fn check(workspace: &Workspace) -> Result<Option<Violation>, String> {
     let Some(package) = workspace.packages.iter().find(|package| package.name == PROGRAM) else {
         return Ok(None);
@@ -29,17 +30,23 @@ pub(super) fn check(workspace: &Workspace) -> Result<Option<Violation>, String> 
         "--format",
         "{p} | {f}",
     ]);
-    let output = command.output().map_err(|error| format!("cargo tree does not start: {error}"))?;
+    let output = command.output().map_err(|error| format!("cannot run cargo tree: {error}"))?;
     if !output.status.success() {
-        return Err(format!("cargo tree of {PROGRAM}: {}", String::from_utf8_lossy(&output.stderr).trim()));
+        return Err(format!(
+            "cargo tree failed for {PROGRAM}: {}",
+            String::from_utf8_lossy(&output.stderr).trim()
+        ));
     }
-    let message = format!("`{PROGRAM}` built alone lacks the feature `{FEATURE}` of phalanx: name it there");
+    let message = format!(
+        "`{PROGRAM}` lacks the `{FEATURE}` feature of phalanx when it is built alone: enable it in this \
+         manifest"
+    );
     let place = format!("{}/Cargo.toml", workspace.folder(package));
     let has_it = has_feature(&String::from_utf8_lossy(&output.stdout));
     Ok((!has_it).then_some(Violation { rule: "program", place, message }))
 }
 
-/// Whether the framework is in this tree with the feature.
+/// Returns whether the output of `cargo tree` lists `phalanx` with `FEATURE` enabled.
 fn has_feature(tree: &str) -> bool {
     let framework = tree.lines().find(|line| line.starts_with("phalanx v"));
     let features = framework.and_then(|line| line.split_once(" | ")).map(|(_, features)| features);

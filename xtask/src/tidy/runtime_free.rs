@@ -1,16 +1,17 @@
-//! The cores run without an async runtime: no tokio below these crates when their default features are off.
+//! Checks that the core crates need no async runtime: without default features, they must not depend on
+//! tokio.
 
 use super::Violation;
 use crate::Workspace;
 use crate::cargo::cargo;
 
-/// The crates whose cores any user must be able to drive with a runtime of their own, or with none.
+/// The crates whose cores must work with any async runtime, or with none.
 const CRATES: &[&str] = &["phalanx-base", "phalanx-membership", "phalanx-placement", "phalanx-jobs"];
 
-/// What they must not bring in.
+/// The package that these crates must not depend on.
 const RUNTIME: &str = "tokio";
 
-/// Such crates with the runtime in their ordinary dependencies.
+/// Reports the crates in `CRATES` that have the runtime among their normal dependencies.
 pub(super) fn check(workspace: &Workspace) -> Result<Vec<Violation>, String> {
     let mut found = Vec::new();
     for &name in CRATES {
@@ -21,7 +22,8 @@ pub(super) fn check(workspace: &Workspace) -> Result<Vec<Violation>, String> {
     Ok(found)
 }
 
-/// What is built for a package without its default features, one `depth name version …` a line, on any platform.
+/// Returns a package's dependency tree without default features, for all platforms. Each line has the form
+/// `depth name version …`.
 fn tree(workspace: &Workspace, name: &str) -> Result<String, String> {
     let mut command = cargo(&workspace.root);
     command.args([
@@ -35,21 +37,21 @@ fn tree(workspace: &Workspace, name: &str) -> Result<String, String> {
         "all",
     ]);
     command.args(["--prefix", "depth", "--format", " {p}"]);
-    let output = command.output().map_err(|error| format!("cargo tree does not start: {error}"))?;
+    let output = command.output().map_err(|error| format!("cannot run cargo tree: {error}"))?;
     if output.status.success() {
         Ok(String::from_utf8_lossy(&output.stdout).into_owned())
     } else {
-        Err(format!("cargo tree of {name}: {}", String::from_utf8_lossy(&output.stderr).trim()))
+        Err(format!("cargo tree failed for {name}: {}", String::from_utf8_lossy(&output.stderr).trim()))
     }
 }
 
 fn of_tree(folder: &str, tree: &str) -> Option<Violation> {
     let way = way_to(RUNTIME, tree)?;
-    let message = format!("{RUNTIME} is there without default features: {}", way.join(" → "));
+    let message = format!("{RUNTIME} is a dependency even without default features: {}", way.join(" → "));
     Some(Violation { rule: "runtime-free", place: format!("{folder}/Cargo.toml"), message })
 }
 
-/// The packages on the way down to the first one of that name.
+/// Returns the chain of dependencies from the root of `tree` to the first package named `wanted`.
 fn way_to<'a>(wanted: &str, tree: &'a str) -> Option<Vec<&'a str>> {
     let mut way: Vec<&str> = Vec::new();
     for line in tree.lines() {
@@ -74,7 +76,7 @@ mod tests {
     #[test]
     fn a_runtime_is_found_and_the_way_to_it_named() {
         let tree = "0 jobs v1 (/p)\n1 bytes v1\n1 channel v2\n2 tokio-util v1\n3 tokio v1.4\n";
-        let found = of_tree("crates/jobs", tree).expect("there is one");
+        let found = of_tree("crates/jobs", tree).expect("the tree contains tokio");
         assert_eq!(found.place, "crates/jobs/Cargo.toml");
         assert!(found.message.ends_with("jobs → channel → tokio-util → tokio"), "{}", found.message);
     }
@@ -86,8 +88,8 @@ mod tests {
 
     #[test]
     fn this_workspace_is_understood() {
-        let workspace = Workspace::load().expect("the tests run inside of it");
-        let tree = tree(&workspace, "xtask").expect("it has a tree");
+        let workspace = Workspace::load().expect("the tests run inside the workspace");
+        let tree = tree(&workspace, "xtask").expect("cargo tree succeeds");
         assert_eq!(way_to("serde_json", &tree), Some(vec!["xtask", "serde_json"]));
         assert_eq!(way_to(RUNTIME, &tree), None);
     }

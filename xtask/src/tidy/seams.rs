@@ -1,8 +1,8 @@
-//! Randomness comes from outside, through a few named places.
+//! Checks that randomness enters the code only through a few listed places, the seams.
 //!
-//! A simulated run replaces exactly these places. Code that draws a random number beside them makes a run that cannot be
-//! replayed. Clippy bans clocks by their full path (`clippy.toml`); what gives random numbers has too many names for that:
-//! features, traits, the same thing in several crates.
+//! The simulator replaces exactly these seams, so any other source of randomness makes a run impossible to
+//! replay. Clippy bans clocks by their full path (`clippy.toml`). That does not work for random numbers,
+//! which have too many names across features, traits and crates.
 
 use super::Violation;
 use super::allow::{Allowed, Banned};
@@ -24,21 +24,22 @@ const ALLOWED: &[Allowed] = &[
     Allowed {
         file: "crates/phalanx-transport/src/entropy.rs",
         word: "SystemRandom",
-        reason: "the real entropy behind the seam",
+        reason: "the system entropy source behind the seam",
     },
     Allowed {
         file: "crates/phalanx-discovery/src/context.rs",
         word: "getrandom",
-        reason: "the real entropy behind the seam, for who uses this crate alone",
+        reason: "the system entropy source behind the seam, for users of this crate alone",
     },
 ];
 
-/// Random numbers from outside the named places.
+/// Reports sources of randomness outside the allowed files.
 pub(super) fn check(sources: &Sources) -> Vec<Violation> {
     Banned {
         rule: "seams",
         words: WORDS,
-        instead: "cores take a seed, drivers use `phalanx_base::Entropy`; a new place for the real thing needs an entry with its reason in xtask/src/tidy/seams.rs",
+        instead: "cores take a seed, and I/O drivers use `phalanx_base::Entropy`; a new source of system \
+             entropy needs an entry with a reason in xtask/src/tidy/seams.rs",
         allowed: ALLOWED,
         list: "xtask/src/tidy/seams.rs",
     }

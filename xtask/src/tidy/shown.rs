@@ -1,4 +1,5 @@
-//! Tests that pages name: a link whose text is a test leads to the file that has it.
+//! Checks the links to tests in the top-level Markdown pages: the linked file must define the test that the
+//! link text names.
 
 use std::fs;
 use std::path::Path;
@@ -6,21 +7,23 @@ use std::path::Path;
 use super::Violation;
 use super::source::list_files;
 
-/// What is wrong with the tests that pages name.
+/// Reports the links whose file does not define the named test.
 pub(super) fn check(root: &Path) -> Result<Vec<Violation>, String> {
     let mut files = Vec::new();
     list_files(root, root, &mut files)?;
-    let read = |path: &str| fs::read_to_string(root.join(path)).map_err(|error| format!("{path}: {error}"));
+    let read = |path: &str| {
+        fs::read_to_string(root.join(path)).map_err(|error| format!("cannot read {path}: {error}"))
+    };
     let mut found = Vec::new();
-    // A page at the root names its files from there.
+    // Only top-level pages are checked, so their links are relative to the root.
     for page in files.iter().filter(|path| path.ends_with(".md") && !path.contains('/')) {
         for (line, text) in (1..).zip(read(page)?.lines()) {
             for (name, path) in named(text) {
-                // That the file is there another rule checks.
+                // The `pages` rule reports a missing file too.
                 let has_it = read(path).is_ok_and(|source| source.contains(&format!("fn {name}(")));
                 if !has_it {
-                    let message = format!("{path} has no test {name}: name the one that shows it now");
-                    found.push(Violation { rule: "shown", place: format!("{page}:{line}"), message });
+                    let message = format!("{path} has no test {name}: link to the test that now covers this");
+                    found.push(Violation { rule: "test-links", place: format!("{page}:{line}"), message });
                 }
             }
         }
@@ -28,7 +31,8 @@ pub(super) fn check(root: &Path) -> Result<Vec<Violation>, String> {
     Ok(found)
 }
 
-/// The names in a line that lead to a file of code, each with its file.
+/// Returns the text and target of each link in `line` whose text is inline code and whose target is a Rust
+/// file.
 fn named(line: &str) -> Vec<(&str, &str)> {
     let links = line.split("[`").skip(1);
     let links =
@@ -50,13 +54,13 @@ mod tests {
     #[test]
     fn a_test_that_has_another_name_by_now_is_found() {
         let root = std::env::temp_dir().join(format!("phalanx-tidy-shown-{}", std::process::id()));
-        fs::create_dir_all(&root).expect("there is room for it");
-        fs::write(root.join("a.rs"), "#[test]\nfn there() {}\n").expect("it can be written");
-        fs::write(root.join("A.md"), "[`there`](a.rs)\n[`gone`](a.rs)\n").expect("it can be written");
+        fs::create_dir_all(&root).expect("the directory can be created");
+        fs::write(root.join("a.rs"), "#[test]\nfn there() {}\n").expect("the source file can be written");
+        fs::write(root.join("A.md"), "[`there`](a.rs)\n[`gone`](a.rs)\n").expect("the page can be written");
         let found = check(&root);
-        fs::remove_dir_all(&root).expect("it was made here");
+        fs::remove_dir_all(&root).expect("the directory can be removed");
         let places: Vec<String> =
-            found.expect("both are read").into_iter().map(|found| found.place).collect();
+            found.expect("both files can be read").into_iter().map(|found| found.place).collect();
         assert_eq!(places, ["A.md:2"]);
     }
 }

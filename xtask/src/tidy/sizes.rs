@@ -1,7 +1,8 @@
-//! A file is one noun, a function fits a screen.
+//! Limits the length of files and functions, so that a file covers one concept and a function fits on a
+//! screen.
 //!
-//! Lines are counted as a reader meets them: comments and inline tests count for a file, the signature and the closing
-//! brace for a function. Test code may be longer, but is in the report too.
+//! All lines count: a file's length includes comments and inline tests, and a function's includes its
+//! signature and closing brace. Test code may exceed the limits, but still appears in the report.
 
 use std::fmt::Write;
 
@@ -9,25 +10,25 @@ use super::Violation;
 use super::lexer::{closing, name_at, occurrences};
 use super::source::{Source, Sources};
 
-/// The most lines of a file, inline tests included: what a reader can keep in mind.
+/// The maximum number of lines in a file, including inline tests.
 const FILE_LINES_MAX: usize = 800;
 
-/// The most lines of a function: a screen.
+/// The maximum number of lines in a function, which is about one screen.
 const FUNCTION_LINES_MAX: usize = 60;
 
-/// How many files and how many functions the report names.
+/// The number of files, and of functions, that the report lists.
 const REPORTED: usize = 10;
 
-/// A function, or a file.
+/// The length of a file or function.
 #[derive(Debug, PartialEq, Eq)]
 struct Length {
     lines: usize,
-    /// Where it is, and its name if it has one.
+    /// The file's path, followed by the line and name for a function.
     place: String,
     for_tests: bool,
 }
 
-/// The longest files and functions of the project, longest first.
+/// Returns a report of the project's longest files and functions, longest first.
 pub(super) fn report(sources: &Sources) -> String {
     let files = sources.files.iter().map(file_length).collect();
     let functions =
@@ -42,7 +43,7 @@ pub(super) fn report(sources: &Sources) -> String {
     report
 }
 
-/// Files outside of tests, and functions of shipped code, that are over the limit.
+/// Reports the non-test files and the functions in released code that exceed their limit.
 pub(super) fn check(sources: &Sources) -> Vec<Violation> {
     sources.files.iter().flat_map(of_file).collect()
 }
@@ -51,16 +52,19 @@ fn of_file(file: &Source) -> Vec<Violation> {
     let mut found = Vec::new();
     let whole = file_length(file);
     if whole.lines > FILE_LINES_MAX && !whole.for_tests {
-        let message =
-            format!("{} lines, more than {FILE_LINES_MAX}: find the second noun in it", whole.lines);
+        let message = format!(
+            "{} lines, more than {FILE_LINES_MAX}: move a separate concept into its own file",
+            whole.lines
+        );
         found.push(file.violation("sizes", 0, message));
     }
     let functions = if file.is_shipped() { functions(file) } else { Vec::new() };
     for (function, at) in functions {
         if function.lines > FUNCTION_LINES_MAX && !function.for_tests {
             let lines = function.lines;
-            let message =
-                format!("a function of {lines} lines, more than {FUNCTION_LINES_MAX}: split it by its steps");
+            let message = format!(
+                "the function has {lines} lines, more than {FUNCTION_LINES_MAX}: split it into its steps"
+            );
             found.push(file.violation("sizes", at, message));
         }
     }
@@ -81,7 +85,7 @@ fn file_length(file: &Source) -> Length {
     Length { lines: file.text.lines().count(), place: file.path.clone(), for_tests: file.is_test_file() }
 }
 
-/// The functions of a file that have a body, and where each begins.
+/// Returns the length and start offset of each function in `file` that has a body.
 fn functions(file: &Source) -> Vec<(Length, usize)> {
     let code = &file.code;
     let with_body = occurrences(code, "fn").filter_map(|at| {
@@ -94,7 +98,8 @@ fn functions(file: &Source) -> Vec<(Length, usize)> {
     with_body.collect()
 }
 
-/// The end of the body of a function whose signature goes on at `at`; `None` if it has no body.
+/// Returns the end of the body of the function whose signature continues at `at`, or `None` if it has no
+/// body.
 fn body_end(code: &str, mut at: usize) -> Option<usize> {
     loop {
         match code.as_bytes().get(at)? {
@@ -111,7 +116,7 @@ mod tests {
     use super::super::source::tests::{places, sources};
     use super::*;
 
-    /// A function of so many lines, with braces in it that mean nothing.
+    /// Returns a function of `lines` lines, with braces inside literals and comments.
     fn function(lines: usize) -> String {
         assert!(lines >= 3);
         format!("fn long() {{\n    let _ = '{{'; // }}\n{}}}\n", "    \"}}\";\n".repeat(lines - 3))

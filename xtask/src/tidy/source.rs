@@ -1,4 +1,4 @@
-//! The Rust files of the project, read once, with what the rules want to know about each.
+//! Loads the project's Rust files once, with the information that the rules need about each.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -9,13 +9,13 @@ use super::Violation;
 use super::lexer::blank_comments_and_literals;
 use super::test_code::{module_files, test_regions};
 
-/// The folders that hold Rust code.
+/// The top-level directories that contain Rust code.
 const FOLDERS: &[&str] = &["crates", "examples", "fuzz", "tests", "xtask"];
 
-/// Folders whose content is made by tools.
+/// The names of directories that tools generate, which are skipped.
 const GENERATED: &[&str] = &["target", "corpus", "artifacts"];
 
-/// All Rust files, by path.
+/// All Rust files of the project, sorted by path.
 #[derive(Debug)]
 pub(super) struct Sources {
     pub(super) files: Vec<Source>,
@@ -24,15 +24,15 @@ pub(super) struct Sources {
 /// One Rust file.
 #[derive(Debug)]
 pub(super) struct Source {
-    /// From the root of the workspace, with forward slashes.
+    /// The path relative to the workspace root, with forward slashes.
     pub(super) path: String,
-    /// As it is.
+    /// The file's unmodified content.
     pub(super) text: String,
-    /// With comments and literals blanked; positions are the same as in `text`.
+    /// The content with comments and literals blanked. Offsets are the same as in `text`.
     pub(super) code: String,
-    /// The parts compiled for tests only.
+    /// The byte ranges that are compiled only for tests.
     tests: Vec<Range<usize>>,
-    /// Where the lines end.
+    /// The byte offsets of the newlines.
     line_ends: Vec<usize>,
 }
 
@@ -46,15 +46,15 @@ impl Sources {
         let rust = paths.into_iter().filter(|path| path.ends_with(".rs"));
         let files: Result<Vec<_>, String> = rust
             .map(|path| {
-                let text =
-                    fs::read_to_string(root.join(&path)).map_err(|error| format!("{path}: {error}"))?;
+                let text = fs::read_to_string(root.join(&path))
+                    .map_err(|error| format!("cannot read {path}: {error}"))?;
                 Ok((path, text))
             })
             .collect();
         Ok(Self::from_texts(files?))
     }
 
-    /// Takes files as pairs of path and text.
+    /// Creates the sources from pairs of path and content.
     pub(super) fn from_texts(files: impl IntoIterator<Item = (String, String)>) -> Self {
         let mut files: Vec<Source> = files.into_iter().map(|(path, text)| Source::new(path, text)).collect();
         let test_files = test_files(&files);
@@ -68,7 +68,7 @@ impl Sources {
         Self { files }
     }
 
-    /// The files of `crates/*/src`: what the project ships.
+    /// Returns the released code: the files in `crates/*/src`.
     pub(super) fn shipped(&self) -> impl Iterator<Item = &Source> {
         self.files.iter().filter(|file| file.is_shipped())
     }
@@ -82,36 +82,37 @@ impl Source {
         Self { path, text, code, tests, line_ends }
     }
 
-    /// Whether this is a file of `crates/*/src`.
+    /// Returns whether the file is in `crates/*/src`.
     pub(super) fn is_shipped(&self) -> bool {
         let mut parts = self.path.split('/');
         parts.next() == Some("crates") && parts.nth(1) == Some("src")
     }
 
-    /// Whether what stands at `at` is compiled for tests only.
+    /// Returns whether the code at offset `at` is compiled only for tests.
     pub(super) fn is_test(&self, at: usize) -> bool {
         self.tests.iter().any(|region| region.contains(&at))
     }
 
-    /// Whether the whole file is compiled for tests only.
+    /// Returns whether the whole file is compiled only for tests.
     pub(super) fn is_test_file(&self) -> bool {
         self.tests.first().is_some_and(|region| *region == (0..self.text.len()))
     }
 
-    /// The number of the line that holds the position `at`, from 1.
+    /// Returns the 1-based number of the line that contains offset `at`.
     pub(super) fn line(&self, at: usize) -> usize {
         1 + self.line_ends.partition_point(|end| *end < at)
     }
 
-    /// A violation of `rule` at a position of this file.
+    /// Creates a violation of `rule` at offset `at` of this file.
     pub(super) fn violation(&self, rule: &'static str, at: usize, message: String) -> Violation {
         Violation { rule, place: format!("{}:{}", self.path, self.line(at)), message }
     }
 }
 
-/// The paths of the files below `folder`, from `root`, without hidden and generated folders; none if it is missing.
+/// Appends the paths of all files under `directory` to `paths`, relative to `root`. Skips generated
+/// directories and most hidden ones. A missing `directory` is not an error.
 pub(super) fn list_files(root: &Path, folder: &Path, paths: &mut Vec<String>) -> Result<(), String> {
-    let in_folder = |error| format!("{}: {error}", folder.display());
+    let in_folder = |error| format!("cannot read {}: {error}", folder.display());
     if !folder.exists() {
         return Ok(());
     }
@@ -123,7 +124,7 @@ pub(super) fn list_files(root: &Path, folder: &Path, paths: &mut Vec<String>) ->
     for path in entries {
         let name = path.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
         if name == ".git" {
-            // A folder, or in a second working tree a file that holds a path of this machine.
+            // `.git` is a directory, or in a linked worktree a file that contains a local path.
             continue;
         }
         if path.is_dir() && !path.is_symlink() {
@@ -139,7 +140,7 @@ pub(super) fn list_files(root: &Path, folder: &Path, paths: &mut Vec<String>) ->
     Ok(())
 }
 
-/// The files that are modules of test code: declared for tests only, or by such a file.
+/// Returns the files of test modules: those declared only for tests, and their submodules.
 fn test_files(files: &[Source]) -> BTreeSet<String> {
     let by_path: BTreeMap<&str, &Source> = files.iter().map(|file| (file.path.as_str(), file)).collect();
     let mut found = BTreeSet::new();
@@ -160,7 +161,8 @@ fn test_files(files: &[Source]) -> BTreeSet<String> {
     found
 }
 
-/// Where the module `name` that the file at `declaring` declares may be.
+/// Returns the candidate file paths of the module `name`, which the file `declaring` declares. `path` is the
+/// value of its `#[path]` attribute, if any.
 fn module_paths(declaring: &str, name: &str, path: Option<&str>) -> Vec<String> {
     let file = Path::new(declaring);
     let folder = file.parent().unwrap_or(Path::new(""));
@@ -176,7 +178,7 @@ fn module_paths(declaring: &str, name: &str, path: Option<&str>) -> Vec<String> 
     vec![normalized(&base.join(format!("{name}.rs"))), normalized(&base.join(name).join("mod.rs"))]
 }
 
-/// The path without `..`, with forward slashes.
+/// Returns `path` with `.` and `..` resolved, and with forward slashes.
 fn normalized(path: &Path) -> String {
     let mut parts: Vec<String> = Vec::new();
     for component in path.components() {
@@ -193,12 +195,12 @@ fn normalized(path: &Path) -> String {
 pub(super) mod tests {
     use super::*;
 
-    /// Files as pairs of path and text.
+    /// Creates sources from pairs of path and content.
     pub(in crate::tidy) fn sources(files: &[(&str, &str)]) -> Sources {
         Sources::from_texts(files.iter().map(|(path, text)| ((*path).to_owned(), (*text).to_owned())))
     }
 
-    /// The places of violations, for comparison.
+    /// Returns the locations of `violations`.
     pub(in crate::tidy) fn places(violations: &[Violation]) -> Vec<&str> {
         violations.iter().map(|violation| violation.place.as_str()).collect()
     }
@@ -251,16 +253,16 @@ pub(super) mod tests {
 
     #[test]
     fn generated_and_hidden_folders_are_not_read() {
-        let root = tempfile::tempdir().expect("a temporary folder can be made");
+        let root = tempfile::tempdir().expect("a temporary directory can be created");
         for folder in ["crates/a/src", "crates/a/target/debug", "crates/.hidden", "fuzz/corpus/x"] {
-            fs::create_dir_all(root.path().join(folder)).expect("and folders in it");
-            fs::write(root.path().join(folder).join("f.rs"), "//! text").expect("and files in these");
+            fs::create_dir_all(root.path().join(folder)).expect("the directory can be created");
+            fs::write(root.path().join(folder).join("f.rs"), "//! text").expect("the file can be written");
         }
-        fs::write(root.path().join("crates/.git"), "gitdir: elsewhere").expect("and beside them");
+        fs::write(root.path().join("crates/.git"), "gitdir: elsewhere").expect("the file can be written");
         let mut listed = Vec::new();
-        list_files(root.path(), root.path(), &mut listed).expect("all of them can be listed");
+        list_files(root.path(), root.path(), &mut listed).expect("the files can be listed");
         assert_eq!(listed, ["crates/a/src/f.rs"]);
-        let sources = Sources::load(root.path()).expect("all of them can be read");
+        let sources = Sources::load(root.path()).expect("the files can be read");
         let paths: Vec<&str> = sources.files.iter().map(|file| file.path.as_str()).collect();
         assert_eq!(paths, ["crates/a/src/f.rs"]);
     }

@@ -1,27 +1,28 @@
-//! Which code is compiled for tests only, and is therefore free of most rules.
+//! Finds the code that is compiled only for tests, which is exempt from most rules.
 
 use std::ops::Range;
 
 use super::lexer::{closing, name_at, occurrences};
 
-/// The words an item can begin with: such a thing ends at its body or a semicolon, whatever commas it holds.
+/// The keywords that can start an item or a `let` statement. These end at their body or a semicolon, and not
+/// at a comma.
 const ITEM_STARTS: &[&str] = &[
     "async", "const", "enum", "extern", "fn", "impl", "let", "mod", "pub", "static", "struct", "trait",
     "type", "unsafe", "use",
 ];
 
-/// A module that lives in another file.
+/// A `mod name;` declaration, whose module is in another file.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct ModuleFile {
-    /// Its name.
+    /// The module's name.
     pub(super) name: String,
     /// The value of `#[path = …]`.
     pub(super) path: Option<String>,
-    /// Whether it is declared for tests only.
+    /// Whether the module is declared only for tests.
     pub(super) for_tests: bool,
 }
 
-/// The parts of a file that are compiled for tests only, from blanked code.
+/// Returns the byte ranges of blanked code that are compiled only for tests.
 pub(super) fn test_regions(code: &str) -> Vec<Range<usize>> {
     let mut regions: Vec<Range<usize>> = Vec::new();
     for (start, _) in code.match_indices("#[") {
@@ -39,8 +40,8 @@ pub(super) fn test_regions(code: &str) -> Vec<Range<usize>> {
     regions
 }
 
-/// The modules that a file declares and that live in other files. `text` and `code` are the same file, as it is and
-/// blanked.
+/// Returns the `mod name;` declarations of a file. `text` is the file's content, and `code` is its blanked
+/// form.
 pub(super) fn module_files(text: &str, code: &str, tests: &[Range<usize>]) -> Vec<ModuleFile> {
     let declared = occurrences(code, "mod").filter_map(|at| {
         let name = name_at(code, at + "mod".len())?;
@@ -69,7 +70,7 @@ fn path_attribute(attributes: &str) -> Option<String> {
     value.split_once('"').map(|(path, _)| path.to_owned())
 }
 
-/// Where the thing ends whose attributes go on at `from`: an item, or a field, variant, match arm or statement.
+/// Returns the end of the item, field, variant, match arm or statement whose attributes continue at `from`.
 fn item_end(code: &str, mut from: usize) -> usize {
     while code[from..].trim_start().starts_with("#[") {
         let open = from + code[from..].find('[').unwrap_or(0);

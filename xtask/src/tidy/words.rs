@@ -1,4 +1,4 @@
-//! Words that have no place in the project: marks of unfinished work, and paths of one machine.
+//! Checks all text files for markers of unfinished work, and for paths that are specific to one machine.
 
 use std::fs;
 use std::path::Path;
@@ -7,16 +7,16 @@ use super::Violation;
 use super::lexer::occurrences;
 use super::source::list_files;
 
-/// How a word is told from a part of another.
+/// The way in which a banned word is matched.
 #[derive(Debug, Clone, Copy)]
 enum Match {
-    /// Neither side of it goes on as a name.
+    /// Matches only if the word is not part of a longer identifier.
     WholeWord,
-    /// Anywhere, in any case.
+    /// Matches any substring, ignoring case.
     Anywhere,
 }
 
-/// The words and why not. Each is in two halves, so that this file keeps its own rule.
+/// The banned words, each with advice. Each word is split in two, so that this file passes its own rule.
 const WORDS: &[(&str, &str, Match, &str)] = &[
     ("TO", "DO", Match::WholeWord, UNFINISHED),
     ("FIX", "ME", Match::WholeWord, UNFINISHED),
@@ -29,18 +29,18 @@ const WORDS: &[(&str, &str, Match, &str)] = &[
     ("/ho", "me/", Match::Anywhere, ONE_MACHINE),
 ];
 
-const UNFINISHED: &str = "finish it, or leave it out and open an issue";
+const UNFINISHED: &str = "finish the work, or remove the marker and open an issue";
 const ONE_MACHINE: &str =
-    "a path of one machine; name it from the root of the project, or make it an argument";
+    "this path is specific to one machine; make it relative to the project root, or take it as an argument";
 
-/// Every such word in every text file of the project.
+/// Reports every banned word in the project's text files.
 pub(super) fn check(root: &Path) -> Result<Vec<Violation>, String> {
     let mut paths = Vec::new();
     list_files(root, root, &mut paths)?;
     let mut found = Vec::new();
     for path in paths {
-        let bytes = fs::read(root.join(&path)).map_err(|error| format!("{path}: {error}"))?;
-        // What is no text has no words.
+        let bytes = fs::read(root.join(&path)).map_err(|error| format!("cannot read {path}: {error}"))?;
+        // Skip binary files.
         if let Ok(text) = std::str::from_utf8(&bytes) {
             found.extend(of_text(&path, text));
         }
@@ -89,14 +89,14 @@ mod tests {
 
     #[test]
     fn files_of_any_kind_are_read_and_generated_ones_are_not() {
-        let root = tempfile::tempdir().expect("a temporary folder can be made");
+        let root = tempfile::tempdir().expect("a temporary directory can be created");
         let text = format!("{}{}", WORDS[0].0, WORDS[0].1);
         for folder in [".ci", "target", ".git"] {
-            fs::create_dir(root.path().join(folder)).expect("and folders in it");
-            fs::write(root.path().join(folder).join("run"), &text).expect("and files in these");
+            fs::create_dir(root.path().join(folder)).expect("the directory can be created");
+            fs::write(root.path().join(folder).join("run"), &text).expect("the file can be written");
         }
-        fs::write(root.path().join("binary"), b"\xFF\xFE").expect("and one that is no text");
-        let found = check(root.path()).expect("all of them can be read");
+        fs::write(root.path().join("binary"), b"\xFF\xFE").expect("the binary file can be written");
+        let found = check(root.path()).expect("the files can be read");
         assert_eq!(found.len(), 1);
         assert_eq!(found[0].place, ".ci/run:1");
     }

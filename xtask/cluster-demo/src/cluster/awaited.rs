@@ -1,33 +1,34 @@
-//! What is waited for after something was done to the cluster, and since when.
+//! Conditions that the demo waits for after it changes the cluster.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use super::board::Board;
 
-/// How long anything may take before the demo goes on without it: far more than any promise.
+/// How long the demo waits for a condition before it continues without it. Far longer than any guaranteed
+/// recovery time.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(90);
 
-/// Something that should come to be so.
+/// A state that the cluster is expected to reach.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Awaited {
-    /// A control node sees this one down.
+    /// Some control node has reported the named control node as down.
     Down(String),
-    /// The workers that this control node hosted have proxies elsewhere, unless they died.
+    /// Every surviving worker that `control` hosted has a proxy on another control node.
     Rehosted { control: String, workers: BTreeSet<String> },
-    /// A worker that was connected is called not connected.
+    /// The named worker, which was connected, has been reported as not connected.
     NotConnected(String),
-    /// A new worker has a proxy.
+    /// The named new worker has a proxy.
     Placed(String),
-    /// All see a new control node owning partitions.
+    /// Every control node sees that the named new control node owns partitions.
     Active(String),
-    /// The ring is the one of those that live, and every worker is at its owner.
+    /// The ring consists of the live control nodes, and every worker is hosted by its owner.
     Balanced,
-    /// A control node that leaves has ended.
+    /// The process of the named leaving control node has exited.
     Exited(String),
 }
 
-/// Something awaited in the background, while the demo goes on.
+/// A condition that is polled in the background while the demo continues.
 #[derive(Debug, Clone)]
 pub(crate) struct Watch {
     pub(crate) awaited: Awaited,
@@ -36,7 +37,8 @@ pub(crate) struct Watch {
 }
 
 impl Awaited {
-    /// When it came to be so, if it is; most of it is so at the time at which one looks.
+    /// Returns the time at which the condition became true, or `None` if it does not hold. Conditions without
+    /// a recorded time return `now`.
     pub(crate) fn holds(&self, board: &Board, since: Instant, now: Instant) -> Option<Instant> {
         let if_so = |is_so: bool| is_so.then_some(now);
         match self {
@@ -54,39 +56,44 @@ impl Awaited {
         }
     }
 
-    /// What to say when it came to be so after this time.
+    /// Returns the journal line for a condition that became true after `after_ms`.
     pub(crate) fn done(&self, after_ms: u64) -> String {
         match self {
-            Self::Down(control) => format!("{control} was seen down after {after_ms} ms"),
+            Self::Down(control) => format!("{control} was reported down after {after_ms} ms"),
             Self::Rehosted { control, workers } => {
-                format!("{} workers of {control} have proxies again after {after_ms} ms", workers.len())
+                format!("the workers of {control} ({}) have new proxies after {after_ms} ms", workers.len())
             }
-            Self::NotConnected(worker) => format!("{worker} was not connected after {after_ms} ms"),
+            Self::NotConnected(worker) => format!("{worker} was reported not connected after {after_ms} ms"),
             Self::Placed(worker) => format!("{worker} has a proxy after {after_ms} ms"),
-            Self::Active(control) => format!("all see {control} active after {after_ms} ms"),
-            Self::Balanced => format!("every worker is at its ring owner after {after_ms} ms"),
-            Self::Exited(control) => format!("{control} left in order within {after_ms} ms"),
+            Self::Active(control) => format!("all control nodes see {control} as active after {after_ms} ms"),
+            Self::Balanced => format!("every worker is hosted by its owner after {after_ms} ms"),
+            Self::Exited(control) => format!("{control} left gracefully within {after_ms} ms"),
         }
     }
 
-    /// What to say when it did not come to be so in time.
+    /// Returns the journal line for a condition that timed out.
     pub(crate) fn missed(&self) -> String {
         let waited = PATIENCE.as_secs();
         match self {
-            Self::Down(control) => format!("no control node saw {control} down within {waited} s"),
+            Self::Down(control) => format!("no control node reported {control} as down within {waited} s"),
             Self::Rehosted { control, .. } => {
-                format!("not every worker of {control} has a proxy again after {waited} s")
+                format!("some workers of {control} have no new proxy after {waited} s")
             }
             Self::NotConnected(worker) => {
                 format!("no control node reported {worker} as not connected within {waited} s")
             }
             Self::Placed(worker) => format!("{worker} has no proxy after {waited} s"),
-            Self::Active(control) => format!("not all see {control} active after {waited} s"),
+            Self::Active(control) => {
+                format!("not all control nodes see {control} as active after {waited} s")
+            }
             Self::Balanced => format!(
-                "the workers are not at their ring owners after {waited} s; a ring forgets who was killed only where \
-                 more than half of all control nodes live, the killed ones counted"
+                "some workers are not hosted by their owners after {waited} s; a killed control node is \
+                 removed from the ring only while a majority of all control nodes, including killed \
+                 ones, is alive"
             ),
-            Self::Exited(control) => format!("{control} has not ended {waited} s after it was told to leave"),
+            Self::Exited(control) => {
+                format!("{control} has not exited {waited} s after it was ordered to leave")
+            }
         }
     }
 }
@@ -113,9 +120,9 @@ mod tests {
         host(&mut board, "c1", "w2");
         let rehosted = Awaited::Rehosted { control: "c1".into(), workers: board.hosted_by("c1") };
         host(&mut board, "c2", "w1");
-        assert_eq!(rehosted.holds(&board, now, now), None, "w2 is still where it was");
+        assert_eq!(rehosted.holds(&board, now, now), None, "w2 has not moved");
         board.worker_gone("w2");
-        assert_eq!(rehosted.holds(&board, now, now), Some(now), "who died is not waited for");
+        assert_eq!(rehosted.holds(&board, now, now), Some(now), "a dead worker is not waited for");
     }
 
     #[test]

@@ -1,4 +1,5 @@
-//! What each change of the control nodes did to ownership: how much moved, and how much had to.
+//! The effect of each control node join, leave or kill on ownership: how much moved, compared with the
+//! minimum.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -8,10 +9,10 @@ use serde::Serialize;
 use super::board::Board;
 use crate::protocol::Moves;
 
-/// How many changes are kept, oldest first: more than a page can show.
+/// The maximum number of changes to record; later ones are dropped. More than the report page can show.
 const CHANGES_MAX: usize = 64;
 
-/// What happened to a control node.
+/// The way in which a control node joined or left the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Kind {
@@ -30,37 +31,37 @@ impl Kind {
     }
 }
 
-/// Workers whose proxies have another host than before, and how many of them no placement could have spared.
+/// The number of workers that changed host, and the minimum number that any placement would have moved.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 pub(crate) struct WorkerMoves {
     pub(crate) moved: usize,
     pub(crate) ideal: usize,
 }
 
-/// One control node more or less.
+/// The addition or removal of one control node, and its effect on ownership.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub(crate) struct Change {
     pub(crate) kind: Kind,
     pub(crate) node: String,
-    /// Since the start.
+    /// When the change began, in seconds since the demo started.
     pub(crate) at_s: f64,
-    /// Until every proxy was where the new ring says; without it, the next change came first.
+    /// Seconds until every worker was hosted by its new owner, or `None` if the next change began first.
     pub(crate) settled_s: Option<f64>,
     pub(crate) workers: Option<WorkerMoves>,
     pub(crate) partitions: Option<Moves>,
 }
 
-/// Who owned what at one moment.
+/// The distribution of partitions and workers among the control nodes at one moment.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Snapshot {
     pub(crate) label: String,
-    /// Of all partitions, from 0 to 1.
+    /// Each control node's share of the partitions, from 0 to 1.
     pub(crate) shares: BTreeMap<String, f64>,
-    /// How many workers each control node hosts.
+    /// The number of workers that each control node hosts.
     pub(crate) workers: BTreeMap<String, usize>,
 }
 
-/// A change that has not settled.
+/// A change after which the cluster has not settled yet.
 #[derive(Debug)]
 struct Open {
     change: Change,
@@ -69,7 +70,7 @@ struct Open {
     hosted: BTreeSet<String>,
 }
 
-/// See the module's page.
+/// The history of control node changes, with an ownership snapshot after each one.
 #[derive(Debug, Default)]
 pub(crate) struct Changes {
     pub(crate) settled: Vec<Change>,
@@ -90,7 +91,8 @@ impl Changes {
         self.snapshots.push(Snapshot { label: label.to_owned(), shares: board.shares(), workers });
     }
 
-    /// A change begins. To be called before the board forgets the node; one that has not settled is left unmeasured.
+    /// Starts measuring a change. Must be called before `node` is removed from the cluster state. A previous
+    /// change that has not settled is recorded without measurements.
     pub(crate) fn begin(&mut self, at: Duration, kind: Kind, node: &str, board: &mut Board) {
         if let Some(open) = self.open.take() {
             self.keep(open.change);
@@ -107,7 +109,7 @@ impl Changes {
         self.open = Some(Open { change, at, placed: board.placed(), hosted: board.hosted_by(node) });
     }
 
-    /// The present change has settled. Returns it.
+    /// Records that the pending change has settled, and returns it.
     pub(crate) fn finish(&mut self, at: Duration, board: &Board) -> Option<Change> {
         let Open { mut change, at: begun_at, placed, hosted } = self.open.take()?;
         let after = board.placed();
@@ -159,7 +161,7 @@ mod tests {
         let mut changes = Changes::default();
         changes.begin(Duration::from_secs(1), Kind::Joined, "c3", &mut board);
         board.controls.insert("c3".to_owned());
-        // One goes to the newcomer, and one needlessly between the others.
+        // One worker moves to the new node, and one moves needlessly between the old nodes.
         for (worker, from, to) in [("w1", "c1", "c3"), ("w2", "c1", "c2")] {
             host(&mut board, from, worker, false);
             host(&mut board, to, worker, true);
@@ -170,7 +172,11 @@ mod tests {
         changes.begin(Duration::from_secs(4), Kind::Killed, "c2", &mut board);
         board.control_gone("c2");
         changes.begin(Duration::from_secs(5), Kind::Killed, "c1", &mut board);
-        assert_eq!(changes.settled.last().unwrap().workers, None, "the next change overtook it");
+        assert_eq!(
+            changes.settled.last().unwrap().workers,
+            None,
+            "the next change began before this one settled"
+        );
         assert_eq!(changes.snapshots[0].workers["c3"], 1);
     }
 }

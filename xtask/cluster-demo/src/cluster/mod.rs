@@ -1,5 +1,5 @@
-//! The cluster as the parent knows it, from what the nodes have said: how it is, what is awaited of it, and what each change
-//! did to it.
+//! The parent's view of the cluster, built from the nodes' notices: the current state, the conditions to wait
+//! for, and the effect of each membership change.
 
 mod awaited;
 mod board;

@@ -1,23 +1,24 @@
-//! How the requests did, second by second and altogether.
+//! Request latencies and failures, per second and in total.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use serde::Serialize;
 
-/// How many seconds are kept, newest last: an hour is what a plot can show.
+/// The number of most recent seconds to keep. The plot can show one hour.
 const SECONDS_MAX: usize = 3_600;
 
-/// How many latencies of one second are kept as they are: far more than the demo asks.
+/// The maximum number of raw latencies to keep for the current second. Far above the demo's request rate.
 const OPEN_MAX: usize = 100_000;
 
-/// Values below it have a bucket each, and so many buckets divide each power of two above: errors stay below 1 %.
+/// The histogram's resolution. Each value below this has its own bucket, and each power of two above it is
+/// split into this many buckets, which keeps the error below 1 %.
 const FINE: u64 = 128;
 
-/// One second of requests.
+/// The request statistics of one second.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub(crate) struct Second {
-    /// Since the start.
+    /// The number of this second, counted from the start of the demo.
     pub(crate) at_s: u64,
     pub(crate) answered: usize,
     pub(crate) failed: u64,
@@ -25,10 +26,10 @@ pub(crate) struct Second {
     pub(crate) p99_us: u64,
 }
 
-/// See the module's page.
+/// The collected request statistics: one entry per second, and a histogram of all latencies.
 #[derive(Debug, Default)]
 pub(crate) struct Samples {
-    /// The seconds that are over.
+    /// The statistics of the completed seconds, oldest first.
     pub(crate) seconds: VecDeque<Second>,
     pub(crate) all: Latencies,
     open_at_s: u64,
@@ -37,7 +38,8 @@ pub(crate) struct Samples {
 }
 
 impl Samples {
-    /// Takes in what became of requests, at a time since the start.
+    /// Records the latencies of answered requests and the number of failed ones. `at` is the time since the
+    /// demo started.
     pub(crate) fn add(&mut self, at: Duration, latencies_us: &[u64], failed: u64) {
         self.tick(at);
         let room = OPEN_MAX - self.open.len();
@@ -46,7 +48,7 @@ impl Samples {
         latencies_us.iter().for_each(|latency| self.all.add(*latency));
     }
 
-    /// Closes the seconds that are over.
+    /// Computes the statistics of every second that ended before `at`.
     pub(crate) fn tick(&mut self, at: Duration) {
         while self.open_at_s < at.as_secs() {
             self.open.sort_unstable();
@@ -66,13 +68,13 @@ impl Samples {
     }
 }
 
-/// The value below which a part of the sorted values lies; 0 for none.
+/// Returns the given percentile of `sorted`, or 0 if it is empty.
 fn percentile(sorted: &[u64], percent: usize) -> u64 {
     let at = (sorted.len() * percent).div_ceil(100).saturating_sub(1);
     sorted.get(at).copied().unwrap_or(0)
 }
 
-/// Any number of latencies in little room: counts by value, coarser where values are larger (as in HdrHistogram).
+/// A latency histogram of bounded size. Buckets get wider as values grow, as in HdrHistogram.
 #[derive(Debug, Default)]
 pub(crate) struct Latencies {
     counts: Vec<u64>,
@@ -89,7 +91,7 @@ impl Latencies {
         self.count += 1;
     }
 
-    /// The value below which a part of them lies, at most 1 % too large; 0 for none.
+    /// Returns the given percentile, at most 1 % too high, or 0 if the histogram is empty.
     pub(crate) fn percentile(&self, percent: u64) -> u64 {
         let rank = (self.count as u64 * percent).div_ceil(100).max(1);
         let mut below = 0;

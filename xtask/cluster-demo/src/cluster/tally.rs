@@ -1,43 +1,43 @@
-//! What was seen of the tasks' events: which numbers were handled, by whom, and how often.
+//! Tracks which sequence numbers of each task's events were handled, by which control node, and how often.
 //!
-//! A number that is handled twice is a broken promise, unless one of the two that handled it was killed or stopped
-//! meanwhile. So the tally keeps who handled what, for as many tasks as there is room for.
+//! Handling an event twice violates the delivery guarantee, unless one of the two control nodes was killed or
+//! frozen in between. The tally therefore records the handler of each event, for a bounded number of tasks.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use crate::protocol::Handled;
 
-/// How many ended tasks are remembered by their numbers: many minutes of work, some ten megabytes. Of older ones only
-/// the count is kept.
+/// The number of ended tasks whose sequence numbers are kept: many minutes of work, or about ten megabytes.
+/// Older tasks are only counted.
 const ENDED_MAX: usize = 50_000;
 
-/// What a handled number was.
+/// Whether an event had been handled before.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Seen {
     First,
     Twice,
-    /// Twice, and one of the two that handled it was killed or stopped.
+    /// The event was handled twice, but one of the two control nodes was killed or frozen.
     AgainAfterCrash,
 }
 
 #[derive(Debug, Default)]
 struct Task {
     worker: String,
-    /// By number: who handled it first, as a place in `handlers`.
+    /// The first handler of each sequence number, as an index into `Tally::handlers`.
     handled_by: BTreeMap<u64, usize>,
     end: Option<u64>,
 }
 
-/// See the module's page.
+/// A record of the handled events of all tasks, used to detect duplicates and gaps.
 #[derive(Debug, Default)]
 pub(crate) struct Tally {
     tasks: BTreeMap<String, Task>,
-    /// Ended tasks, oldest first.
+    /// The IDs of the ended tasks, oldest first.
     ended: VecDeque<String>,
-    /// Ended tasks that are remembered only as a number, by worker.
+    /// The number of ended tasks that were evicted from `tasks`, by worker.
     forgotten: BTreeMap<String, usize>,
-    /// Every control node that handled something; one that has recovered from a stop takes a new place.
+    /// Every control node that has handled an event. A node that recovers from a freeze gets a new entry.
     handlers: Vec<String>,
     crashed: BTreeSet<usize>,
 }
@@ -64,7 +64,7 @@ impl Tally {
         seen
     }
 
-    /// The newest place of a node among those that handle.
+    /// Returns the index of the newest entry for `node` in `handlers`, adding one if there is none.
     fn handler(&mut self, node: &str) -> usize {
         self.handlers.iter().rposition(|known| known == node).unwrap_or_else(|| {
             self.handlers.push(node.to_owned());
@@ -72,13 +72,14 @@ impl Tally {
         })
     }
 
-    /// What this control node handled may be handled again elsewhere, for it was killed or stopped.
+    /// Records that `node` was killed or frozen, so other nodes may handle its events again.
     pub(crate) fn crashed(&mut self, node: &str) {
         let at = self.handler(node);
         self.crashed.insert(at);
     }
 
-    /// A control node that was stopped works as before: what it handles from now on must not come twice.
+    /// Records that a frozen control node has recovered. Events that it handles from now on must not be
+    /// handled twice.
     pub(crate) fn recovered(&mut self, node: &str) {
         self.handlers.push(node.to_owned());
     }
@@ -88,7 +89,7 @@ impl Tally {
             return;
         }
         let oldest = self.ended.front().and_then(|task| self.tasks.get(task));
-        // A task with a hole stays: it is a finding.
+        // Keep a task with missing events, so that the report counts them.
         if oldest.is_some_and(|task| task.missing() > 0) {
             return self.ended.rotate_left(1);
         }
@@ -97,19 +98,19 @@ impl Tally {
         }
     }
 
-    /// How many tasks on these workers have not been seen to end.
+    /// Returns the number of tasks on `workers` whose end has not been handled.
     pub(crate) fn unended(&self, workers: &BTreeSet<String>) -> usize {
         self.of(workers).filter(|task| task.end.is_none()).count()
     }
 
-    /// How many tasks on these workers have been seen to end.
+    /// Returns the number of tasks on `workers` whose end has been handled.
     pub(crate) fn ended(&self, workers: &BTreeSet<String>) -> usize {
         let forgotten = self.forgotten.iter().filter(|(worker, _)| workers.contains(*worker));
         forgotten.map(|(_, count)| count).sum::<usize>()
             + self.of(workers).filter(|task| task.end.is_some()).count()
     }
 
-    /// How many numbers of tasks on these workers were never handled.
+    /// Returns the number of events that were never handled, over the ended tasks on `workers`.
     pub(crate) fn missing(&self, workers: &BTreeSet<String>) -> u64 {
         self.of(workers).map(Task::missing).sum()
     }
@@ -144,7 +145,11 @@ mod tests {
         assert_eq!(tally.handle("c3", handled("t", 2, false)), Seen::Twice, "neither of the two crashed");
         tally.recovered("c1");
         assert_eq!(tally.handle("c1", handled("t", 3, false)), Seen::First);
-        assert_eq!(tally.handle("c2", handled("t", 3, false)), Seen::Twice, "it has recovered since");
+        assert_eq!(
+            tally.handle("c2", handled("t", 3, false)),
+            Seen::Twice,
+            "c1 has recovered since its crash"
+        );
     }
 
     #[test]

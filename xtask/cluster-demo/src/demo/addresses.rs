@@ -1,23 +1,24 @@
-//! Addresses of this machine for nodes that are to know each other before they run.
+//! Picks local addresses in advance, for nodes that must know each other's addresses before they start.
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 use std::ops::Range;
 
 use phalanx::Entropy;
 
-/// Linux, macOS and Windows give none of these by default to a socket that asks for any port. So each is still free when its node starts.
+/// The range to pick ports from. It is below the default ephemeral ranges of Linux, macOS and Windows, so a
+/// picked port is still free when its node starts.
 const PORTS: Range<u16> = 10_000..32_768;
 
-/// How many ports are looked at for each address that is found.
+/// The number of random ports to try per requested address.
 const LOOKS_MAX: usize = 100;
 
-/// Addresses whose ports are free, for UDP and for TCP.
+/// Returns `count` distinct loopback addresses whose ports are free for both UDP and TCP.
 ///
 /// # Errors
-/// Other programs have nearly all of these ports.
+/// Fails if other programs use nearly all ports in the range.
 pub(super) fn free_addresses(count: usize, entropy: &impl Entropy) -> std::io::Result<Vec<String>> {
     let mut found = Vec::new();
-    // Each is held until all are found, so that none is found twice.
+    // Keep each port bound until all are found, so that none is picked twice.
     let mut held = Vec::new();
     for _ in 0..count.saturating_mul(LOOKS_MAX) {
         if found.len() == count {
@@ -31,8 +32,10 @@ pub(super) fn free_addresses(count: usize, entropy: &impl Entropy) -> std::io::R
         }
     }
     if found.len() < count {
-        let complaint =
-            format!("too few ports from {} to {} are free: end other programs", PORTS.start, PORTS.end);
+        let complaint = format!(
+            "too few free ports between {} and {}: stop other programs that use them",
+            PORTS.start, PORTS.end
+        );
         return Err(std::io::Error::new(std::io::ErrorKind::AddrInUse, complaint));
     }
     Ok(found)
@@ -46,7 +49,7 @@ mod tests {
 
     use super::*;
 
-    /// Draws the same port three times, and then the next one.
+    /// An entropy source that yields each port three times before it moves to the next.
     struct Slow(std::sync::atomic::AtomicU64);
 
     impl Entropy for Slow {
@@ -63,7 +66,7 @@ mod tests {
             found.iter().map(|address| address.parse::<SocketAddr>().unwrap().port()).collect();
         assert_eq!(ports.len(), 50);
         assert!(ports.iter().all(|port| PORTS.contains(port)), "{ports:?}");
-        // They can be had now, but for one that another program has taken meanwhile.
+        // The ports have been released, although another program may have taken some since.
         assert!(found.iter().any(|address| UdpSocket::bind(address).is_ok()));
     }
 
@@ -71,7 +74,7 @@ mod tests {
     fn a_port_that_is_taken_is_passed_over() {
         let draws = || Slow(std::sync::atomic::AtomicU64::new(3 * 4_321));
         let first = free_addresses(1, &draws()).unwrap();
-        // Where this fails another program has it by now, which is as good.
+        // If this fails, another program has taken the port, which serves the test equally well.
         let _taken = TcpListener::bind(&first[0]);
         let others = free_addresses(2, &draws()).unwrap();
         assert!(!others.contains(&first[0]), "{first:?} {others:?}");

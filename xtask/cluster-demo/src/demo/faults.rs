@@ -1,5 +1,5 @@
-//! What is done to the cluster while it works: nodes are killed, started and told to leave. Each act only begins
-//! something; a script waits for what follows, and a key lets it be watched in the background.
+//! Fault injection: killing, adding and draining nodes while the workload runs. The `begin_*` methods only
+//! start a change. The script then waits for the result, whereas a key press watches it in the background.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -10,13 +10,13 @@ use crate::cluster::{Awaited, Kind};
 use crate::protocol::Order;
 use crate::report::{JoinedControl, JoinedWorker, KilledControl, KilledWorker, LeftControl};
 
-/// How long a moment is waited for at which the victim has something under way.
+/// How long to wait for the victim to have a file in flight before it is killed anyway.
 const MOMENT: Duration = Duration::from_secs(5);
 
-/// How long the last answers that belong to a change may take to be told.
+/// How long to wait after a change for the last request results to be reported.
 const AFTERMATH: Duration = Duration::from_secs(1);
 
-/// What has been counted since.
+/// Returns the counts that have increased from `before` to `now`, with their increase.
 fn since(before: &BTreeMap<String, u64>, now: &BTreeMap<String, u64>) -> BTreeMap<String, u64> {
     let more = |reason: &String, count: u64| count - before.get(reason).copied().unwrap_or(0);
     let counts = now.iter().map(|(reason, count)| (reason.clone(), more(reason, *count)));
@@ -24,19 +24,19 @@ fn since(before: &BTreeMap<String, u64>, now: &BTreeMap<String, u64>) -> BTreeMa
 }
 
 impl Demo {
-    /// The control node that hosts most workers, of those that can be spared now.
+    /// Returns the available control node that hosts the most workers.
     pub(crate) fn busiest_control(&self) -> Option<String> {
         self.board.fit_controls().max_by_key(|control| self.board.hosted_by(control).len()).cloned()
     }
 
-    /// A worker that has a file under way, or else any.
+    /// Returns a worker that has a file in flight, or any worker if none has.
     pub(crate) fn busy_worker(&self) -> Option<String> {
         let mut flights = self.work.flights().map(|flight| &flight.worker);
         let busy = flights.find(|worker| self.board.workers.contains(*worker));
         busy.or_else(|| self.board.workers.first()).cloned()
     }
 
-    /// `kill -9` of a control node. Returns the workers that it hosted.
+    /// Kills a control node with `SIGKILL`. Returns the workers that it hosted.
     pub(crate) async fn begin_kill_control(&mut self, victim: &str) -> Result<BTreeSet<String>, AnyError> {
         self.changes.begin(self.elapsed(), Kind::Killed, victim, &mut self.board);
         self.processes.kill(victim).await?;
@@ -50,7 +50,7 @@ impl Demo {
         Ok(orphans)
     }
 
-    /// `kill -9` of a worker.
+    /// Kills a worker with `SIGKILL`.
     pub(crate) async fn begin_kill_worker(&mut self, victim: &str) -> Result<(), AnyError> {
         self.processes.kill(victim).await?;
         self.errands.killed(now());
@@ -77,7 +77,7 @@ impl Demo {
         Ok(name)
     }
 
-    /// Tells a control node to leave in order; it gets no work any more.
+    /// Orders a control node to leave gracefully, and stops giving it work.
     pub(crate) async fn begin_leave(&mut self, node: &str) -> Result<(), AnyError> {
         self.changes.begin(self.elapsed(), Kind::Left, node, &mut self.board);
         self.board.unfit.insert(node.to_owned());
@@ -85,14 +85,15 @@ impl Demo {
             topics.control_lost(now(), node);
         }
         let hosted: Vec<String> = self.board.hosted_by(node).into_iter().collect();
-        self.mark(&format!("told control node {node} to leave, which hosts {} of the workers", hosted.len()));
+        self.mark(&format!("ordered control node {node} to leave; it hosts {} of the workers", hosted.len()));
         let leave = Leave { hosted, counts: self.board.counts.clone(), moved_before_exit: None };
         self.leaves.insert(node.to_owned(), leave);
         self.processes.order(node, &Order::Leave).await?;
         Ok(())
     }
 
-    /// Kills the busiest control node in mid-transfer. What it settled to is not known yet.
+    /// Kills the busiest control node during a transfer, and waits for its workers to fail over. Returns the
+    /// measurements, except for `settled_ms`, and the time of the kill.
     pub(crate) async fn kill_control(&mut self) -> Result<Option<(KilledControl, Instant)>, AnyError> {
         let Some(victim) = self.busiest_control() else { return Ok(None) };
         let busy = |demo: &Demo| {
@@ -147,7 +148,8 @@ impl Demo {
             duplicates: self.board.counts.duplicates - counts.duplicates,
         };
         self.check(&format!(
-            "{name} owns {:.1} % of the partitions (its due: {:.1} %); {} requests failed meanwhile",
+            "{name} owns {:.1} % of the partitions (ideal: {:.1} %); requests that failed during the \
+             join: {}",
             100.0 * joined.share,
             100.0 * joined.ideal_share,
             joined.requests_failed_by_move,
@@ -162,7 +164,7 @@ impl Demo {
         Ok(ready_ms.map(|ready_ms| JoinedWorker { ready_ms }))
     }
 
-    /// Lets the busiest control node leave in order.
+    /// Orders the busiest control node to leave gracefully, and measures the effect on callers.
     pub(crate) async fn leave_control(&mut self) -> Result<Option<LeftControl>, AnyError> {
         let Some(node) = self.busiest_control() else { return Ok(None) };
         let told_at = now();

@@ -1,8 +1,9 @@
-//! Ctrl-C, and what else asks the demo to end.
+//! Handling of Ctrl-C and `SIGTERM`.
 
 use tokio::sync::mpsc;
 
-/// Ctrl-C, or another request to end: the cluster is taken down and the terminal given back, whoever asks.
+/// Returns a channel that receives a message on Ctrl-C or `SIGTERM`, so that the demo can stop the cluster
+/// and restore the terminal.
 pub(super) fn interruption() -> std::io::Result<mpsc::Receiver<()>> {
     let (interrupt, interrupted) = mpsc::channel(1);
     #[cfg(unix)]

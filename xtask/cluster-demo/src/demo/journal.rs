@@ -1,22 +1,22 @@
-//! What has happened, in words and with its time, for whoever watches now and for the page that is written later.
+//! A timestamped log of the demo's events, for the live view and the report page.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// How many lines are kept: more than a screen shows.
+/// The number of most recent lines to keep. More than a screen can show.
 const LINES_MAX: usize = 500;
 
-/// How many marks are kept: more would make a plot unreadable.
+/// The maximum number of marks. More would make the plot unreadable.
 const MARKS_MAX: usize = 200;
 
-/// How a line is meant.
+/// The severity of a journal line.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Tone {
-    /// Something was done, or is so.
+    /// An action or a neutral fact.
     Plain,
-    /// Something came right.
+    /// A check passed.
     Good,
-    /// Something is not as it should be, or cannot be done.
+    /// A check failed, or an action is not possible.
     Bad,
 }
 
@@ -27,17 +27,17 @@ pub(crate) struct Line {
     pub(crate) text: String,
 }
 
-/// Something that was done to the cluster, for the plots.
+/// A change to the cluster, shown as a marker in the latency plot.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Mark {
     pub(crate) at: Duration,
     pub(crate) text: String,
 }
 
-/// See the module's page.
+/// The log of the demo's events, and the marks for the latency plot.
 #[derive(Debug, Default)]
 pub(crate) struct Journal {
-    /// Where a screen shows the lines, nothing may be printed beside it.
+    /// Whether lines are stored without being printed, because the live view owns the terminal.
     pub(crate) is_silent: bool,
     pub(crate) lines: VecDeque<Line>,
     pub(crate) marks: Vec<Mark>,

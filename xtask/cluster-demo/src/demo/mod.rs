@@ -1,4 +1,4 @@
-//! The running demo: its processes, what is known of them, and the one loop that keeps everything going.
+//! The running demo: its processes, their reported state, and the event loop that drives them.
 
 mod addresses;
 mod faults;
@@ -38,24 +38,25 @@ use process::{Processes, Said, Start};
 pub(crate) use journal::Mark;
 pub(crate) use live::Screen;
 
-/// How many lines of nodes wait to be read; a node that tells more waits.
+/// The capacity of the channel for messages from nodes. A node's output is not read while the channel is
+/// full.
 const SAID_MAX: usize = 10_000;
-/// How often the parent looks up from the nodes' lines.
+/// How long the event loop waits for a message from a node before it does its periodic work.
 const TICK: Duration = Duration::from_millis(20);
-/// How often the memory of all processes is added up.
+/// The interval between samples of the total resident memory of all processes.
 const MEMORY_INTERVAL: Duration = Duration::from_millis(500);
-/// How many nodes are remembered that have ended, for the screen.
+/// The number of exited nodes that are kept for the live view.
 const DEPARTED_MAX: usize = 16;
 
-/// A control node that was told to leave.
+/// The state of a control node that was ordered to leave.
 pub(crate) struct Leave {
     pub(crate) hosted: Vec<String>,
     pub(crate) counts: Counts,
-    /// How many of its workers had another host when it ended.
+    /// The number of its workers that had another host when the node exited.
     pub(crate) moved_before_exit: Option<usize>,
 }
 
-/// See the module's page.
+/// The state of the parent process: the nodes, the workload, the optional scenarios and the results so far.
 pub(crate) struct Demo {
     pub(crate) board: Board,
     pub(crate) work: Work,
@@ -65,36 +66,36 @@ pub(crate) struct Demo {
     pub(crate) findings: Findings,
     pub(crate) leaves: BTreeMap<String, Leave>,
     pub(crate) screen: Option<Screen>,
-    /// Once the cluster has formed.
+    /// The web dashboard, which is started once the cluster has formed.
     pub(crate) dashboard: Option<Dashboard>,
-    /// How the cluster was at the end of its work.
+    /// A recording of the dashboard, taken at the end of the workload.
     pub(crate) record: Option<Record>,
     pub(crate) errands: Errands,
-    /// Where containers run.
+    /// The Docker daemon, with `--with docker`.
     pub(crate) daemon: Option<Daemon>,
     pub(crate) job: Option<Job>,
     pub(crate) topics: Option<Topics>,
     pub(crate) data: Option<Data>,
-    /// What clients of MQTT know of `topics`.
+    /// Publishes the listener addresses and publishing instructions of `topics` to the MQTT clients.
     pub(crate) fleet: watch::Sender<Fleet>,
-    /// What nodes are started with.
+    /// The optional features that nodes are started with.
     pub(crate) drivers: Drivers,
-    /// Whether errands are begun.
+    /// Whether new WebAssembly and container operations are started.
     pub(crate) does_errands: bool,
-    /// How many failures of errands there were that nothing explains.
+    /// The number of failed operations that no killed or frozen node explains.
     pub(crate) complaints: usize,
-    /// When something was done to the cluster, last.
+    /// The time of the last change to the cluster.
     pub(crate) changed_at: Instant,
-    /// Whether files are shipped.
+    /// Whether files are being sent to workers.
     pub(crate) is_working: bool,
-    /// Whether keys do something to the cluster: not while a script does.
+    /// Whether keys can change the cluster. False while the script runs.
     pub(crate) takes_keys: bool,
     pub(crate) peers: Vec<String>,
-    /// How nodes take links over TCP.
+    /// The TCP transports that nodes listen on.
     pub(crate) tcp: Tcp,
-    /// How many control nodes were killed: the roster goes on counting them.
+    /// The number of killed control nodes, which still count as members of the roster.
     pub(crate) controls_killed: usize,
-    /// Nodes that have ended, oldest first.
+    /// The nodes that have exited, with their exit times, oldest first.
     pub(crate) departed: VecDeque<(String, Instant)>,
     watches: Vec<Watch>,
     said: mpsc::Receiver<Said>,
@@ -107,7 +108,7 @@ pub(crate) struct Demo {
     resident_at: Instant,
 }
 
-/// The user has pressed the key to quit.
+/// The error that ends the demo when the user presses the quit key.
 #[derive(Debug)]
 pub(crate) struct Quit;
 
@@ -169,12 +170,12 @@ impl Demo {
         })
     }
 
-    /// Where the nodes' stores are.
+    /// Returns the temporary directory that holds the nodes' stores.
     pub(crate) fn folder(&self) -> &Path {
         self.folder.path()
     }
 
-    /// How long the demo runs.
+    /// Returns the time since the demo started.
     pub(crate) fn elapsed(&self) -> Duration {
         now() - self.started_at
     }
@@ -191,14 +192,14 @@ impl Demo {
         self.journal.write(self.elapsed(), Tone::Bad, what);
     }
 
-    /// Says what was done to the cluster, and marks it in the plots.
+    /// Logs a change to the cluster, and marks it in the plots.
     pub(crate) fn mark(&mut self, what: &str) {
         self.changed_at = now();
         self.journal.mark(self.elapsed(), what);
         self.say(what);
     }
 
-    /// A node has ended: the user sees it for a while.
+    /// Records that `node` has exited, so that the live view shows it for a while.
     pub(crate) fn remember(&mut self, node: &str) {
         if self.departed.len() == DEPARTED_MAX {
             self.departed.pop_front();
@@ -235,19 +236,19 @@ impl Demo {
         self.processes.start(&Start { role, name, listen, peers, expected, folder, secret, tcp, drivers })
     }
 
-    /// Opens the dashboard, and shows it in a browser where there is a screen.
+    /// Starts the dashboard. In live mode, also opens it in a browser.
     async fn open_dashboard(&mut self) -> std::io::Result<()> {
         let dashboard = Dashboard::open(&self.secret, &self.peers).await?;
         if self.screen.is_some() {
-            self.say(&format!("in a browser: {}", dashboard.link));
-            // Without a browser the link is there all the same.
+            self.say(&format!("dashboard: {}", dashboard.link));
+            // If no browser opens, the user can still follow the logged link.
             let _ = dashboard.show(self.folder.path());
         }
         self.dashboard = Some(dashboard);
         Ok(())
     }
 
-    /// Writes down how the cluster is. Its work goes on meanwhile.
+    /// Records the dashboard for the report, while the workload continues.
     async fn take_record(&mut self) -> Result<(), AnyError> {
         let Some(taking) = self.dashboard.as_ref().map(Dashboard::record) else { return Ok(()) };
         while !taking.is_finished() {
@@ -257,7 +258,7 @@ impl Demo {
         Ok(())
     }
 
-    /// Tells every control node that takes orders who the workers are.
+    /// Sends the list of workers to every available control node.
     pub(crate) async fn tell_workers(&mut self) -> std::io::Result<()> {
         let order = Order::Workers(self.board.workers.iter().cloned().collect());
         for control in self.board.controls.difference(&self.board.unfit).cloned().collect::<Vec<_>>() {
@@ -266,7 +267,8 @@ impl Demo {
         Ok(())
     }
 
-    /// Keeps everything going until something holds or the time is over. Says whether it holds.
+    /// Runs the event loop until `holds` returns true or `limit` elapses. Returns whether the condition was
+    /// met.
     pub(crate) async fn pump_until(
         &mut self,
         limit: Duration,
@@ -284,13 +286,13 @@ impl Demo {
         }
     }
 
-    /// No node will say what became of what was under way there.
+    /// Abandons the files and operations in flight at `node`, since no result will arrive for them.
     pub(crate) fn node_lost(&mut self, node: &str) {
         self.work.node_lost(node);
         self.errands.node_lost(node);
     }
 
-    /// A control node was killed or has ended: it is a member no more.
+    /// Removes a control node that was killed or has exited.
     fn control_gone(&mut self, node: &str) {
         self.board.control_gone(node);
         if let Some(topics) = &mut self.topics {
@@ -298,7 +300,8 @@ impl Demo {
         }
     }
 
-    /// Takes in what the nodes say, keeps the work going, and shows it.
+    /// Runs one iteration of the event loop: handles the nodes' messages, starts new work and draws the
+    /// screen.
     async fn step(&mut self) -> Result<(), AnyError> {
         if self.interrupted.try_recv().is_ok() {
             return Err("interrupted".into());

@@ -1,4 +1,5 @@
-//! What the nodes say goes to whom it concerns; a node that says nothing more has ended.
+//! Routes each message from a node to the part of the demo that tracks it. The end of a node's output means
+//! that the node has exited.
 
 use super::process::Said;
 use super::{Demo, now};
@@ -28,14 +29,15 @@ impl Demo {
                     data.handle(&node, said);
                 }
             }
-            Some(Notice::Complained { line }) => self.complain(&format!("{node} says: {line}")),
+            Some(Notice::Complained { line }) => self.complain(&format!("{node} stderr: {line}")),
             Some(notice) => self.board.handle(now(), &node, notice),
             None => self.handle_exit(&node).await?,
         }
         Ok(())
     }
 
-    /// A process has ended. Of those that were killed nothing is known any more.
+    /// Handles the exit of a node's process. Killed nodes are ignored, because they were already removed from
+    /// the cluster state.
     async fn handle_exit(&mut self, node: &str) -> Result<(), AnyError> {
         let (is_control, is_worker) = (self.board.controls.contains(node), self.board.workers.contains(node));
         if !is_control && !is_worker {
@@ -50,10 +52,10 @@ impl Demo {
                 leave.hosted.iter().filter(|worker| self.board.is_hosted_beside(worker, node)).count();
             leave.moved_before_exit = Some(moved);
             let all = leave.hosted.len();
-            self.say(&format!("{node} has ended; {moved} of its {all} workers had moved before"));
+            self.say(&format!("{node} exited; {moved} of its {all} workers had already moved"));
         } else {
             self.findings.ended_by_themselves += 1;
-            self.complain(&format!("{node} has ended by itself"));
+            self.complain(&format!("{node} exited unexpectedly"));
             self.errands.killed(now());
             if is_control {
                 self.board.control_crashed(node);

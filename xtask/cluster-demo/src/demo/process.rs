@@ -1,4 +1,4 @@
-//! The processes of the demo: started, fed, killed, counted.
+//! Starts, signals, stops and measures the node processes.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -13,13 +13,13 @@ use tokio::time::{timeout, timeout_at};
 
 use crate::protocol::{Drivers, Notice, Order, SECRET_VARIABLE, Tcp};
 
-/// How long all nodes together may take to end in order.
+/// The total time allowed for all nodes to shut down gracefully.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How much of a line that a node complains with is kept.
+/// The maximum number of characters to keep of a line from a node's stderr.
 const COMPLAINT_CHARS_MAX: usize = 300;
 
-/// Something a node has said, or that its output has ended.
+/// A notice from a node. `notice` is `None` once the node's stdout has closed.
 pub(crate) struct Said {
     pub(crate) node: String,
     pub(crate) notice: Option<Notice>,
@@ -30,15 +30,16 @@ struct Process {
     input: ChildStdin,
 }
 
-/// All processes that were started and not yet seen to end.
+/// The node processes that have been started and not yet reaped.
 pub(crate) struct Processes {
     running: BTreeMap<String, Process>,
     said: mpsc::Sender<Said>,
-    /// What the nodes complain about comes as what they say, since a screen is drawn where it would be printed.
+    /// Whether the nodes' stderr is captured and delivered as notices, so that it does not corrupt the live
+    /// view.
     takes_complaints: bool,
 }
 
-/// What a node is started with.
+/// The arguments for starting a node process.
 pub(crate) struct Start<'a> {
     pub(crate) role: &'a str,
     pub(crate) name: &'a str,
@@ -56,12 +57,12 @@ impl Processes {
         Self { running: BTreeMap::new(), said, takes_complaints }
     }
 
-    /// Where the parent hears what is said of nodes.
+    /// Returns a sender for the parent's channel of node messages.
     pub(crate) fn parent(&self) -> mpsc::Sender<Said> {
         self.said.clone()
     }
 
-    /// Starts this program again, as a node.
+    /// Starts a node by running this executable as a child process.
     pub(crate) fn start(&mut self, start: &Start<'_>) -> std::io::Result<()> {
         let mut child = Command::new(std::env::current_exe()?)
             .args(["node", start.role, start.name, start.listen, start.peers])
@@ -76,7 +77,7 @@ impl Processes {
             .kill_on_drop(true)
             .spawn()?;
         let (Some(input), Some(output)) = (child.stdin.take(), child.stdout.take()) else {
-            return Err(std::io::Error::other("a child was started without its pipes"));
+            return Err(std::io::Error::other("the child process has no stdin or stdout pipe"));
         };
         if let Some(complaints) = child.stderr.take() {
             tokio::spawn(pass_on(complaints, self.said.clone(), start.name.to_owned()));
@@ -95,7 +96,8 @@ impl Processes {
         Ok(())
     }
 
-    /// Tells a node something. One that does not run hears nothing, and the end of its output tells so.
+    /// Sends an order to `node`. Does nothing if the node has exited, which the parent learns from the end of
+    /// its output.
     pub(crate) async fn order(&mut self, node: &str, order: &Order) -> std::io::Result<()> {
         let Some(process) = self.running.get_mut(node) else { return Ok(()) };
         let mut line = serde_json::to_string(order)?;
@@ -106,7 +108,7 @@ impl Processes {
         }
     }
 
-    /// `kill -9`: the process gets no chance to say good-bye.
+    /// Kills `node` with `SIGKILL`, so that it cannot shut down gracefully.
     pub(crate) async fn kill(&mut self, node: &str) -> std::io::Result<()> {
         match self.running.remove(node) {
             Some(mut process) => process.child.kill().await,
@@ -114,35 +116,38 @@ impl Processes {
         }
     }
 
-    /// Stops a process where it is, or lets it go on: it notices nothing but the time that has passed.
+    /// Freezes `node` with `SIGSTOP`, or resumes it with `SIGCONT`. The process notices only that time has
+    /// passed.
     ///
     /// # Errors
-    /// The system has no such signals, or the process is gone.
+    /// Fails if the platform lacks these signals, or the process is not running.
     pub(crate) fn freeze(&self, node: &str, is_frozen: bool) -> std::io::Result<()> {
-        let process = self.id(node).ok_or_else(|| std::io::Error::other(format!("{node} does not run")))?;
+        let process = self.id(node).ok_or_else(|| std::io::Error::other(format!("{node} is not running")))?;
         signal(process, is_frozen)
     }
 
-    /// The number of a process that runs, for the system.
+    /// Returns the process ID of `node`, if it is running.
     pub(crate) fn id(&self, node: &str) -> Option<u32> {
         self.running.get(node).and_then(|process| process.child.id())
     }
 
-    /// Takes note that a process has ended by itself. Says whether it ended in order.
+    /// Waits for a node that is exiting by itself. Returns whether it exited successfully.
     pub(crate) async fn reap(&mut self, node: &str) -> bool {
         let Some(mut process) = self.running.remove(node) else { return false };
-        // Its output has ended, so it ends too; one that does not is killed when it is dropped.
+        // The node's output has closed, so it is about to exit. If it hangs, dropping the child kills it.
         let ended = timeout(STOP_TIMEOUT, process.child.wait()).await;
         matches!(ended, Ok(Ok(status)) if status.success())
     }
 
-    /// The sum of the resident memory of all nodes and of this process, in bytes; 0 where the system does not tell.
+    /// Returns the total resident memory of all nodes and this process in bytes, or 0 on a platform without
+    /// `/proc`.
     pub(crate) fn resident_bytes(&self) -> u64 {
         let ids = self.running.values().filter_map(|process| process.child.id());
         ids.chain([std::process::id()]).map(resident_bytes_of).sum()
     }
 
-    /// Ends every process in order, and kills those that do not end. Returns how many are left all the same.
+    /// Stops every node gracefully, and kills those that do not exit in time. Returns the number of processes
+    /// that could not be killed.
     pub(crate) async fn stop(&mut self) -> usize {
         let names: Vec<String> = self.running.keys().cloned().collect();
         for name in &names {
@@ -164,17 +169,16 @@ impl Processes {
 fn signal(process: u32, is_frozen: bool) -> std::io::Result<()> {
     use rustix::process::{Pid, Signal, kill_process};
     let process = i32::try_from(process).ok().and_then(Pid::from_raw);
-    let process =
-        process.ok_or_else(|| std::io::Error::other("the system gave a number out of its range"))?;
+    let process = process.ok_or_else(|| std::io::Error::other("the process ID is out of range"))?;
     Ok(kill_process(process, if is_frozen { Signal::STOP } else { Signal::CONT })?)
 }
 
 #[cfg(not(unix))]
 fn signal(_: u32, _: bool) -> std::io::Result<()> {
-    Err(std::io::Error::other("this system cannot stop a process and let it go on"))
+    Err(std::io::Error::other("freezing a process is not supported on this platform"))
 }
 
-/// Gives the parent what a node writes to its standard error.
+/// Forwards each line of a node's stderr to the parent as a notice.
 async fn pass_on(complaints: ChildStderr, said: mpsc::Sender<Said>, node: String) {
     let mut lines = BufReader::new(complaints).lines();
     while let Ok(Some(line)) = lines.next_line().await {

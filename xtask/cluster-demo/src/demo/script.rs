@@ -1,4 +1,4 @@
-//! The order in which the demo does things, and what it knows at the end.
+//! The demo's sequence of steps, and the report of their results.
 
 use std::time::Duration;
 
@@ -11,18 +11,18 @@ use crate::cluster::Awaited;
 use crate::options::{Options, Part};
 use crate::report::{Findings, KilledControl, Report};
 
-/// How long the cluster may take to form, and the last work to end.
+/// The timeouts for the cluster to form, and for the remaining work to finish.
 const FORM_PATIENCE: Duration = Duration::from_secs(30);
 const DRAIN_PATIENCE: Duration = Duration::from_secs(60);
 
-/// How long the last work may take once the user has quit.
+/// The timeout for the remaining work after the user has quit.
 const QUIT_PATIENCE: Duration = Duration::from_secs(15);
 
-/// How long the cluster works before anything is done to it.
+/// How long the workload runs before the first fault is injected.
 const QUIET: Duration = Duration::from_secs(2);
 
 impl Demo {
-    /// All of it. With a screen it goes on until the user quits.
+    /// Runs the demo from start to finish. In live mode, runs until the user quits.
     pub(crate) async fn perform(&mut self, options: &Options) -> Result<(), AnyError> {
         self.form(options).await?;
         self.open_dashboard().await?;
@@ -87,40 +87,49 @@ impl Demo {
         for _ in 0..options.workers {
             self.start_worker()?;
         }
-        self.say(&format!("started {} control nodes and {} workers", options.controls, options.workers));
+        self.say(&format!(
+            "started the nodes (control nodes: {}, workers: {})",
+            options.controls, options.workers
+        ));
         self.tell_workers().await?;
         let all = self.board.controls.clone();
         if !self.has_formed(|demo| demo.board.all_see_active(&all)).await? {
-            return Err("the control nodes did not find each other: run with RUST_LOG=info to see why".into());
+            return Err(
+                "the control nodes did not discover each other: run with RUST_LOG=info to see why".into()
+            );
         }
-        self.check("the control nodes have found each other");
+        self.check("the control nodes have discovered each other");
         if !self.has_formed(|demo| demo.board.is_settled()).await? {
             return Err(
-                "the workers did not find their control nodes: run with RUST_LOG=info to see why".into()
+                "the workers did not connect to their control nodes: run with RUST_LOG=info to see why"
+                    .into(),
             );
         }
         self.findings.formed_ms = millis(now() - since);
-        self.check(&format!("every worker has its proxy: formed after {} ms", self.findings.formed_ms));
+        self.check(&format!(
+            "every worker has a proxy: the cluster formed in {} ms",
+            self.findings.formed_ms
+        ));
         self.changes.snapshot("at the start", &self.board);
         Ok(())
     }
 
-    /// Waits until this holds of the cluster. Says whether it does.
+    /// Waits during startup until `holds` returns true. Returns `false` on timeout.
     ///
     /// # Errors
-    /// A node has ended: without it the rest would wait in vain.
+    /// Fails if a node exits, since the cluster can then no longer form.
     async fn has_formed(&mut self, holds: impl Fn(&Demo) -> bool) -> Result<bool, AnyError> {
         let has_ended = |demo: &Demo| demo.findings.ended_by_themselves > 0;
         let is_over = self.pump_until(FORM_PATIENCE, |demo| has_ended(demo) || holds(demo)).await?;
         if has_ended(self) {
-            return Err("a node has ended before the cluster was formed: it says why above".into());
+            return Err("a node exited before the cluster formed: see its output above".into());
         }
         Ok(is_over)
     }
 
-    /// The user has quit: the work that is under way comes to its end, unless the user quits once more.
+    /// Finishes the work in flight after the user has quit. Stops waiting if the user quits again.
     pub(crate) async fn wind_up(&mut self) -> Result<(), AnyError> {
-        self.say("quitting: waits for what is under way; q once more does not wait");
+        self.say("quitting: waiting for the work in flight; press q again to stop waiting");
         self.errands.close();
         let wound_up = match self.take_record().await {
             Ok(()) => self.drain(QUIT_PATIENCE).await,
@@ -132,7 +141,8 @@ impl Demo {
         }
     }
 
-    /// Lets the work come to its end: nothing new is shipped, and every task that was seen is seen to end.
+    /// Stops sending files, and waits for every task and scenario to finish. `timeout` applies to each wait
+    /// separately.
     async fn drain(&mut self, patience: Duration) -> Result<(), AnyError> {
         self.end_errands(patience).await?;
         self.is_working = false;
@@ -143,11 +153,11 @@ impl Demo {
         self.end_job(patience).await?;
         self.end_topics(patience).await?;
         self.end_data(patience).await?;
-        self.check(&format!("{} files shipped and compared", self.work.done_on.values().sum::<usize>()));
+        self.check(&format!("{} files sent and verified", self.work.done_on.values().sum::<usize>()));
         Ok(())
     }
 
-    /// Numbers that were never handled, and ends that were never told, of tasks on workers that live.
+    /// Returns the number of events and task ends that were never handled, for tasks on live workers.
     fn missing(&self) -> u64 {
         let workers = &self.board.workers;
         let done = self.work.done_on.iter().filter(|(worker, _)| workers.contains(*worker));
@@ -165,7 +175,7 @@ impl Demo {
         Findings { jobs: job, topics, data, wasm, docker, ..self.findings.clone() }
     }
 
-    /// What is known by now.
+    /// Builds the report from the results so far.
     pub(crate) fn report(&self, options: &Options) -> Report {
         let (counts, all) = (&self.board.counts, &self.board.samples.all);
         Report {

@@ -1,5 +1,6 @@
-//! Nodes that say nothing, though their processes are there: stopped with `SIGSTOP`, they keep their sockets and answer
-//! nothing, as a machine that hangs. One comes back as if nothing had been; others are given up.
+//! Scenarios with frozen nodes. A process stopped with `SIGSTOP` keeps its sockets open but does not respond,
+//! like a hung machine. In `pause` the node resumes; in `silence` the nodes are declared dead and then
+//! killed.
 
 use std::cell::Cell;
 use std::time::{Duration, Instant};
@@ -9,21 +10,22 @@ use crate::AnyError;
 use crate::cluster::{Awaited, Kind};
 use crate::report::{PausedControl, SilentControl, SilentWorker};
 
-/// How long a control node is stopped that comes back: long enough to be called down, too short to lose its share.
+/// How long the `pause` scenario freezes a control node: long enough to be reported down, but too short to
+/// lose its partitions.
 const PAUSE: Duration = Duration::from_secs(20);
 
-/// How long the views may take to agree after it goes on.
+/// The timeout for the membership views to agree after the frozen node resumes.
 const AGREE_PATIENCE: Duration = Duration::from_secs(60);
 
-/// How long the views must agree before that counts: they agree by chance before the one that was stopped has looked
-/// at its clock, and whoever suspects another one says so some seconds later.
+/// How long the views must keep agreeing. They can agree by chance before the resumed node notices the
+/// elapsed time, and a suspicion takes a few seconds to be reported.
 const AGREED: Duration = Duration::from_secs(8);
 
-/// How long it is looked whether a worker has two hosts, once all is at rest.
+/// How long to watch for a worker with two hosts after the cluster has settled.
 const REST: Duration = Duration::from_secs(3);
 
 impl Demo {
-    /// Stops the busiest control node for a while.
+    /// Freezes the busiest control node for `FREEZE_TIME`, resumes it, and measures the recovery.
     pub(crate) async fn pause_control(&mut self) -> Result<Option<PausedControl>, AnyError> {
         let Some(node) = self.busiest_control() else { return Ok(None) };
         let boots = self.board.boots(&node);
@@ -34,13 +36,16 @@ impl Demo {
         self.processes.freeze(&node, false)?;
         self.errands.killed(now());
         let resumed_at = now();
-        self.mark(&format!("let {node} go on"));
+        self.mark(&format!("resumed control node {node}"));
         let balanced_at = Cell::new(None);
         let Some(views_agree_ms) = self.views_agree(resumed_at, &balanced_at).await? else {
-            self.complain(&format!("the views did not agree within {} s", AGREE_PATIENCE.as_secs()));
+            self.complain(&format!(
+                "the membership views did not agree within {} s",
+                AGREE_PATIENCE.as_secs()
+            ));
             return Ok(None);
         };
-        self.check(&format!("the views agree again after {views_agree_ms} ms"));
+        self.check(&format!("the membership views agree again after {views_agree_ms} ms"));
         self.board.unfit.remove(&node);
         let settled_ms = match balanced_at.get() {
             Some(at) => Some(millis(at - resumed_at)),
@@ -66,8 +71,9 @@ impl Demo {
         }))
     }
 
-    /// How long it took until all control nodes see all of them alive and owning, and went on to. Notes on the way
-    /// since when every worker is at its ring owner.
+    /// Waits until every control node has seen all control nodes as alive and active for `AGREE_DURATION`.
+    /// Returns the milliseconds from `since` to the start of that period, or `None` on timeout. Sets
+    /// `balanced_at` to the time since which the cluster has been balanced.
     async fn views_agree(
         &mut self,
         since: Instant,
@@ -88,10 +94,10 @@ impl Demo {
         Ok(None)
     }
 
-    /// Stops a worker until it is called not connected, and a control node until its workers are elsewhere; then kills
-    /// them.
+    /// Freezes a worker until it is reported as not connected, and a control node until its workers have
+    /// failed over. Kills each node afterwards.
     pub(crate) async fn silence(&mut self) -> Result<(), AnyError> {
-        // Those that stay must be more than half of all, those that were killed included.
+        // The remaining control nodes must be a majority of the roster, which includes the killed ones.
         while self.board.controls.len() < self.controls_killed + 3 {
             self.begin_join_control().await?;
             if self.wait(&Awaited::Balanced, now()).await?.is_none() {
@@ -110,7 +116,7 @@ impl Demo {
         self.errands.killed(now());
         self.board.worker_gone(&node);
         self.tell_workers().await?;
-        self.mark(&format!("stopped worker {node}"));
+        self.mark(&format!("froze worker {node}"));
         let not_connected_ms = self.wait(&Awaited::NotConnected(node.clone()), stopped_at).await?;
         self.processes.kill(&node).await?;
         self.remember(&node);
@@ -131,13 +137,13 @@ impl Demo {
         self.controls_killed += 1;
         self.control_gone(&node);
         self.node_lost(&node);
-        self.mark(&format!("killed {node}, which had been given up"));
+        self.mark(&format!("killed the frozen control node {node}"));
         let settled_ms = self.wait(&Awaited::Balanced, stopped_at).await?;
         let (Some(detected_ms), Some(rehosted_ms)) = (detected_ms, rehosted_ms) else { return Ok(None) };
         Ok(Some(SilentControl { node, detected_ms, rehosted_ms, settled_ms }))
     }
 
-    /// Stops a control node. Returns the workers that it hosts.
+    /// Freezes a control node with `SIGSTOP`. Returns the workers that it hosts.
     fn freeze_control(&mut self, node: &str) -> Result<Vec<String>, AnyError> {
         self.processes.freeze(node, true)?;
         self.errands.killed(now());
@@ -146,7 +152,7 @@ impl Demo {
             topics.control_lost(now(), node);
         }
         let orphans = self.board.control_crashed(node);
-        self.mark(&format!("stopped control node {node}, which hosts {} of the workers", orphans.len()));
+        self.mark(&format!("froze control node {node}, which hosts {} of the workers", orphans.len()));
         Ok(orphans.into_iter().collect())
     }
 }

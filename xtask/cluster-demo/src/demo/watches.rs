@@ -1,4 +1,4 @@
-//! What the demo waits for: at once, or in the background while it goes on.
+//! Waiting for cluster conditions, either inline or in the background.
 
 use std::time::{Duration, Instant};
 
@@ -6,11 +6,12 @@ use super::{Demo, millis, now};
 use crate::AnyError;
 use crate::cluster::{Awaited, PATIENCE, Watch};
 
-/// How many things are awaited in the background, so that somebody who leans on a key fills no memory.
+/// The maximum number of background watches, which bounds memory when a key is held down.
 const WATCHES_MAX: usize = 100;
 
 impl Demo {
-    /// Keeps everything going until something is so. Says how long that took since then; nothing if it took too long.
+    /// Runs the event loop until `condition` holds. Returns the milliseconds from `since` until then, or
+    /// `None` on timeout.
     pub(crate) async fn wait(&mut self, awaited: &Awaited, since: Instant) -> Result<Option<u64>, AnyError> {
         let until = now() + PATIENCE;
         loop {
@@ -25,7 +26,7 @@ impl Demo {
         }
     }
 
-    /// Waits in the background.
+    /// Watches `condition` in the background, and logs when it holds or times out.
     pub(crate) fn watch(&mut self, awaited: Awaited) {
         if self.watches.len() < WATCHES_MAX {
             self.watches.push(Watch { awaited, since: now(), until: now() + PATIENCE });
@@ -54,7 +55,7 @@ impl Demo {
                     && let (Some(workers), Some(partitions)) = (change.workers, change.partitions)
                 {
                     self.check(&format!(
-                        "{} workers moved, {} had to; {} partitions moved, {} had to",
+                        "workers moved: {} (minimum {}); partitions moved: {} (minimum {})",
                         workers.moved, workers.ideal, partitions.partitions, partitions.ideal
                     ));
                 }

@@ -1,7 +1,8 @@
-//! The small questions that a control node asks the workers all the time.
+//! The small requests that each control node continuously sends to the workers.
 //!
-//! They are asked at their times, whether or not earlier ones have their answers: otherwise one worker that does not
-//! answer would keep the demo from seeing how the others do, and from counting what it would have asked meanwhile.
+//! Requests are sent at a fixed rate, without waiting for earlier responses. Otherwise one unresponsive
+//! worker would hide the latency of the others, and the requests that were due in the meantime would not be
+//! counted.
 
 use std::time::Duration;
 
@@ -14,22 +15,22 @@ use super::digest::Digest;
 use super::parent::tell;
 use crate::protocol::Notice;
 
-/// How often each control node asks some worker something small.
+/// The interval between a control node's requests.
 const ASK_INTERVAL: Duration = Duration::from_millis(20);
-/// How long an answer is waited for.
+/// The deadline of each request.
 const ASK_DEADLINE: Duration = Duration::from_secs(5);
-/// How often answers are told.
+/// The interval between latency reports to the parent.
 const TELL_INTERVAL: Duration = Duration::from_millis(250);
-/// How many questions wait for answers: what is asked until the first deadline passes, and some.
+/// The maximum number of requests in flight. Slightly more than are sent within one deadline.
 const ASKED_MAX: usize = 300;
 
-/// What became of one question: how long its answer took, or to whom it was and why there is none.
+/// The result of one request: its latency in microseconds, or the target worker and the error.
 type Answer = Result<u64, (NodeId, CallError<String>)>;
 
-/// Asks one worker after the other, and tells how long the answers took. Ends when it is aborted.
+/// Sends requests to the workers in turn, and reports the latencies to the parent. Runs until it is aborted.
 ///
-/// It begins when the node owns its share: before that the node knows nobody, and says so to whoever asks, which is no
-/// word on how the cluster does.
+/// Starts once this node owns partitions. Before that, the node knows no workers, so its failures would say
+/// nothing about the cluster.
 pub(crate) async fn ask(control: Control, workers: watch::Receiver<Vec<NodeId>>) {
     let owns = |seen: &Ownership| seen.placement().owner_nodes().contains(control.id());
     if control.ownership().wait_for(owns).await.is_err() {
@@ -68,7 +69,7 @@ async fn ask_one(control: Control, worker: NodeId, number: u64) -> Answer {
         Ok(answer) if answer == number => {
             Ok(u64::try_from((Instant::now() - begun).as_micros()).unwrap_or(u64::MAX))
         }
-        Ok(answer) => Err((worker, CallError::Failed(format!("{answer} came for {number}")))),
+        Ok(answer) => Err((worker, CallError::Failed(format!("expected reply {number}, got {answer}")))),
         Err(error) => Err((worker, error)),
     }
 }

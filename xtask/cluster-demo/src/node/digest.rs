@@ -1,4 +1,5 @@
-//! The job of the demo: a file comes in, its hash and counts go out, and progress is told on the way.
+//! The demo's main job class. A task receives a file, emits progress events, and returns the file's hash and
+//! counts.
 
 use std::time::Duration;
 
@@ -11,16 +12,16 @@ use tokio::time::timeout;
 use super::parent::tell;
 use crate::protocol::{Counter, Handled, Notice, Summary};
 
-/// How long a task waits for the next bytes of its file before it gives up: its sender may have been killed.
+/// How long a task waits for the next chunk of its file. The sender may have been killed.
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// How many events a large file gives.
+/// The number of progress events per file.
 const PROGRESS_STEPS: u64 = 4;
 
-/// The contract.
+/// The job class that hashes a file and counts its lines and words.
 pub(crate) struct Digest;
 
-/// What a task starts with.
+/// The input of a `Digest` task: the name and size of the file that follows as a transfer.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct File {
     pub(crate) name: String,
@@ -40,7 +41,7 @@ impl JobClass for Digest {
     type Error = String;
 }
 
-/// The worker's half.
+/// The worker-side handler of `Digest`.
 pub(crate) struct Digester;
 
 impl JobHandler<Digest> for Digester {
@@ -49,8 +50,9 @@ impl JobHandler<Digest> for Digester {
     }
 
     async fn task(&self, cx: TaskContext<Digest>, file: File) -> Result<Summary, String> {
-        let slow = |_| format!("no bytes of {} came for {PATIENCE:?}", file.name);
-        let mut transfer = timeout(PATIENCE, cx.transfer()).await.map_err(slow)?.ok_or("the worker stops")?;
+        let slow = |_| format!("received no data of {} for {PATIENCE:?}", file.name);
+        let mut transfer =
+            timeout(PATIENCE, cx.transfer()).await.map_err(slow)?.ok_or("the worker is stopping")?;
         let mut counter = Counter::default();
         let mut told = 0;
         while let Some(chunk) = timeout(PATIENCE, transfer.next()).await.map_err(slow)? {
@@ -65,11 +67,12 @@ impl JobHandler<Digest> for Digester {
     }
 }
 
-/// The control node's half: every event is told to the parent before it is acknowledged.
+/// The event handler of `Digest` on control nodes. Reports each event to the parent before the event is
+/// acknowledged.
 pub(crate) struct Teller;
 
 impl EventHandler<Digest> for Teller {
-    /// How many events the handler has seen, wherever the proxy was.
+    /// The number of the task's events handled so far, on any control node.
     type State = u64;
 
     async fn event(&self, cx: &EventContext, seen: &mut u64, _: u64) {

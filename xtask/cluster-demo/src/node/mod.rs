@@ -1,4 +1,5 @@
-//! One node of the demo: a control node that takes orders, or a worker that takes none.
+//! A node process of the demo: a control node, which takes orders from the parent, or a worker, which does
+//! not.
 
 mod ask;
 mod digest;
@@ -29,9 +30,9 @@ use parent::tell;
 use parts::{data, jobs, topics};
 
 pub(crate) const CLUSTER: &str = "demo";
-/// How long a node that is to leave waits for its own files to arrive.
+/// How long a leaving control node waits for its in-flight files and operations.
 const FINISH_PATIENCE: Duration = Duration::from_secs(10);
-/// The pieces in which a file is read.
+/// The size of the chunks in which a file is read.
 const READ_BYTES: usize = 128 << 10;
 
 pub(crate) async fn run(options: NodeOptions) -> Result<(), AnyError> {
@@ -61,7 +62,7 @@ async fn run_worker(options: NodeOptions, secret: &Secret, environment: Environm
         .environment(environment);
     let worker = parts::register(builder, &options).await?.start().await?;
     tell(&Notice::Ready);
-    // Nobody orders a worker about; the end of its input is the end of its parent.
+    // A worker takes no orders. It runs until the parent closes its stdin.
     let mut lines = BufReader::new(stdin()).lines();
     while let Ok(Some(_)) = lines.next_line().await {}
     worker.shutdown().await;
@@ -84,7 +85,7 @@ async fn run_control(
         .environment(environment)
         .start()
         .await?;
-    // The dashboard asks as an operator.
+    // The dashboard connects as an operator.
     let operators = Server::start(control.clone(), None);
     tell(&Notice::Ready);
     let (workers, watched) = watch::channel(Vec::new());
@@ -128,7 +129,7 @@ async fn run_control(
                 asking.abort();
                 writes_data.send_replace(false);
                 course.send_modify(|course| course.is_over = true);
-                // What does not arrive in time is shipped again by the parent.
+                // The parent resends the files that do not finish in time.
                 let _ = timeout(FINISH_PATIENCE, async { while ships.join_next().await.is_some() {} }).await;
                 tell(&Notice::Leaving);
                 break;
@@ -152,7 +153,7 @@ async fn apply_job(control: &Control, count: u32) {
     tell(&Notice::JobApplied { result });
 }
 
-/// Starts a task for a file, streams the file into it, and waits for what the task says.
+/// Starts a task on `worker`, streams the file at `path` to it, and returns the task's output.
 async fn ship(control: &Control, worker: &str, path: &Path) -> Result<Summary, AnyError> {
     let worker: NodeId = worker.parse()?;
     let bytes = fs::metadata(path).await?.len();
@@ -167,7 +168,11 @@ async fn ship(control: &Control, worker: &str, path: &Path) -> Result<Summary, A
     let receipt = task.send(chunks).await?;
     let summary = task.output().await?;
     if receipt.bytes != summary.bytes {
-        return Err(format!("the receipt says {} bytes, the task {}", receipt.bytes, summary.bytes).into());
+        return Err(format!(
+            "the receipt confirms {} bytes, but the task counted {}",
+            receipt.bytes, summary.bytes
+        )
+        .into());
     }
     Ok(summary)
 }
@@ -229,7 +234,7 @@ async fn tell_owners(control: Control, mut workers: watch::Receiver<Vec<NodeId>>
 }
 
 fn moves(before: &Placement, after: &Placement) -> Moves {
-    // Before the first placement nobody owned anything, and nothing moved.
+    // The first placement does not count as a move, because the partitions had no owner before.
     if before.owner_nodes().is_empty() || before.owner_nodes() == after.owner_nodes() {
         return Moves::default();
     }

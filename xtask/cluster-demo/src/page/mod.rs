@@ -1,4 +1,5 @@
-//! What is left of a demo: a record of the dashboard, which has the plots and numbers of the demo as a page of its own. It is one file.
+//! The HTML report: a single file with a recording of the dashboard, plus a page with the demo's plots and
+//! results.
 
 mod plot;
 
@@ -18,7 +19,7 @@ none;stroke-width:2}.p50{stroke:#0e7490}.p99{stroke:#b45309}.p50-text{fill:#0e74
 table{border-collapse:collapse}td,th{text-align:left;padding:.15em 1em .15em 0}ol{columns:2;font-size:.9em}\
 .good{color:#15803d}.bad{color:#dc2626;font-weight:bold}i{display:inline-block;width:.8em;height:.8em;margin:0 .3em}";
 
-/// What the report is made of.
+/// The data that the report page shows.
 struct Page<'a> {
     report: &'a Report,
     failures: Vec<String>,
@@ -28,7 +29,8 @@ struct Page<'a> {
     changes: &'a [Change],
 }
 
-/// The page of a demo as it stands. Where the user did not wait for a record it has the report alone.
+/// Renders the HTML report. If the user quit before the dashboard was recorded, it contains only the results
+/// page.
 pub(crate) fn write(demo: &Demo, report: &Report, options: &Options) -> String {
     let found = found(&Page {
         report,
@@ -41,19 +43,19 @@ pub(crate) fn write(demo: &Demo, report: &Report, options: &Options) -> String {
     demo.record.as_ref().map_or_else(|| alone(&found), |record| record.page(&found))
 }
 
-/// A page with nothing but the report.
+/// Wraps the results in an HTML document without the dashboard.
 fn alone(found: &str) -> String {
-    let head = "<head><meta charset=\"utf-8\"/><title>Phalanx: what the demo found</title></head>";
+    let head = "<head><meta charset=\"utf-8\"/><title>Phalanx demo results</title></head>";
     format!("<!DOCTYPE html>\n<html lang=\"en\">{head}<body>{found}</body></html>\n")
 }
 
-/// The report, which has a style of its own, runs nothing and loads nothing.
+/// Renders the results as an HTML fragment with its own styles, no scripts and no external resources.
 fn found(page: &Page<'_>) -> String {
-    let mut html = format!("<style>{STYLE}</style><h2>What the demo found</h2>");
+    let mut html = format!("<style>{STYLE}</style><h2>Demo results</h2>");
     verdict(&mut html, page);
     html.push_str(
-        "<h2>Requests</h2><p>Median and 99th percentile by second; a red dot is a second in which requests \
-                   failed, a dashed line something that was done:</p>",
+        "<h2>Requests</h2><p>Median and 99th percentile latency per second. A red dot marks a second \
+         with failed requests, and a dashed line marks a change to the cluster.</p>",
     );
     html.push_str(&plot::latencies(&page.seconds, page.marks));
     html.push_str("<ol>");
@@ -61,18 +63,18 @@ fn found(page: &Page<'_>) -> String {
         add(&mut html, format_args!("<li>{:.1} s: {}</li>", mark.at.as_secs_f64(), escaped(&mark.text)));
     }
     html.push_str(
-        "</ol><h2>Who owns the partitions</h2><p>The share of each control node, and how many workers (w) it \
-                   hosts:</p>",
+        "</ol><h2>Partition ownership</h2><p>Each control node's share of the partitions, and the \
+         number of workers (w) that it hosts.</p>",
     );
     html.push_str(&plot::ownership(page.snapshots));
     shares_table(&mut html, page.snapshots);
     html.push_str(
-        "<h2>Moves against the ideal</h2><p>Ideal is what no placement could spare: all that the leaver had, \
-                   and all that the newcomer has.</p>",
+        "<h2>Moves compared with the ideal</h2><p>The ideal is the minimum that any placement must \
+         move: everything that a departing node owned, or everything that a new node now owns.</p>",
     );
     html.push_str(&plot::moves(page.changes));
     changes_table(&mut html, page.changes);
-    html.push_str("<h2>All numbers</h2><table>");
+    html.push_str("<h2>All measurements</h2><table>");
     if let Ok(serde_json::Value::Object(numbers)) = serde_json::to_value(page.report) {
         numbers
             .iter()
@@ -93,8 +95,9 @@ fn verdict(html: &mut String, page: &Page<'_>) {
     add(
         html,
         format_args!(
-            "<p>{} control nodes and {} workers at the start, as processes of one machine. {} requests, {} failed; \
-             {} files in {} full passes, {} bytes compared, {} wrong.</p>",
+            "<p>The cluster ran as processes on one machine. Initial control nodes: {}, initial \
+             workers: {}. Requests: {} answered, {} failed. Files: {}, full passes: {}, bytes verified: \
+             {}, wrong results: {}.</p>",
             report.controls,
             report.workers,
             report.requests,
@@ -106,7 +109,7 @@ fn verdict(html: &mut String, page: &Page<'_>) {
         ),
     );
     if page.failures.is_empty() {
-        html.push_str("<p class=\"good\">Everything holds that was to be shown.</p>");
+        html.push_str("<p class=\"good\">Everything holds: all checks passed.</p>");
     } else {
         let failures = escaped(&page.failures.join("; "));
         add(html, format_args!("<p class=\"bad\">Does not hold: {failures}</p>"));
@@ -137,7 +140,7 @@ fn changes_table(html: &mut String, changes: &[Change]) {
     for change in changes {
         let settled = match change.settled_s {
             Some(settled_s) => format!("settled after {settled_s:.1} s"),
-            None => "the next change came before it had settled".to_owned(),
+            None => "the next change began before this one settled".to_owned(),
         };
         let (node, word) = (escaped(&change.node), change.kind.word());
         add(
@@ -148,7 +151,7 @@ fn changes_table(html: &mut String, changes: &[Change]) {
     html.push_str("</table>");
 }
 
-/// A number, or the numbers of one finding.
+/// Appends a table row for `value`, or one row per field if it is an object.
 fn row(html: &mut String, name: &str, value: &serde_json::Value) {
     match value {
         serde_json::Value::Object(inner) => {

@@ -1,33 +1,35 @@
-//! The plots of the page, as SVG: what was measured in, a picture out.
+//! Renders the report's plots as SVG.
 
 use std::fmt::Write;
 
 use crate::cluster::{Change, Second, Snapshot};
 use crate::demo::Mark;
 
-/// The width of every plot, and the room that is left for labels, in the picture's own units.
+/// The width of every plot, and the margins for labels, in SVG user units.
 const WIDTH: f64 = 900.0;
 const LEFT: f64 = 170.0;
 const RIGHT: f64 = 110.0;
 
-/// The plot of latencies: its height, with the room below for the time, and above for the numbers of the marks.
+/// The height of the latency plot, its bottom margin for the time axis, and its top margin for the mark
+/// numbers.
 const HEIGHT: f64 = 300.0;
 const BELOW: f64 = 40.0;
 const ABOVE: f64 = 24.0;
 
-/// The latencies that the plot reaches from and to, in microseconds: it is logarithmic, as what happens spreads so.
+/// The range of the latency axis, in microseconds. The axis is logarithmic, because latencies span several
+/// orders of magnitude.
 const FLOOR_US: f64 = 100.0;
 const CEILING_US: f64 = 10_000_000.0;
 
-/// A row of a plot with bars, and the bar in it.
+/// The height of a row in a bar chart, and of the bar in it.
 const ROW: f64 = 30.0;
 const BAR: f64 = 20.0;
 
-/// What tells control nodes apart, by the number in their names.
+/// The colours that distinguish control nodes, indexed by node number.
 const COLOURS: [&str; 8] =
     ["#0e7490", "#a21caf", "#15803d", "#b45309", "#1d4ed8", "#be123c", "#4d7c0f", "#6d28d9"];
 
-/// Text that can stand anywhere in the page.
+/// Escapes `text` for use in HTML content and attribute values.
 pub(crate) fn escaped(text: &str) -> String {
     let mut safe = String::with_capacity(text.len());
     for character in text.chars() {
@@ -37,7 +39,7 @@ pub(crate) fn escaped(text: &str) -> String {
             '>' => safe.push_str("&gt;"),
             '"' => safe.push_str("&quot;"),
             '\'' => safe.push_str("&#39;"),
-            // Characters that no XML may hold, such as the escape that colours a terminal.
+            // XML does not allow control characters, such as a terminal's colour escapes.
             other if other.is_control() => safe.push(' '),
             other => safe.push(other),
         }
@@ -50,7 +52,7 @@ pub(crate) fn colour(control: &str) -> &'static str {
     COLOURS[number % COLOURS.len()]
 }
 
-/// A picture that is being drawn.
+/// An SVG image that is being written.
 struct Picture(String);
 
 impl Picture {
@@ -82,7 +84,7 @@ impl Picture {
     }
 }
 
-/// Where a time and a latency are in the plot.
+/// Maps times and latencies to coordinates in the latency plot.
 struct Axes {
     from_s: f64,
     until_s: f64,
@@ -101,7 +103,7 @@ impl Axes {
     }
 }
 
-/// Latencies over time, with numbered marks for what was done.
+/// Plots the latencies over time, with a numbered marker for each change to the cluster.
 pub(crate) fn latencies(seconds: &[&Second], marks: &[Mark]) -> String {
     let mut picture = Picture::new(HEIGHT, "latency of requests over time");
     let from_s = seconds.first().map_or(0.0, |second| second.at_s as f64);
@@ -123,7 +125,7 @@ pub(crate) fn latencies(seconds: &[&Second], marks: &[Mark]) -> String {
         picture.add(format_args!(
             "<line x1=\"{x:.1}\" y1=\"{ABOVE}\" x2=\"{x:.1}\" y2=\"{bottom}\" class=\"mark\"/>"
         ));
-        // Numbers of marks that follow at once stand at two heights.
+        // Alternate between two heights, so that the numbers of adjacent marks do not overlap.
         let y = if number % 2 == 0 { 10.0 } else { 20.0 };
         picture.text((x, y), "number", &(number + 1).to_string());
     }
@@ -149,13 +151,13 @@ fn draw_axes(picture: &mut Picture, axes: &Axes) {
     }
 }
 
-/// A round number of seconds, of which about ten make the whole.
+/// Returns a round tick interval, in seconds, that divides `total_s` into about ten steps.
 fn step(whole_s: f64) -> f64 {
     let steps = [1.0, 2.0, 5.0, 10.0, 20.0, 30.0, 60.0, 120.0, 300.0];
     steps.into_iter().find(|step| whole_s / step <= 12.0).unwrap_or(600.0)
 }
 
-/// One line through the seconds that had an answer, broken where none had.
+/// Draws one latency line, with a gap for each second in which no request was answered.
 fn draw_line(
     picture: &mut Picture,
     axes: &Axes,
@@ -177,7 +179,8 @@ fn draw_line(
     }
 }
 
-/// A bar of shares for the start and after each change, with how many workers each control node hosted.
+/// Plots one stacked bar of partition shares per snapshot, labelled with the number of workers that each
+/// control node hosted.
 pub(crate) fn ownership(snapshots: &[Snapshot]) -> String {
     let mut picture = Picture::new(ROW * snapshots.len() as f64 + 6.0, "shares of the control nodes");
     let all = WIDTH - LEFT - RIGHT;
@@ -189,7 +192,7 @@ pub(crate) fn ownership(snapshots: &[Snapshot]) -> String {
             let width = share * all;
             picture.bar((x, y), width, colour(control));
             let workers = snapshot.workers.get(control).copied().unwrap_or(0);
-            // What does not fit a narrow bar is in the table of the page.
+            // Narrow bars get no label. The page's table has the same numbers.
             if width > 110.0 {
                 let name = control.trim_start_matches("control-");
                 let told = format!("{name}: {:.1} %, {workers} w", 100.0 * share);
@@ -201,7 +204,7 @@ pub(crate) fn ownership(snapshots: &[Snapshot]) -> String {
     picture.end()
 }
 
-/// What each change moved beside what it had to, workers and partitions.
+/// Plots the workers and partitions that each change moved, next to the minimum.
 pub(crate) fn moves(changes: &[Change]) -> String {
     let measured: Vec<_> = changes
         .iter()
@@ -217,7 +220,7 @@ pub(crate) fn moves(changes: &[Change]) -> String {
             ))
         })
         .collect();
-    let mut picture = Picture::new(2.5 * ROW * measured.len() as f64 + 6.0, "moves against the ideal");
+    let mut picture = Picture::new(2.5 * ROW * measured.len() as f64 + 6.0, "moves compared with the ideal");
     let all = (WIDTH - LEFT - RIGHT) / 2.0 - 60.0;
     let most = |kind: usize| {
         measured.iter().map(|(_, bars)| bars[kind].1.max(bars[kind].2)).max().unwrap_or(0).max(1) as f64
@@ -254,7 +257,7 @@ mod tests {
     #[test]
     fn a_higher_latency_is_higher_up_and_a_later_time_further_right() {
         assert!(Axes::y(1_000.0) > Axes::y(2_000.0));
-        assert!(Axes::y(CEILING_US * 9.0) >= ABOVE - 0.01, "what is off the scale stays in the picture");
+        assert!(Axes::y(CEILING_US * 9.0) >= ABOVE - 0.01, "an out-of-range latency is clamped to the plot");
         let axes = Axes { from_s: 0.0, until_s: 10.0 };
         assert!(axes.x(1.0) < axes.x(2.0) && axes.x(99.0) <= WIDTH - RIGHT);
         assert_eq!(step(50.0), 5.0);
@@ -265,7 +268,7 @@ mod tests {
         let second = |at_s, answered| Second { at_s, answered, p50_us: 500, p99_us: 900, failed: 0 };
         let seconds = [second(0, 5), second(1, 5), second(2, 0), second(3, 5)];
         let picture = latencies(&seconds.iter().collect::<Vec<_>>(), &[]);
-        assert_eq!(picture.matches("<polyline").count(), 4, "two lines of two stretches each");
+        assert_eq!(picture.matches("<polyline").count(), 4, "two lines with two segments each");
         assert!(!picture.contains("NaN"));
     }
 }

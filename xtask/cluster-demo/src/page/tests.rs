@@ -1,4 +1,4 @@
-//! The page is well formed whatever the cluster said, and holds what was found.
+//! Tests that the report page is well formed for any input, and shows the results.
 
 use std::time::Duration;
 
@@ -7,25 +7,25 @@ use crate::cluster::{Kind, WorkerMoves};
 use crate::protocol::Moves;
 use crate::report::{Findings, tests::report};
 
-/// Every tag that is opened is closed, in the right order; texts hold no bare bracket.
+/// Asserts that all tags are closed in the right order, and that text contains no unescaped angle brackets.
 fn must_be_well_formed(html: &str) {
     let mut open: Vec<&str> = Vec::new();
-    let mut rest = html.strip_prefix("<!DOCTYPE html>").expect("a page says what it is");
+    let mut rest = html.strip_prefix("<!DOCTYPE html>").expect("the page starts with a doctype");
     while let Some(start) = rest.find('<') {
         let (text, tag) = rest.split_at(start);
-        assert!(!text.contains('>'), "a bare bracket in {text:?}");
-        let end = tag.find('>').expect("a tag ends");
+        assert!(!text.contains('>'), "unescaped bracket in {text:?}");
+        let end = tag.find('>').expect("the tag has a closing bracket");
         let inside = &tag[1..end];
-        assert!(!inside.contains('<'), "a tag in a tag: {inside:?}");
-        assert_eq!(inside.matches('"').count() % 2, 0, "a value ends: {inside:?}");
+        assert!(!inside.contains('<'), "nested `<` in tag {inside:?}");
+        assert_eq!(inside.matches('"').count() % 2, 0, "unbalanced quotes in tag {inside:?}");
         if let Some(name) = inside.strip_prefix('/') {
-            assert_eq!(open.pop(), Some(name), "closed in the order of opening");
+            assert_eq!(open.pop(), Some(name), "tags are closed in reverse order");
         } else if !inside.ends_with('/') {
             open.push(inside.split_whitespace().next().expect("a tag has a name"));
         }
         rest = &tag[end + 1..];
     }
-    assert!(open.is_empty(), "{open:?} are not closed");
+    assert!(open.is_empty(), "unclosed tags: {open:?}");
 }
 
 fn parts() -> (Report, Vec<Second>, Vec<Mark>, Vec<Snapshot>, Vec<Change>) {
@@ -69,7 +69,7 @@ fn a_page_is_well_formed_and_shows_what_was_found() {
         changes: &changes,
     }));
     must_be_well_formed(&html);
-    assert_eq!(html.matches("class=\"mark\"").count(), 2, "each thing that was done is marked");
+    assert_eq!(html.matches("class=\"mark\"").count(), 2, "each change has a marker");
     for shown in [
         "5.0 s: started control node control-4",
         "&lt;script&gt;",
@@ -79,7 +79,7 @@ fn a_page_is_well_formed_and_shows_what_was_found() {
         "21999 partitions",
         "21845 ideal",
         "settled after 12.5 s",
-        "the next change came before",
+        "the next change began before",
         "Does not hold: 1 &lt; 2",
         "formed_ms",
         "1 failed",
@@ -87,7 +87,10 @@ fn a_page_is_well_formed_and_shows_what_was_found() {
         assert!(html.contains(shown), "{shown} is missing in {html}");
     }
     for outside in ["<script", "http:", "https:", "src=", "href=", "@import", "url("] {
-        assert!(!html.contains(outside), "{outside}: the page runs nothing and loads nothing");
+        assert!(
+            !html.contains(outside),
+            "found {outside}, but the page must not run scripts or load resources"
+        );
     }
 }
 

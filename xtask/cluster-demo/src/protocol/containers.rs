@@ -1,30 +1,31 @@
-//! Containers at workers: what is asked for, and what comes of it.
+//! The operations and results of the container scenario.
 
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-/// The name of the image that the demo makes, and is allowed to run.
+/// The name of the image that the demo builds, and the only one that workers may run.
 #[cfg(all(feature = "docker", unix))]
 pub(crate) const IMAGE: &str = "phalanx-demo:1";
 
-/// The exit code of a container that fails, and of one that was stopped.
+/// The exit codes of a container that fails on purpose, and of one that was stopped.
 const FAILS_WITH: i64 = 7;
 const STOPPED_WITH: i64 = 5;
 
-/// What a container is to do.
+/// The behaviour of a demo container.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Script {
-    /// Say this number.
+    /// Prints this number and exits successfully.
     Say(u64),
-    /// Say this number, and end with an error.
+    /// Prints this number and exits with an error.
     Fail(u64),
-    /// Wait to be stopped, then say so; the control node stops it once it is ready.
+    /// Runs until it gets `SIGTERM`, and then prints `stopped`. The control node stops it as soon as it is
+    /// ready.
     Wait,
 }
 
 impl Script {
-    /// What a shell does.
+    /// Returns the shell command that implements the script.
     #[cfg(all(feature = "docker", unix))]
     pub(crate) fn shell(self) -> String {
         match self {
@@ -36,7 +37,7 @@ impl Script {
         }
     }
 
-    /// The exit code and the last line of output that it should end with.
+    /// Returns the expected exit code and last line of output.
     pub(crate) fn expected(self) -> (i64, String) {
         match self {
             Self::Say(number) => (0, format!("said {number}")),
@@ -48,7 +49,7 @@ impl Script {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum ContainerErrand {
-    /// Send the image archive in this file.
+    /// Loads the image archive at this path on the worker.
     Load(PathBuf),
     Run(Script),
 }

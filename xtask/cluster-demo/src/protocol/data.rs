@@ -1,4 +1,4 @@
-//! What control nodes write into a set of data, and what they find of it in the end. Each of them numbers what it writes, from 1 on.
+//! The orders and notices of the data scenario. Each control node numbers its writes from 1.
 
 use std::collections::BTreeMap;
 
@@ -6,20 +6,20 @@ use serde::{Deserialize, Serialize};
 
 use super::topics::Run;
 
-/// What a control node is to do with the demo's set.
+/// A step of the data scenario for a control node to run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum DataOrder {
-    /// Make the set.
+    /// Creates the set.
     Create,
-    /// Write objects and records all the time.
+    /// Starts writing objects and records continuously.
     Write,
-    /// Write nothing more.
+    /// Stops writing.
     Rest,
-    /// Look for all that was acknowledged.
+    /// Verifies these acknowledged writes, which are grouped by writer.
     Check(BTreeMap<String, Acknowledged>),
 }
 
-/// What was acknowledged to one control node.
+/// The numbers of one control node's acknowledged object and record writes.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Acknowledged {
     pub(crate) objects: Vec<Run>,
@@ -32,26 +32,26 @@ impl Acknowledged {
     }
 }
 
-/// From a control node.
+/// A control node's report in the data scenario.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum DataSaid {
-    /// Whether the set is made.
+    /// The result of creating the set.
     Created(Result<(), String>),
-    /// This was acknowledged since it said so last.
+    /// The writes that were acknowledged since the last such notice.
     Wrote(Acknowledged),
-    /// It writes nothing more, and waits for no acknowledgement.
+    /// The writer has stopped, and has no write in flight.
     Rests,
-    /// What it has found, or why it cannot say.
+    /// The result of the verification, or the error that prevented it.
     Checked(Result<DataLoss, String>),
 }
 
-/// What is not as it was acknowledged.
+/// The number of acknowledged writes that failed verification.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct DataLoss {
-    /// Objects that are not there, or have other bytes.
+    /// The number of objects that are missing or have the wrong content.
     pub(crate) objects: u64,
-    /// Records that do not count.
+    /// The number of records that are missing.
     pub(crate) records: u64,
-    /// Records that count more than once.
+    /// The number of records that were applied more than once.
     pub(crate) records_doubled: u64,
 }

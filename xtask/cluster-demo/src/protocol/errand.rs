@@ -1,19 +1,19 @@
-//! Errands: what a control node is told to do at a worker beside shipping files. Each part of the demo that has some has its
-//! own kind.
+//! Operations: the work other than sending files that a control node runs on a worker. The WebAssembly and
+//! container scenarios each have their own kind.
 
 use serde::{Deserialize, Serialize};
 
 use super::containers::{ContainerErrand, ContainerOutcome};
 use super::modules::{ModuleErrand, ModuleOutcome};
 
-/// What a control node is told to do at a worker.
+/// An operation that a control node is ordered to run on a worker.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Errand {
     Module(ModuleErrand),
     Container(ContainerErrand),
 }
 
-/// What came of it.
+/// The result of a successful `Operation`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Outcome {
     Module(ModuleOutcome),

@@ -1,8 +1,8 @@
-//! What control nodes say of the demo's job.
+//! The control nodes' reports on the demo's job.
 
 use serde::{Deserialize, Serialize};
 
-/// An attempt at an instance, that some worker says it runs.
+/// An attempt of a job instance that a worker reports as running.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Held {
     pub(crate) instance: String,
@@ -10,11 +10,11 @@ pub(crate) struct Held {
     pub(crate) worker: String,
 }
 
-/// The job as a control node sees it.
+/// A control node's view of the demo's job.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct JobSeen {
-    /// By what is written down.
+    /// The number of running instances according to the job's stored state.
     pub(crate) running: usize,
-    /// By what the workers say.
+    /// The running attempts according to the workers.
     pub(crate) held: Vec<Held>,
 }

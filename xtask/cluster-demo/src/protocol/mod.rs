@@ -1,4 +1,4 @@
-//! What the parent and the nodes tell each other, a line of JSON each.
+//! The protocol between the parent and the nodes. Each message is one line of JSON.
 
 mod containers;
 mod data;
@@ -28,77 +28,78 @@ pub(crate) use start::{DockerAccess, Drivers, NodeOptions, SECRET_VARIABLE, Tcp}
 pub(crate) use summary::{Counter, Summary};
 pub(crate) use topics::{Course, Published, Run, TopicsSaid, extend};
 
-/// From the parent to a control node.
+/// A command from the parent to a control node.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) enum Order {
-    /// These are the workers: tell who owns them, and ask them small things all the time.
+    /// Sets the list of workers. The node reports their owners and sends them a steady stream of small
+    /// requests.
     Workers(Vec<String>),
-    /// Give this file to a task on that worker.
+    /// Sends the file at `path` to a new task on `worker`.
     Ship { number: u64, worker: String, path: PathBuf },
-    /// Do this at that worker.
+    /// Runs a WebAssembly or container operation on `worker`.
     Errand { number: u64, worker: String, errand: Errand },
-    /// Keep so many instances of the demo's job.
+    /// Applies the demo's job with `count` instances.
     Job { count: u32 },
-    /// Publish numbered messages, or publish no more.
+    /// Updates the instructions for the node's publisher.
     Topics(Course),
-    /// Do this with the demo's set of data.
+    /// Runs a step of the data scenario.
     Data(DataOrder),
-    /// Ask nothing more, finish what is under way, then leave the cluster in order.
+    /// Stops sending requests, finishes the work in flight, and then leaves the cluster gracefully.
     Leave,
-    /// End in order, at once.
+    /// Shuts down gracefully, without waiting for the work in flight.
     Stop,
 }
 
-/// From a node to the parent.
+/// A message from a node to the parent.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) enum Notice {
-    /// The node runs.
+    /// The node has started.
     Ready,
-    /// Which boot it is, which control nodes it sees alive, and which of them own partitions.
+    /// The node's boot, the control nodes that it sees as alive, and those that own partitions.
     Cluster { boot: String, alive: Vec<String>, active: Vec<String> },
-    /// It sees a control node down.
+    /// The sender has detected that the control node `node` is down.
     Down { node: String },
-    /// How a worker is whose proxy it hosts or hosted.
+    /// The status of a worker that the sender hosts or used to host.
     Worker { worker: String, status: NodeStatus, hosted: bool },
-    /// Who should host the workers, how many partitions each control node owns, and what has changed hands since it
-    /// said so last.
+    /// Each worker's acting owner, each control node's number of partitions, and the partitions that moved
+    /// since the last such notice.
     Owners { acting: BTreeMap<String, String>, shares: BTreeMap<String, usize>, moves: Moves },
-    /// What became of a file.
+    /// The result of sending a file to a worker.
     Shipped { number: u64, result: Result<Summary, String> },
-    /// An event or the end of a task has been handled.
+    /// The sender has handled an event or the end of a task.
     Handled(Handled),
-    /// Events that did not fit an outbox.
+    /// A range of a task's events was lost because the worker's outbox was full.
     Gap { worker: String, from: u64, through: u64 },
-    /// Events that came twice and were dropped.
+    /// The sender has received `count` events a second time, and dropped them.
     Redelivered { count: u64 },
-    /// What the small questions took.
+    /// The latencies of the small requests that were answered since the last such notice.
     Asked { latencies_us: Vec<u64> },
-    /// A small question had no answer.
+    /// A small request to `worker` has failed.
     Unanswered { worker: String, reason: String, not_connected: bool },
-    /// What became of an errand.
+    /// The result of a WebAssembly or container operation.
     Done { number: u64, result: Result<Outcome, String> },
-    /// Whether the demo's job was taken.
+    /// The result of applying the demo's job.
     JobApplied { result: Result<(), String> },
-    /// How the demo's job is.
+    /// The current state of the demo's job.
     Job(JobSeen),
-    /// What publishers and subscribers of topics say.
+    /// A report from a publisher or subscriber of the topics scenario.
     Topics(TopicsSaid),
-    /// What writers of data say.
+    /// A report from a writer of the data scenario.
     Data(DataSaid),
-    /// It has finished what was under way, and leaves now.
+    /// The node has finished its work in flight, and is about to leave.
     Leaving,
-    /// A line of its standard error. The parent itself makes this one of it.
+    /// A line from the node's stderr. The parent creates this notice itself.
     Complained { line: String },
 }
 
-/// Partitions that changed hands, and how many of them had to.
+/// The number of partitions that changed owner, and the minimum number that had to.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Moves {
     pub(crate) partitions: usize,
     pub(crate) ideal: usize,
 }
 
-/// One number of one task, handled.
+/// An event or task end that a control node has handled, identified by task and sequence number.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Handled {
     pub(crate) worker: String,

@@ -1,18 +1,18 @@
-//! Shipped code at workers: what is asked for, and what comes of it.
+//! The operations and results of the WebAssembly scenario.
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// The name of the module, and of its function.
+/// The names of the demo's module and of its exported function.
 #[cfg(feature = "wasm")]
 pub(crate) const MODULE: &str = "words";
 #[cfg(feature = "wasm")]
 pub(crate) const FUNCTION: &str = "count";
 
-/// Its versions.
+/// The two versions of the demo's module.
 pub(crate) const VERSIONS: [&str; 2] = ["1", "2"];
 
-/// A module that is ready to be pushed: what is announced of it, as the driver writes it, and its bytes.
+/// A signed module that is ready to be pushed: the driver's announcement as JSON, and the module's bytes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Signed {
     pub(crate) announced: Value,
@@ -22,13 +22,13 @@ pub(crate) struct Signed {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum ModuleErrand {
     Push(Signed),
-    /// Count words; without a version by the default one.
+    /// Counts the words in `text`, using the default version if `version` is `None`.
     Call {
         version: Option<String>,
         text: String,
     },
     Switch(String),
-    /// From this version, if it is the default, to the one before.
+    /// Rolls back from this version, if it is the default, to the previous one.
     RollBack(String),
     List,
 }
@@ -40,9 +40,9 @@ pub(crate) enum ModuleOutcome {
         version: String,
         output: Vec<u8>,
     },
-    /// This is the default now.
+    /// The default version after a switch or rollback.
     Default(String),
-    /// The versions of the module, and the default one; empty where there is no such module.
+    /// The module's versions and its default version. Both are empty if the worker does not have the module.
     Listed {
         versions: Vec<String>,
         default: Option<String>,

@@ -1,25 +1,26 @@
-//! What the parent starts a node with.
+//! The settings that the parent passes to a node process.
 
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-/// Where a node finds the cluster's secret: not in its arguments, which everybody can read.
+/// The environment variable that holds the cluster's secret. Other users could read it from the command line.
 pub(crate) const SECRET_VARIABLE: &str = "PHALANX_DEMO_SECRET";
 
-/// How nodes take links over TCP.
+/// The TCP transports on which nodes accept links.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub(crate) enum Tcp {
-    /// By TLS and by WebSocket, as the dialler likes.
+    /// Both TLS and WebSocket. The dialling node chooses.
     #[default]
     Both,
-    /// By TLS only.
+    /// TLS only.
     Tls,
-    /// By WebSocket over TLS only.
+    /// WebSocket over TLS only.
     WebSocket,
 }
 
-/// What a node of the demo is started with; the secret comes through its environment, which no other user can read.
+/// The command-line arguments of a node process. The secret is passed in the environment instead, which other
+/// users cannot read.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct NodeOptions {
     pub(crate) is_control: bool,
@@ -32,21 +33,21 @@ pub(crate) struct NodeOptions {
     pub(crate) drivers: Drivers,
 }
 
-/// What nodes are started with beside what every node needs.
+/// The node settings of the optional scenarios.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Drivers {
-    /// Whether there is a job.
+    /// Whether the job scenario is enabled.
     pub(crate) has_job: bool,
     /// Whether control nodes publish and subscribe.
     pub(crate) has_topics: bool,
-    /// Whether workers keep data.
+    /// Whether workers store replicas for the data scenario.
     pub(crate) has_data: bool,
-    /// The public key of whoever signs modules.
+    /// The public key that modules must be signed with, if the WebAssembly scenario is enabled.
     pub(crate) module_key: Option<String>,
     pub(crate) docker: Option<DockerAccess>,
 }
 
-/// Where containers run, and by which word the daemon knows those of this demo.
+/// The Docker daemon's socket, and the label that identifies this demo's containers.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct DockerAccess {
     pub(crate) socket: PathBuf,
@@ -54,7 +55,7 @@ pub(crate) struct DockerAccess {
 }
 
 impl NodeOptions {
-    /// Reads what the parent has written.
+    /// Parses the arguments that the parent passes after `node`.
     pub(crate) fn parse(arguments: &[String]) -> Result<Self, String> {
         match arguments {
             [role, name, listen, peers, expected, store, tcp, drivers] => Ok(Self {
@@ -62,12 +63,15 @@ impl NodeOptions {
                 name: name.clone(),
                 listen: listen.clone(),
                 peers: peers.clone(),
-                expected: expected.parse().map_err(|error| format!("expected: {error}"))?,
+                expected: expected
+                    .parse()
+                    .map_err(|error| format!("invalid expected number of control nodes: {error}"))?,
                 store: store.into(),
-                tcp: serde_json::from_str(tcp).map_err(|error| format!("tcp: {error}"))?,
-                drivers: serde_json::from_str(drivers).map_err(|error| format!("drivers: {error}"))?,
+                tcp: serde_json::from_str(tcp).map_err(|error| format!("invalid TCP setting: {error}"))?,
+                drivers: serde_json::from_str(drivers)
+                    .map_err(|error| format!("invalid driver settings: {error}"))?,
             }),
-            _ => Err("a node is started by the demo itself".to_owned()),
+            _ => Err("`node` is an internal command that only the demo itself runs".to_owned()),
         }
     }
 }

@@ -1,8 +1,8 @@
-//! What a file comes to: workers say it, and the parent compares.
+//! The summary of a file's content. Workers compute it, and the parent checks it against its own.
 
 use serde::{Deserialize, Serialize};
 
-/// What is known of a file's content.
+/// The size, line count, word count and hash of a file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Summary {
     pub(crate) bytes: u64,
@@ -11,7 +11,7 @@ pub(crate) struct Summary {
     pub(crate) blake3: String,
 }
 
-/// Counts and hashes a content that comes in pieces; the demo itself checks the workers with it, on the whole at once.
+/// Computes a `Summary` incrementally from chunks. The parent uses it too, to compute the expected results.
 #[derive(Default)]
 pub(crate) struct Counter {
     hasher: blake3::Hasher,

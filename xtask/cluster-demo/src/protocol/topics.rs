@@ -1,14 +1,15 @@
-//! What the demo's publishers and subscribers say. Each topic has one publisher, and its messages are the numbers from 1 on.
+//! The orders and notices of the topics scenario. Each topic has one publisher, whose messages are the
+//! numbers from 1 upward.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
 
-/// Numbers without a gap: the first and the last.
+/// An inclusive range of consecutive numbers, as its first and last number.
 pub(crate) type Run = (u64, u64);
 
-/// Adds a number to those that came before it.
+/// Appends `number` to `runs`, extending the last run if the number is consecutive.
 pub(crate) fn extend(runs: &mut Vec<Run>, number: u64) {
     match runs.last_mut() {
         Some((_, last)) if last.checked_add(1) == Some(number) => *last = number,
@@ -16,44 +17,45 @@ pub(crate) fn extend(runs: &mut Vec<Run>, number: u64) {
     }
 }
 
-/// What publishers are to do.
+/// The parent's current instructions to all publishers.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Course {
-    /// How many subscribers have come. What is published by a publisher that knows of a subscriber has to reach it. Before the first one
-    /// nothing is published.
+    /// The number of subscriptions so far. A message published in a round must reach every subscriber of that
+    /// round or an earlier one. Nothing is published in round 0.
     pub(crate) round: u64,
-    /// Publish nothing more.
+    /// Whether publishers must stop.
     pub(crate) is_over: bool,
 }
 
-/// From a control node, or from a client of MQTT at one.
+/// A report in the topics scenario, from a control node or from an MQTT client connected to it.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) enum TopicsSaid {
-    /// The control node lets clients of MQTT in. Its programs have subscribed before.
+    /// The control node's own subscribers are ready, and it accepts MQTT clients at `address`.
     Listening { address: SocketAddr },
-    /// A subscriber gets what is published from now on.
+    /// The subscriber `who` has subscribed, and must receive what is published from now on.
     Subscribed { who: String, is_program: bool },
-    /// What a subscriber has got since it said so last: by topic, in the order in which it came.
+    /// The numbers that `who` has received since its last report, by topic and in order of arrival.
     Heard { who: String, topics: BTreeMap<String, Vec<Run>> },
-    /// The connection of a client has ended.
+    /// The connection of the MQTT client `who` has ended.
     Disconnected { who: String, why: String },
-    /// How far a publisher is.
+    /// A publisher's progress.
     Published(Published),
-    /// How many messages were published at the control node, and how many it has given to others, one for each node.
+    /// The total number of messages published on the control node, and the number forwarded, counted once per
+    /// destination node.
     Forwarded { published: u64, forwarded: u64 },
 }
 
-/// How far the publisher of a topic is.
+/// The progress of a topic's publisher.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Published {
     pub(crate) topic: String,
-    /// Of which round the publisher knows.
+    /// The latest round that the publisher knows of.
     pub(crate) round: u64,
-    /// The number that it publishes next.
+    /// The next number to publish.
     pub(crate) next: u64,
-    /// What was acknowledged since it said so last.
+    /// The numbers that were acknowledged since the last report.
     pub(crate) acknowledged: Vec<Run>,
-    /// It publishes nothing more, and waits for no acknowledgement.
+    /// Whether the publisher has stopped, and has no message in flight.
     pub(crate) is_over: bool,
 }
 
@@ -62,7 +64,7 @@ impl Published {
         Self { topic, round: 0, next: 1, acknowledged: Vec::new(), is_over: false }
     }
 
-    /// What the parent is told now.
+    /// Returns a report for the parent, and clears the acknowledged numbers.
     pub(crate) fn take(&mut self) -> Self {
         let acknowledged = std::mem::take(&mut self.acknowledged);
         Self { acknowledged, ..self.clone() }

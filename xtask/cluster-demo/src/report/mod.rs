@@ -1,4 +1,4 @@
-//! What the demo found, as JSON and as a verdict.
+//! The demo's results: the JSON report, and the checks that decide whether the run passed.
 
 use std::collections::BTreeMap;
 
@@ -8,80 +8,83 @@ use crate::cluster::Change;
 use crate::options::{Options, Part};
 use crate::shown::{ContainersFound, DataFound, JobsFound, ModulesFound, TopicsFound};
 
-/// A control node that was killed.
+/// The measurements after a control node was killed. Times count from the kill.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub(crate) struct KilledControl {
-    /// Until another control node saw it down.
+    /// Milliseconds until another control node reported it down.
     pub(crate) detected_ms: u64,
-    /// Until the last of its workers had a proxy again.
+    /// Milliseconds until all its workers had a new proxy.
     pub(crate) rehosted_ms: u64,
-    /// How many workers' proxies it hosted, which all moved.
+    /// The number of workers that it hosted, all of which moved.
     pub(crate) proxies_moved: usize,
-    /// Until every proxy was where the ring without it says.
+    /// Milliseconds until every worker was hosted by its owner in the new ring.
     pub(crate) settled_ms: u64,
 }
 
-/// A worker that was killed.
+/// The measurements after a worker was killed.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub(crate) struct KilledWorker {
-    /// Until its control node called it `NotConnected`.
+    /// Milliseconds from the kill until the worker's control node reported it as `NotConnected`.
     pub(crate) detected_ms: u64,
-    /// The same, by the name that says what is measured.
+    /// The same value as `detected_ms`, under a more specific name.
     pub(crate) not_connected_ms: u64,
 }
 
-/// A control node that joined.
+/// The measurements after a control node joined.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub(crate) struct JoinedControl {
-    /// How many workers have another host since.
+    /// The number of workers that changed host.
     pub(crate) proxies_moved: usize,
-    /// The share of the partitions that is its due, from 0 to 1.
+    /// The new node's fair share of the partitions, from 0 to 1.
     pub(crate) ideal_share: f64,
-    /// The share of the partitions that it owns.
+    /// The new node's actual share of the partitions, from 0 to 1.
     pub(crate) share: f64,
-    /// From its start until all control nodes see it own partitions.
+    /// Milliseconds from the node's start until all control nodes saw it own partitions.
     pub(crate) active_ms: u64,
-    /// From then until every proxy was where the ring with it says.
+    /// Milliseconds from the end of `active_ms` until every worker was hosted by its owner in the new ring.
     pub(crate) settled_ms: u64,
-    /// Requests to workers that lived which had no answer, from its start until then.
+    /// The number of requests to live workers that failed between the node's start and the cluster settling.
     pub(crate) requests_failed_by_move: u64,
-    /// Of these, requests of the control node that joined, which asks as soon as it owns partitions.
+    /// The number of those failed requests that the new node sent. It starts sending as soon as it owns
+    /// partitions.
     pub(crate) requests_failed_of_newcomer: u64,
-    /// Why requests failed meanwhile, and how often; those to workers that had died are here too.
+    /// The number of requests that failed during the join, by error message. Includes requests to dead
+    /// workers.
     pub(crate) requests_failed_reasons: BTreeMap<String, u64>,
-    /// Events that did not fit an outbox meanwhile.
+    /// The number of events that were lost to a full outbox during the join.
     pub(crate) gaps: u64,
-    /// Events that were handled twice meanwhile.
+    /// The number of events that were handled twice during the join.
     pub(crate) duplicates: u64,
 }
 
-/// A worker that joined.
+/// The measurements after a worker joined.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub(crate) struct JoinedWorker {
-    /// Until it had a proxy.
+    /// Milliseconds from the worker's start until it had a proxy.
     pub(crate) ready_ms: u64,
 }
 
-/// A control node that left in order.
+/// The measurements after a control node left gracefully.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub(crate) struct LeftControl {
     pub(crate) node: String,
-    /// How many workers it hosted when it was told to leave.
+    /// The number of workers that the node hosted when it was ordered to leave.
     pub(crate) workers_before: usize,
-    /// How many of them had another host before its process ended.
+    /// The number of those workers that had another host before the node exited.
     pub(crate) moved_before_exit: usize,
-    /// How often a worker that lives was called not connected, from then until every proxy was at its ring owner.
+    /// The number of times that a live worker was reported as not connected, from the order until the cluster
+    /// settled.
     pub(crate) not_connected_seen: u64,
-    /// Requests of the other control nodes, to workers that live, which had no answer in the same time.
+    /// The number of requests to live workers that failed, from the order until the cluster settled.
     pub(crate) requests_failed: u64,
-    /// From the moment at which it had finished its own calls until its process had ended.
+    /// Milliseconds from the node finishing its own calls until its process exited.
     pub(crate) left_ms: u64,
-    /// From then until every proxy was at its ring owner.
+    /// Milliseconds from the node's exit until every worker was hosted by its owner, or `None` on timeout.
     pub(crate) settled_ms: Option<u64>,
 }
 
 impl LeftControl {
-    /// Whether no caller noticed that it went.
+    /// Returns whether all workers were handed over without any caller noticing.
     fn is_unnoticed(&self) -> bool {
         let moved = self.moved_before_exit == self.workers_before;
         moved && self.not_connected_seen == 0 && self.requests_failed == 0 && self.settled_ms.is_some()
@@ -89,57 +92,59 @@ impl LeftControl {
 }
 
 impl JoinedControl {
-    /// Whether no caller noticed that it took its share.
+    /// Returns whether the join caused no failed request and no lost or duplicate event.
     fn is_unnoticed(&self) -> bool {
         self.requests_failed_by_move == 0 && self.gaps == 0 && self.duplicates == 0
     }
 }
 
 impl PausedControl {
-    /// Whether the same process has its share again, and no other one has.
+    /// Returns whether the node regained its workers without restarting, and no worker has a second host.
     fn is_back(&self) -> bool {
         self.settled_ms.is_some() && self.owners_per_worker_max == 1 && !self.restarted
     }
 }
 
-/// A control node that was stopped for 20 s, and went on. Times count from the moment at which it
-/// went on, but for the first.
+/// The measurements after a control node was frozen for 20 s and resumed. Times count from the resume, except
+/// for `detected_ms`.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub(crate) struct PausedControl {
     pub(crate) node: String,
-    /// From the stop until another control node saw it down; nothing if none did.
+    /// Milliseconds from the freeze until another control node reported it down, or `None` if none did.
     pub(crate) detected_ms: Option<u64>,
-    /// Until all control nodes saw all of them alive and owning, and went on to for eight seconds.
+    /// Milliseconds until all control nodes saw each other as alive and active, and kept doing so for eight
+    /// seconds.
     pub(crate) views_agree_ms: u64,
-    /// Until every proxy was at its ring owner.
+    /// Milliseconds until every worker was hosted by its owner, or `None` on timeout.
     pub(crate) settled_ms: Option<u64>,
-    /// How many control nodes at most said that they host the same worker, from then on for three seconds.
+    /// The largest number of control nodes that reported hosting the same worker, in the three seconds after
+    /// the cluster settled.
     pub(crate) owners_per_worker_max: usize,
-    /// Whether its process has ended, or has taken another generation.
+    /// Whether the node's process exited or started a new generation.
     pub(crate) restarted: bool,
 }
 
-/// A worker that was stopped and not killed.
+/// The measurements after a worker was frozen.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub(crate) struct SilentWorker {
     pub(crate) node: String,
-    /// Until its control node called it `NotConnected`.
+    /// Milliseconds from the freeze until the worker's control node reported it as `NotConnected`.
     pub(crate) not_connected_ms: u64,
 }
 
-/// A control node that was stopped and not killed. Times count from the stop.
+/// The measurements after a control node was frozen and never resumed. Times count from the freeze.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub(crate) struct SilentControl {
     pub(crate) node: String,
-    /// Until another control node saw it down.
+    /// Milliseconds until another control node reported it down.
     pub(crate) detected_ms: u64,
-    /// Until the last of its workers had a proxy elsewhere.
+    /// Milliseconds until all its workers had a proxy on another node.
     pub(crate) rehosted_ms: u64,
-    /// Until every proxy was where the ring without it says.
+    /// Milliseconds until every worker was hosted by its owner in the new ring, or `None` on timeout.
     pub(crate) settled_ms: Option<u64>,
 }
 
-/// What was measured on the way.
+/// The measurements of all scenarios. A scenario's field is `None` if it did not run or did not complete.
 #[derive(Debug, Clone, Default, PartialEq, Serialize)]
 pub(crate) struct Findings {
     pub(crate) formed_ms: u64,
@@ -156,58 +161,69 @@ pub(crate) struct Findings {
     pub(crate) data: Option<DataFound>,
     pub(crate) wasm: Option<ModulesFound>,
     pub(crate) docker: Option<ContainersFound>,
-    /// Processes that ended without an order.
+    /// The number of processes that exited unexpectedly.
     pub(crate) ended_by_themselves: u64,
     pub(crate) rss_bytes_max: u64,
-    /// Whether the script was there and came to its end.
+    /// Whether the script ran to completion.
     pub(crate) script_done: bool,
 }
 
 impl Findings {
-    /// Whether what is shown beside files is as it should be.
+    /// Runs the checks of an optional scenario, calling `must` with each result and its description.
     fn judge_shown(&self, part: Part, must: &mut impl FnMut(bool, &str)) {
         match part {
             Part::Jobs => {
                 let jobs = self.jobs.clone().unwrap_or_default();
-                must(jobs.is_kept(), "a job is kept at its number, and what was lost is replaced");
-                must(jobs.doubled == 0, "no instance of a job runs twice in a cluster at rest");
+                must(jobs.is_kept(), "a job keeps its instance count, and lost instances are replaced");
+                must(jobs.doubled == 0, "no instance of a job runs twice in a stable cluster");
             }
             Part::Topics => {
                 let topics = self.topics.clone().unwrap_or_default();
                 must(
                     topics.is_shown(),
-                    "programs and MQTT clients publish, and nearly all messages are acknowledged",
+                    "applications and MQTT clients publish, and over 90 % of the messages are acknowledged",
                 );
                 must(
                     topics.missing == 0,
-                    "each acknowledged message reaches every subscriber whose control node lives",
+                    "every acknowledged message reaches every subscriber on a live control node",
                 );
                 let is_in_order = topics.twice == 0 && topics.out_of_order == 0;
-                must(is_in_order, "no program gets a message twice or out of order");
+                must(is_in_order, "no application receives a message twice or out of order");
+                must(topics.cut_off == 0, "no MQTT client is disconnected while all control nodes are alive");
                 must(
-                    topics.cut_off == 0,
-                    "no MQTT client is cut off from a control node that lives while all do",
+                    topics.are_gone_given_up(),
+                    "forwarding to a lost control node stops within five seconds",
                 );
-                must(topics.are_gone_given_up(), "a lost control node is sent no message after five seconds");
             }
             Part::Data => {
                 let data = self.data.clone().unwrap_or_default();
                 must(
                     data.is_kept(),
-                    "each acknowledged object is there, and each acknowledged record counts once",
+                    "every acknowledged object is intact, and every acknowledged record is applied \
+                     exactly once",
                 );
             }
             Part::Wasm => {
                 let wasm = self.wasm.clone().unwrap_or_default();
-                must(wasm.is_shown(), "shipped code is called, switched and rolled back at every worker");
-                must(wasm.is_right(), "shipped code returns what it should, and fails only by a kill");
-                must(wasm.modules_lost == 0, "no worker that lives loses a module");
+                must(
+                    wasm.is_shown(),
+                    "the WebAssembly module is called, switched and rolled back on every worker",
+                );
+                must(
+                    wasm.is_right(),
+                    "WebAssembly calls return correct results, and fail only because of a killed node",
+                );
+                must(wasm.modules_lost == 0, "no live worker loses a module");
             }
             Part::Docker => {
                 let docker = self.docker.clone().unwrap_or_default();
-                must(docker.is_shown(), "containers end well, fail, and are stopped");
-                must(docker.is_right(), "containers end as they should, and errands fail only by a kill");
-                must(docker.left == 0, "no container is left by a worker that ends in order");
+                must(docker.is_shown(), "containers succeed, fail and are stopped at least once each");
+                must(
+                    docker.is_right(),
+                    "containers exit as expected, and container operations fail only because of a \
+                     killed node",
+                );
+                must(docker.left == 0, "a worker that stops gracefully leaves no container behind");
             }
             Part::Kill | Part::Join | Part::Pause | Part::Leave | Part::Silence => {}
         }
@@ -226,7 +242,7 @@ pub(crate) struct Report {
     pub(crate) lost: u64,
     pub(crate) requests: usize,
     pub(crate) requests_failed: u64,
-    /// Why they failed, and how often.
+    /// The number of failed requests, by error message.
     pub(crate) requests_failed_reasons: BTreeMap<String, u64>,
     pub(crate) request_p50_us: u64,
     pub(crate) request_p99_us: u64,
@@ -243,7 +259,8 @@ pub(crate) struct Report {
 }
 
 impl Report {
-    /// What must hold and does not. A user who quits early has asked for less.
+    /// Returns the descriptions of the checks that failed. The scenario checks are skipped if the script did
+    /// not complete, for example because the user quit early.
     pub(crate) fn failures(&self, options: &Options) -> Vec<String> {
         let mut failures = Vec::new();
         let mut must = |holds: bool, what: &str| {
@@ -253,40 +270,43 @@ impl Report {
         };
         let found = &self.findings;
         must(self.mismatches == 0 && self.lost == 0, "no result differs from the local computation");
-        must(self.duplicates == 0, "no event is handled twice outside a crash");
+        must(self.duplicates == 0, "no event is handled twice without a crash");
         must(self.gaps == 0, "no event of a surviving task is missing");
-        must(self.orphans == 0, "no process is left");
-        must(found.ended_by_themselves == 0, "no process ends by itself");
+        must(self.orphans == 0, "no process is left running");
+        must(found.ended_by_themselves == 0, "no process exits unexpectedly");
         if !found.script_done {
             return failures;
         }
-        must(self.verified, "every file comes back right");
+        must(self.verified, "every file yields the correct result");
         must(self.requests > 0, "requests are answered");
         for part in &options.parts {
             match part {
                 Part::Kill => {
                     let killed = &found.killed_control;
-                    must(killed.is_some(), "the workers of the killed control node have a proxy again");
-                    must(found.killed_worker.is_some(), "the killed worker is seen as not connected");
+                    must(killed.is_some(), "the workers of the killed control node get new proxies");
+                    must(found.killed_worker.is_some(), "the killed worker is reported as not connected");
                 }
                 Part::Join => {
                     let joined = &found.joined_control;
-                    must(joined.is_some(), "the joined control node takes its share");
+                    must(joined.is_some(), "the new control node takes over its share of the partitions");
                     let unnoticed = joined.as_ref().is_none_or(JoinedControl::is_unnoticed);
-                    must(unnoticed, "no request fails and no event is missing because workers move");
-                    must(found.joined_worker.is_some(), "the joined worker has a proxy");
+                    must(unnoticed, "no request fails and no event is lost while workers move");
+                    must(found.joined_worker.is_some(), "the new worker gets a proxy");
                 }
                 Part::Leave => must(
                     found.left_control.as_ref().is_some_and(LeftControl::is_unnoticed),
-                    "a control node hands everything over before it goes, and no caller notices",
+                    "a leaving control node hands over all its workers without any caller noticing",
                 ),
                 Part::Pause => must(
                     found.paused_control.as_ref().is_some_and(PausedControl::is_back),
-                    "a stopped control node comes back, and is the only one that has its share again",
+                    "a frozen control node recovers, and is the only host of its workers again",
                 ),
                 Part::Silence => {
-                    must(found.silent_worker.is_some(), "a silent worker is seen as not connected");
-                    must(found.silent_control.is_some(), "a silent control node is given up");
+                    must(found.silent_worker.is_some(), "a frozen worker is reported as not connected");
+                    must(
+                        found.silent_control.is_some(),
+                        "a frozen control node is declared dead, and its workers fail over",
+                    );
                 }
                 Part::Jobs | Part::Topics | Part::Data | Part::Wasm | Part::Docker => {
                     found.judge_shown(*part, &mut must)

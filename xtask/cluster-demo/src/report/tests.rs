@@ -1,4 +1,4 @@
-//! What must hold, and whether the report says so.
+//! Tests of the checks that decide whether a run passed.
 
 use super::*;
 
@@ -35,11 +35,14 @@ fn what_was_asked_for_and_not_found_is_a_failure() {
     let done = Findings { script_done: true, ..Findings::default() };
     assert_eq!(
         report(done.clone()).failures(&options),
-        ["a control node hands everything over before it goes, and no caller notices"]
+        ["a leaving control node hands over all its workers without any caller noticing"]
     );
-    assert!(report(Findings::default()).failures(&options).is_empty(), "the user has quit before");
+    assert!(
+        report(Findings::default()).failures(&options).is_empty(),
+        "the user quit before the script completed"
+    );
     let broken = Report { gaps: 1, ..report(Findings::default()) };
-    assert_eq!(broken.failures(&options).len(), 1, "what is wrong is wrong at any time");
+    assert_eq!(broken.failures(&options).len(), 1, "a gap is a failure even if the user quit early");
 }
 
 #[test]
@@ -62,7 +65,7 @@ fn what_was_shown_beside_files_is_judged() {
         let found = Findings { script_done: true, jobs, wasm, docker, ..Findings::default() };
         report(found).failures(&options).len()
     };
-    assert_eq!(judged(&jobs, &wasm, &docker), 0, "a kill explains failures");
+    assert_eq!(judged(&jobs, &wasm, &docker), 0, "failures caused by a kill are expected");
     assert_eq!(judged(&JobsFound { doubled: 1, ..jobs.clone() }, &wasm, &docker), 1);
     assert_eq!(judged(&JobsFound { running_at_end: 2, ..jobs.clone() }, &wasm, &docker), 1);
     assert_eq!(judged(&jobs, &ModulesFound { failed: 3, ..wasm.clone() }, &docker), 1);

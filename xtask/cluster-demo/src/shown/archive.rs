@@ -1,20 +1,22 @@
-//! An image archive, as `docker save` writes it, made by hand of a static busybox: so that no registry is needed.
+//! Builds an image archive in the format of `docker save` from a static busybox, so that no registry is
+//! needed.
 
 use std::fs;
 
 use ring::digest::{SHA256, digest};
 use serde_json::json;
 
-/// Where Debian puts it.
+/// The path at which Debian installs busybox.
 const BUSYBOX: &str = "/bin/busybox";
 
-/// The programs of busybox that the demo's containers use.
+/// The busybox applets that the demo's containers use.
 const PROGRAMS: &[&str] = &["sh", "echo", "sleep", "test", "touch"];
 
-/// The archive of an image of this name.
+/// Builds the archive of an image tagged `image`.
 pub(crate) fn make(image: &str) -> Result<Vec<u8>, String> {
-    let busybox = fs::read(BUSYBOX)
-        .map_err(|error| format!("{BUSYBOX}: {error}: install the Debian package busybox-static"))?;
+    let busybox = fs::read(BUSYBOX).map_err(|error| {
+        format!("cannot read {BUSYBOX}: {error}; install the Debian package busybox-static")
+    })?;
     let mut layer = Tar::default();
     layer.folder("bin/");
     layer.file("bin/busybox", 0o755, &busybox);
@@ -40,12 +42,13 @@ pub(crate) fn make(image: &str) -> Result<Vec<u8>, String> {
     Ok(tar.end())
 }
 
-/// The hash, in hexadecimal digits.
+/// Returns the SHA-256 hash of `bytes` in hexadecimal.
 fn sha256(bytes: &[u8]) -> String {
     digest(&SHA256, bytes).as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// A tar file that grows (POSIX.1-1988, ustar). Names are the demo's own, and short.
+/// A minimal writer of tar archives (POSIX.1-1988, ustar). It supports only short names, which is all the
+/// demo needs.
 #[derive(Default)]
 struct Tar(Vec<u8>);
 

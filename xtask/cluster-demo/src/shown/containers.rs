@@ -1,5 +1,5 @@
-//! Containers as tasks: each worker is sent an image, and runs containers of it that end well, that fail, and that are stopped;
-//! every exit code and the last line of output are compared.
+//! The checks of the container scenario. Each worker loads an image, and runs containers that succeed, fail
+//! or are stopped. Every exit code and last line of output is verified.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -9,35 +9,37 @@ use serde::Serialize;
 use super::Failure;
 use crate::protocol::{ContainerErrand, ContainerOutcome, Script};
 
-/// What was found, for the report.
+/// The results of the container scenario.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub(crate) struct ContainersFound {
     pub(crate) images_loaded: u64,
-    /// Containers that were begun.
+    /// The number of containers that were started.
     pub(crate) started: u64,
-    /// Containers that ended as they should: well, with an error, and because they were stopped.
+    /// The numbers of containers that exited as expected: successfully, with the intended error, and after
+    /// being stopped.
     pub(crate) succeeded: u64,
     pub(crate) failed_as_told: u64,
     pub(crate) stopped: u64,
-    /// Containers that ended otherwise than they should.
+    /// The number of containers with an unexpected exit code or output.
     pub(crate) wrong: u64,
-    /// Errands that failed.
+    /// The number of operations that failed.
     pub(crate) failed: u64,
-    /// Of these, such as were under way when a node was killed or stopped, or shortly after.
+    /// The number of failed operations that were in flight when a node was killed or frozen, or began shortly
+    /// after.
     pub(crate) failed_by_kill: u64,
-    /// Containers of workers that ended in order which the daemon still had then.
+    /// The number of containers that gracefully stopped workers left on the daemon.
     pub(crate) left: u64,
-    /// Containers of workers that were killed; the demo has removed them.
+    /// The number of containers that killed workers left on the daemon. The demo has removed them.
     pub(crate) left_by_kill: u64,
 }
 
 impl ContainersFound {
-    /// Containers that ended as they should.
+    /// Returns the number of containers that exited as expected.
     pub(crate) fn ended(&self) -> u64 {
         self.succeeded + self.failed_as_told + self.stopped
     }
 
-    /// Whether there was something of everything.
+    /// Returns whether at least one container of each kind exited as expected.
     pub(crate) fn is_shown(&self) -> bool {
         self.succeeded > 0 && self.failed_as_told > 0 && self.stopped > 0
     }
@@ -53,7 +55,7 @@ struct Dock {
     ended: u64,
 }
 
-/// See the module's page.
+/// Chooses each worker's next container operation, and checks the outcomes.
 pub(crate) struct Containers {
     pub(crate) is_closing: bool,
     pub(crate) found: ContainersFound,
@@ -62,11 +64,11 @@ pub(crate) struct Containers {
     numbers: u64,
 }
 
-/// How many kinds of scripts there are: a worker is done when it has run each.
+/// The number of `Script` kinds. A worker is done once it has run each kind.
 const SCRIPTS: u64 = 3;
 
 impl Containers {
-    /// With the file of the image archive.
+    /// Creates the checker. `archive` is the path of the image archive.
     pub(crate) fn new(archive: PathBuf) -> Self {
         Self {
             is_closing: false,
@@ -77,7 +79,7 @@ impl Containers {
         }
     }
 
-    /// Whether a worker has run a container of each kind.
+    /// Returns whether `worker` has run a container of each kind.
     pub(crate) fn is_done(&self, worker: &str) -> bool {
         self.docks.get(worker).is_some_and(|dock| dock.ended >= SCRIPTS)
     }
@@ -139,7 +141,7 @@ mod tests {
         let load = containers.next("w").unwrap();
         assert_eq!(load, ContainerErrand::Load("image".into()));
         containers.handle("w", &load, Err(Failure::ByKill));
-        assert_eq!(containers.next("w").as_ref(), Some(&load), "it is sent again");
+        assert_eq!(containers.next("w").as_ref(), Some(&load), "a failed load is retried");
         containers.handle("w", &load, Ok(ContainerOutcome::Loaded));
         while !containers.is_done("w") {
             let errand = containers.next("w").unwrap();

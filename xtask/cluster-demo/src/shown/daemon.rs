@@ -1,5 +1,5 @@
-//! The Docker daemon that the demo's workers use: the machine's own, or else a private one that is started for as long as the
-//! demo runs. Whichever it is, nothing of the demo is left there.
+//! The Docker daemon that the demo's workers use: the machine's own, or else a private one that runs for the
+//! duration of the demo. In both cases the demo removes its containers and image afterwards.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -18,47 +18,53 @@ use tokio::time::{interval, timeout};
 use super::archive;
 use crate::protocol::{DockerAccess, IMAGE};
 
-/// Where a daemon listens unless it is told otherwise.
+/// The default socket of the Docker daemon.
 const USUAL_SOCKET: &str = "/var/run/docker.sock";
 
-/// How long a daemon may take to answer: one that is there, in seconds, and one that was just started.
+/// The timeout of API requests in seconds, the timeout for a private daemon to start, and the interval at
+/// which it is polled.
 const ANSWER_MAX_S: u64 = 60;
 const START_MAX: Duration = Duration::from_secs(60);
 const START_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The labels that the driver gives to containers.
+/// The labels that the Docker driver sets on containers.
 const CLUSTER_LABEL: &str = "phalanx.cluster";
 const WORKER_LABEL: &str = "phalanx.worker";
 
-/// What is missing where there is no daemon.
-const ADVICE: &str = "start a Docker daemon and name its socket (DOCKER_HOST=unix://…), or run this as root with the Debian \
-                      packages docker.io and busybox-static installed";
+/// The advice in errors about a missing daemon.
+const ADVICE: &str = "start a Docker daemon and set DOCKER_HOST=unix://… to its socket, or run the demo as root with the \
+     Debian packages docker.io and busybox-static installed";
 
-/// See the module's page.
+/// A connection to the Docker daemon, and the demo's image archive.
 pub(crate) struct Daemon {
     api: Api,
     access: DockerAccess,
     archive: PathBuf,
-    /// It ends with this value.
+    /// The private daemon, if the demo started one. Dropping it stops the daemon.
     own: Option<Own>,
 }
 
 impl Daemon {
-    /// Finds a daemon or starts one, and makes the image, in this folder.
+    /// Builds the image archive in `directory`, and connects to a daemon, starting a private one if
+    /// necessary.
     ///
     /// # Errors
-    /// What is missing, and what to install.
+    /// Fails if busybox or a daemon is not available, with a message that says what to install.
     pub(crate) async fn find(folder: &Path) -> Result<Self, String> {
         let image = archive::make(IMAGE)?;
         let archive = folder.join("image.tar");
-        fs::write(&archive, image).map_err(|error| format!("{}: {error}", archive.display()))?;
+        fs::write(&archive, image).map_err(|error| format!("cannot write {}: {error}", archive.display()))?;
         let (api, socket, own) = match std::env::var("DOCKER_HOST") {
             Ok(host) => {
                 let path = host.strip_prefix("unix://").ok_or_else(|| {
-                    format!("DOCKER_HOST is {host}, and the driver needs a Unix socket: {ADVICE}")
+                    format!("DOCKER_HOST is {host}, but the Docker driver needs a Unix socket: {ADVICE}")
                 })?;
                 let api = connect(Path::new(path)).await;
-                (api.ok_or_else(|| format!("no daemon answers at {host}: {ADVICE}"))?, path.into(), None)
+                (
+                    api.ok_or_else(|| format!("cannot connect to a Docker daemon at {host}: {ADVICE}"))?,
+                    path.into(),
+                    None,
+                )
             }
             Err(_) => match connect(Path::new(USUAL_SOCKET)).await {
                 Some(api) => (api, USUAL_SOCKET.into(), None),
@@ -73,25 +79,25 @@ impl Daemon {
         Ok(Self { api, access: DockerAccess { socket, label }, archive, own })
     }
 
-    /// What a worker has to know.
+    /// Returns the settings that a worker needs to use the daemon.
     pub(crate) fn access(&self) -> DockerAccess {
         self.access.clone()
     }
 
-    /// The file of the image.
+    /// Returns the path of the image archive.
     pub(crate) fn archive(&self) -> PathBuf {
         self.archive.clone()
     }
 
-    /// Whether it was started for this demo.
+    /// Returns whether the demo started this daemon itself.
     pub(crate) fn is_private(&self) -> bool {
         self.own.is_some()
     }
 
-    /// Removes everything of this demo. Says how many containers there were, by their workers.
+    /// Removes the demo's containers and image. Returns the number of containers that were left, by worker.
     ///
     /// # Errors
-    /// The daemon's words; something may be left.
+    /// Returns the daemon's error message. Containers or the image may then remain.
     pub(crate) async fn clear(&self) -> Result<BTreeMap<String, u64>, String> {
         let words = |error: bollard::errors::Error| error.to_string();
         let label = format!("{CLUSTER_LABEL}={}", self.access.label);
@@ -110,7 +116,7 @@ impl Daemon {
         }
         let options = RemoveImageOptionsBuilder::new().force(true).build();
         match self.api.remove_image(IMAGE, Some(options), None).await {
-            // It never came.
+            // A 404 means that the image was never loaded.
             Err(bollard::errors::Error::DockerResponseServerError { status_code: 404, .. }) | Ok(_) => {
                 Ok(found)
             }
@@ -119,14 +125,14 @@ impl Daemon {
     }
 }
 
-/// Connects to a daemon, if one answers.
+/// Connects to the daemon at `socket`. Returns `None` if it does not respond.
 async fn connect(socket: &Path) -> Option<Api> {
     let api = Api::connect_with_unix(&socket.to_string_lossy(), ANSWER_MAX_S, API_DEFAULT_VERSION).ok()?;
     let api = api.negotiate_version().await.ok()?;
     api.ping().await.ok().map(|_| api)
 }
 
-/// A daemon of the demo's own, without networks, on a folder of its own.
+/// A Docker daemon that the demo started, with networking disabled and its own temporary directory.
 struct Own {
     folder: TempDir,
     process: Child,
@@ -134,17 +140,19 @@ struct Own {
 
 impl Own {
     fn start() -> Result<Self, String> {
-        let absent =
-            |error: std::io::Error| format!("no Docker daemon answers, and none starts ({error}): {ADVICE}");
+        let absent = |error: std::io::Error| {
+            format!("no Docker daemon is running, and starting one failed ({error}): {ADVICE}")
+        };
         if !rustix::process::geteuid().is_root() {
-            return Err(format!("no Docker daemon answers at {USUAL_SOCKET}: {ADVICE}"));
+            return Err(format!("cannot connect to a Docker daemon at {USUAL_SOCKET}: {ADVICE}"));
         }
-        // A path of a socket has at most a hundred characters.
+        // Keep the name short, because a socket path is limited to about a hundred bytes.
         let folder = tempfile::Builder::new().prefix("pd-").tempdir().map_err(absent)?;
         let path = |name: &str| folder.path().join(name);
         fs::write(path("daemon.json"), "{}").map_err(absent)?;
         let log = File::create(path("log")).map_err(absent)?;
-        // The kernel ends it with the thread that starts it, the demo's first one, however that ends.
+        // With `--pdeathsig`, the kernel stops the daemon when the spawning thread, the demo's main thread,
+        // exits for any reason.
         let mut command = Command::new("setpriv");
         command.args(["--pdeathsig", "TERM", "dockerd", "--bridge=none", "--iptables=false"]);
         command.args([
@@ -171,7 +179,7 @@ impl Own {
         self.folder.path().join("docker.sock")
     }
 
-    /// Waits until it answers.
+    /// Waits until the daemon accepts API requests.
     async fn answers(mut self) -> Result<(Api, Self), String> {
         let answered = timeout(START_MAX, async {
             let mut ticks = interval(START_INTERVAL);
@@ -187,24 +195,25 @@ impl Own {
         });
         match answered.await {
             Ok(Some(api)) => Ok((api, self)),
-            Ok(None) => Err(format!(
-                "a Docker daemon of the demo's own does not run ({}): {ADVICE}",
+            Ok(None) => {
+                Err(format!("the demo's private Docker daemon exited ({}): {ADVICE}", self.last_word()))
+            }
+            Err(_) => Err(format!(
+                "the demo's private Docker daemon did not respond in time ({})",
                 self.last_word()
             )),
-            Err(_) => {
-                Err(format!("a Docker daemon of the demo's own does not answer ({})", self.last_word()))
-            }
         }
     }
 
     fn last_word(&self) -> String {
         let log = fs::read_to_string(self.folder.path().join("log")).unwrap_or_default();
-        log.lines().last().unwrap_or("it has said nothing").to_owned()
+        log.lines().last().unwrap_or("its log is empty").to_owned()
     }
 }
 
 impl Drop for Own {
-    /// Waits until it has ended, which takes a second; the demo has ended by then.
+    /// Stops the daemon and waits for it to exit. This blocks for about a second, but the demo has finished
+    /// by then.
     fn drop(&mut self) {
         if let Some(process) = i32::try_from(self.process.id()).ok().and_then(rustix::process::Pid::from_raw)
             && let Ok(None) = self.process.try_wait()
@@ -212,7 +221,7 @@ impl Drop for Own {
             let _ = rustix::process::kill_process(process, rustix::process::Signal::TERM);
             let _ = self.process.wait();
         }
-        // A namespace of the network is left mounted, and would keep the folder.
+        // The daemon leaves a network namespace mounted, which would prevent removing the directory.
         let mounts = fs::read_to_string("/proc/self/mounts").unwrap_or_default();
         let folder = self.folder.path().to_string_lossy();
         for mount in mounts.lines().filter_map(|line| line.split(' ').nth(1)) {

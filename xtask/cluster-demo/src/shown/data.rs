@@ -1,4 +1,4 @@
-//! The demo's data as the parent sees it: what was acknowledged, and what became of it.
+//! The checks of the data scenario: which writes were acknowledged, and whether they survived.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,36 +6,38 @@ use serde::Serialize;
 
 use crate::protocol::{Acknowledged, DataLoss, DataSaid, extend};
 
-/// What was found, for the report.
+/// The results of the data scenario.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub(crate) struct DataFound {
-    /// Objects and records that were acknowledged, by control nodes that were killed later too.
+    /// The numbers of acknowledged objects and records, including those of control nodes that were later
+    /// killed.
     pub(crate) objects: u64,
     pub(crate) records: u64,
-    /// Of these, what was not there in the end.
+    /// The numbers of acknowledged objects and records that were missing at the end, and of records that were
+    /// applied twice.
     pub(crate) objects_lost: u64,
     pub(crate) records_lost: u64,
     pub(crate) records_doubled: u64,
-    /// Whether all of it was looked for.
+    /// Whether the verification completed.
     pub(crate) checked: bool,
 }
 
 impl DataFound {
-    /// Whether all that was acknowledged is there, and there was something.
+    /// Returns whether some objects and records were acknowledged, and all of them were verified.
     pub(crate) fn is_kept(&self) -> bool {
         let is_whole = self.objects_lost == 0 && self.records_lost == 0 && self.records_doubled == 0;
         self.checked && is_whole && self.objects > 0 && self.records > 0
     }
 }
 
-/// See the module's page.
+/// The parent's record of the acknowledged writes, and of their verification.
 #[derive(Debug, Default)]
 pub(crate) struct Data {
-    /// Whether the set is made, once that was asked for.
+    /// The result of creating the set, once it has been reported.
     pub(crate) created: Option<Result<(), String>>,
     pub(crate) checked: Option<Result<DataLoss, String>>,
     pub(crate) acknowledged: BTreeMap<String, Acknowledged>,
-    /// The control nodes that write nothing more.
+    /// The control nodes whose writers have stopped.
     resting: BTreeSet<String>,
 }
 
@@ -57,7 +59,7 @@ impl Data {
         }
     }
 
-    /// Whether these write nothing more, as far as they ever did.
+    /// Returns whether each of `controls` has stopped writing, or never wrote.
     pub(crate) fn rest<'c>(&self, mut controls: impl Iterator<Item = &'c String>) -> bool {
         controls.all(|control| self.resting.contains(control) || !self.acknowledged.contains_key(control))
     }
@@ -96,8 +98,8 @@ mod tests {
         let (one, two) = ("c1".to_owned(), "c2".to_owned());
         assert!(!data.rest([&one, &two].into_iter()));
         data.handle("c2", DataSaid::Rests);
-        assert!(data.rest([&two].into_iter()), "the other one was killed");
-        assert!(!data.found().is_kept(), "no keeper has looked");
+        assert!(data.rest([&two].into_iter()), "c1 was killed, so it is not waited for");
+        assert!(!data.found().is_kept(), "the data has not been verified yet");
         data.handle("c2", DataSaid::Checked(Ok(DataLoss::default())));
         assert_eq!((data.found().objects, data.found().records, data.found().is_kept()), (6, 3, true));
         data.handle("c2", DataSaid::Checked(Ok(DataLoss { records: 1, ..DataLoss::default() })));

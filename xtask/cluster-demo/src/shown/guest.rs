@@ -1,23 +1,23 @@
-//! The demo's own module: two versions of a function that counts words, made from text and signed when the demo starts.
-//! The private key stays in the parent; workers know the public one.
+//! The demo's WebAssembly module: two versions of a function that counts words, compiled from WAT and signed
+//! when the demo starts. The private key stays in the parent, and workers get the public key.
 
 use crate::protocol::Signed;
 
-/// What the parent has made.
+/// Both signed versions of the demo's module, and the key to verify them.
 pub(crate) struct Guest {
     pub(crate) versions: [Signed; 2],
-    /// The public key, as workers are told it.
+    /// The signer's public key, in the text form that is passed to workers.
     pub(crate) key: String,
 }
 
 #[cfg(not(feature = "wasm"))]
 pub(crate) fn make() -> Result<Guest, String> {
-    Err("this build of the demo runs no WebAssembly: run `cargo xtask cluster-demo --with wasm`, which builds it in, or build \
-         the package cluster-demo with `--features wasm`"
+    Err("this build of the demo has no WebAssembly support: run `cargo xtask cluster-demo --with wasm`, \
+         or build the cluster-demo package with `--features wasm`"
         .to_owned())
 }
 
-/// Which bytes part words, in the two versions.
+/// Each version's WAT expression that tests whether a byte separates words.
 #[cfg(feature = "wasm")]
 const SEPARATES: [&str; 2] =
     ["(i32.eq (local.get $byte) (i32.const 32))", "(i32.le_u (local.get $byte) (i32.const 32))"];
@@ -37,7 +37,8 @@ pub(crate) fn make() -> Result<Guest, String> {
     Ok(Guest { versions: [sign(0)?, sign(1)?], key: signer.key().to_string() })
 }
 
-/// A guest that counts the words of its input, as four bytes, the lowest first.
+/// Returns the WAT source of a guest that counts the words in its input. The guest returns the count as a
+/// little-endian `u32`.
 #[cfg(feature = "wasm")]
 fn source(separates: &str) -> String {
     format!(

@@ -1,4 +1,4 @@
-//! The demo's job as the parent sees it: so many instances are asked for, and it is looked whether each runs once.
+//! The checks of the job scenario: every instance of the job must run exactly once.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,45 +7,46 @@ use serde::Serialize;
 use crate::cluster::Board;
 use crate::protocol::{Held, JobSeen};
 
-/// How many instances there are to be.
+/// The job's desired number of instances.
 pub(crate) const DESIRED: u32 = 3;
 
-/// What was found, for the report.
+/// The results of the job scenario.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub(crate) struct JobsFound {
     pub(crate) desired: u32,
-    /// How many instances ran at the end, by the word of the workers.
+    /// The number of instances that were running at the end, according to the workers.
     pub(crate) running_at_end: usize,
-    /// How often an instance was started anew, because its worker was lost.
+    /// The number of times that an instance was restarted because its worker was lost.
     pub(crate) replaced: u64,
-    /// From the kill of a worker that had an instance until all of them ran again; nothing if they did not.
+    /// Milliseconds from killing a worker with an instance until all instances were running again, or `None`
+    /// on timeout.
     pub(crate) replaced_ms: Option<u64>,
-    /// How often two of one instance ran while the cluster was at rest.
+    /// The number of reports in which an instance ran twice while the cluster was stable.
     pub(crate) doubled: u64,
 }
 
 impl JobsFound {
-    /// Whether all instances ran in the end, and the one that was lost had been replaced.
+    /// Returns whether all instances were running at the end, and the lost one was replaced.
     pub(crate) fn is_kept(&self) -> bool {
         self.running_at_end == self.desired as usize && self.replaced > 0 && self.replaced_ms.is_some()
     }
 }
 
-/// See the module's page.
+/// The parent's view of the demo's job, built from the control nodes' reports.
 #[derive(Debug, Default)]
 pub(crate) struct Job {
-    /// Why it was not taken, once it was asked for.
+    /// The result of applying the job, once it has been reported.
     pub(crate) applied: Option<Result<(), String>>,
     pub(crate) replaced_ms: Option<u64>,
     running: usize,
     held: BTreeSet<Held>,
-    /// The attempt of each instance that was seen first, and last.
+    /// The first and the highest attempt number seen for each instance.
     attempts: BTreeMap<String, (u64, u64)>,
     doubled: u64,
 }
 
 impl Job {
-    /// A control node says how it is. Two of one instance count only while the cluster is at rest.
+    /// Handles a control node's report on the job. A duplicate instance counts only if the cluster is stable.
     pub(crate) fn handle(&mut self, seen: JobSeen, board: &Board, is_at_rest: bool) {
         let lives = |held: &Held| board.workers.contains(&held.worker);
         self.running = seen.running;
@@ -63,7 +64,8 @@ impl Job {
         self.held.iter().map(|held| &held.instance).collect::<BTreeSet<_>>().len()
     }
 
-    /// Whether all instances run once, on workers that live, by the word of the workers and by what is written down.
+    /// Returns whether every instance runs exactly once on a live worker, according to both the workers and
+    /// the job's stored state.
     pub(crate) fn is_whole(&self, board: &Board) -> bool {
         let wanted = DESIRED as usize;
         let lives = |held: &Held| board.workers.contains(&held.worker);
@@ -71,7 +73,7 @@ impl Job {
         all_live && self.held.len() == wanted && self.instances() == wanted && self.running == wanted
     }
 
-    /// A worker that has an instance.
+    /// Returns a live worker that runs an instance.
     pub(crate) fn holder(&self, board: &Board) -> Option<String> {
         let mut holders = self.held.iter().map(|held| &held.worker);
         holders.find(|worker| board.workers.contains(*worker)).cloned()
@@ -115,7 +117,10 @@ mod tests {
         assert!(job.is_whole(&board));
         assert_eq!(job.holder(&board).as_deref(), Some("w1"));
         board.worker_gone("w1");
-        assert!(!job.is_whole(&board), "what ran there does not count, whatever was said before");
+        assert!(
+            !job.is_whole(&board),
+            "instances on a dead worker do not count, even if they were reported earlier"
+        );
         board.workers.insert("w3".to_owned());
         let moved = [("#0", 2, "w3"), ("#1", 2, "w2"), ("#2", 1, "w2"), ("#0", 1, "w1")];
         job.handle(seen(&moved), &board, true);
@@ -124,7 +129,7 @@ mod tests {
         assert_eq!((found.running_at_end, found.replaced, found.doubled), (3, 2, 0));
         let twice = [("#0", 2, "w3"), ("#0", 3, "w2"), ("#1", 2, "w2"), ("#2", 1, "w2")];
         job.handle(seen(&twice), &board, false);
-        assert_eq!(job.found(&board).doubled, 0, "the cluster is in motion");
+        assert_eq!(job.found(&board).doubled, 0, "the cluster is not stable yet");
         job.handle(seen(&twice), &board, true);
         assert_eq!(job.found(&board).doubled, 1);
         assert!(!job.is_whole(&board));

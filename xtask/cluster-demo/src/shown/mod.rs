@@ -1,11 +1,11 @@
-//! What the demo shows beside files when it is asked to (`--with`), as the parent judges it.
+//! The parent's checks for the optional scenarios (`--with`).
 //!
-//! Each part has a file of the same name in four places: `protocol` says what parent and nodes tell each other about it,
-//! `node/parts` does it, this folder looks whether it comes out right, and `demo/showing` lets it take its course. Its name
-//! is a `Part` of the options, and its findings are in the report.
+//! Each scenario has a file of the same name in four places: `protocol` defines its messages,
+//! `node/scenarios` implements it on the nodes, this directory checks its results, and `demo/scenarios`
+//! drives it. It also has a `Scenario` variant in the options, and a section in the report.
 //!
-//! Most parts are errands. Each worker has one errand of each kind at a time, through one control node after the other,
-//! and the parent looks at every outcome.
+//! The WebAssembly and container scenarios consist of operations. Each worker runs one operation of each kind
+//! at a time. The operations are sent through the control nodes in turn, and the parent checks every outcome.
 
 #[cfg(all(feature = "docker", unix))]
 mod archive;
@@ -35,10 +35,11 @@ pub(crate) use jobs::{DESIRED, Job, JobsFound};
 pub(crate) use modules::{Modules, ModulesFound};
 pub(crate) use topics::{Fleet, Topics, TopicsFound};
 
-/// For how long after a kill a failure is put down to it: the promises about lost nodes are shorter, slow machines are not.
+/// How long after a kill a failure is attributed to it. Longer than the guaranteed recovery times, to allow
+/// for slow machines.
 const SHADOW: Duration = Duration::from_secs(15);
 
-/// An errand that a control node is to be given.
+/// An operation, with the worker to run it on and the control node to send it through.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Sent {
     pub(crate) number: u64,
@@ -47,12 +48,12 @@ pub(crate) struct Sent {
     pub(crate) errand: Errand,
 }
 
-/// How an errand failed.
+/// The presumed cause of a failed operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Failure {
-    /// A node was killed or stopped meanwhile or shortly before.
+    /// A node was killed or frozen during the operation, or shortly before it.
     ByKill,
-    /// Nothing explains it.
+    /// No killed or frozen node explains the failure.
     Unexplained,
 }
 
@@ -61,12 +62,12 @@ struct Flight {
     since: Instant,
 }
 
-/// See the module's page.
+/// Schedules the WebAssembly and container operations, and passes their outcomes to the scenarios' checks.
 #[derive(Default)]
 pub(crate) struct Errands {
     pub(crate) modules: Option<Modules>,
     pub(crate) containers: Option<Containers>,
-    /// Why errands failed, newest last, as far as nothing explains it.
+    /// The error messages of the unexplained failures, newest last.
     pub(crate) complaints: Vec<String>,
     flights: BTreeMap<u64, Flight>,
     next: u64,
@@ -74,17 +75,17 @@ pub(crate) struct Errands {
 }
 
 impl Errands {
-    /// A node was killed or stopped: what fails about now is no surprise.
+    /// Records that a node was killed or frozen, so that failures around this time are expected.
     pub(crate) fn killed(&mut self, now: Instant) {
         self.killed_at = Some(now);
     }
 
-    /// A node is gone: nobody will say what became of the errands that went through it, or to it.
+    /// Abandons the operations that run on or through `node`, since no result will arrive for them.
     pub(crate) fn node_lost(&mut self, node: &str) {
         self.flights.retain(|_, flight| flight.sent.control != node && flight.sent.worker != node);
     }
 
-    /// No further errand begins but those that look at what is there.
+    /// Stops starting operations, except those that each worker needs for its final check.
     pub(crate) fn close(&mut self) {
         if let Some(modules) = &mut self.modules {
             modules.is_closing = true;
@@ -94,7 +95,7 @@ impl Errands {
         }
     }
 
-    /// Whether every worker that lives has been through all that is to be shown; once closed, also looked at.
+    /// Returns whether every live worker has completed all steps and, after `close`, its final check.
     pub(crate) fn is_done(&self, board: &Board) -> bool {
         board.workers.iter().all(|worker| {
             self.modules.as_ref().is_none_or(|modules| modules.is_done(worker))
@@ -102,12 +103,12 @@ impl Errands {
         })
     }
 
-    /// Whether nothing is under way.
+    /// Returns whether no operation is in flight.
     pub(crate) fn is_idle(&self) -> bool {
         self.flights.is_empty()
     }
 
-    /// What is to be begun now.
+    /// Returns the operations to start now, and records them as in flight.
     pub(crate) fn begin(&mut self, board: &Board, now: Instant) -> Vec<Sent> {
         let controls: Vec<&String> = board.fit_controls().collect();
         let mut all = Vec::new();
@@ -131,7 +132,7 @@ impl Errands {
         all
     }
 
-    /// A control node says what became of an errand.
+    /// Handles a control node's result for operation `number`.
     pub(crate) fn handle(&mut self, number: u64, result: Result<Outcome, String>, board: &Board) {
         let Some(Flight { sent, since }) = self.flights.remove(&number) else { return };
         let was_near = self.killed_at.is_some_and(|at| at + SHADOW >= since);
@@ -140,7 +141,8 @@ impl Errands {
             if explained {
                 return Failure::ByKill;
             }
-            self.complaints.push(format!("{} through {}: {error}", sent.worker, sent.control));
+            self.complaints
+                .push(format!("an operation on {} through {} failed: {error}", sent.worker, sent.control));
             Failure::Unexplained
         });
         match (sent.errand, result) {

@@ -1,8 +1,8 @@
-//! Shipped code: each worker gets one version of a module after the other, is asked to call it all the time, is switched to
-//! the second one and back; and every count that it returns is compared.
+//! The checks of the WebAssembly scenario. Each worker receives both versions of a module, is called
+//! continuously, and is switched to the second version and back. Every returned count is verified.
 //!
-//! Steps may be taken twice, since a control node that is killed takes the answer with it; each of them is the same when it
-//! is done again. What a worker answers next is known at any time, since it has one errand at a time.
+//! Every step is idempotent, because it is repeated if a killed control node loses its result. A worker runs
+//! one operation at a time, so its next result is always predictable.
 
 use std::collections::BTreeMap;
 
@@ -11,31 +11,33 @@ use serde::Serialize;
 use super::Failure;
 use crate::protocol::{ModuleErrand, ModuleOutcome, Signed, VERSIONS};
 
-/// How many calls are compared before the next step: some seconds where many workers are called.
+/// The number of verified calls between steps. With many workers, they take a few seconds.
 const CALLS_PER_STEP: u32 = 20;
 
-/// What was found, for the report.
+/// The results of the WebAssembly scenario.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub(crate) struct ModulesFound {
-    /// Calls that returned something.
+    /// The number of calls that returned a result.
     pub(crate) calls: u64,
-    /// Of these, calls that returned another count, or by another version, than they should.
+    /// The number of unexpected results, such as a call that returned the wrong count or ran the wrong
+    /// version.
     pub(crate) wrong: u64,
-    /// Calls and steps that failed.
+    /// The number of calls and other operations that failed.
     pub(crate) failed: u64,
-    /// Of these, such as were under way when a node was killed or stopped, or shortly after.
+    /// The number of failed operations that were in flight when a node was killed or frozen, or began shortly
+    /// after.
     pub(crate) failed_by_kill: u64,
     pub(crate) modules_pushed: u64,
     pub(crate) switched: u64,
     pub(crate) rolled_back: u64,
-    /// Workers that were looked at in the end.
+    /// The number of workers whose modules were listed in the final check.
     pub(crate) workers_checked: usize,
-    /// Versions, and defaults, that were not there then.
+    /// The number of missing versions and wrong defaults in the final check.
     pub(crate) modules_lost: u64,
 }
 
 impl ModulesFound {
-    /// Whether there was something of everything.
+    /// Returns whether there was at least one call, switch, rollback and final check.
     pub(crate) fn is_shown(&self) -> bool {
         self.calls > 0 && self.switched > 0 && self.rolled_back > 0 && self.workers_checked > 0
     }
@@ -63,7 +65,7 @@ struct Shelf {
     is_checked: bool,
 }
 
-/// See the module's page.
+/// Chooses each worker's next WebAssembly operation, and checks the outcomes.
 pub(crate) struct Modules {
     pub(crate) is_closing: bool,
     pub(crate) found: ModulesFound,
@@ -73,12 +75,12 @@ pub(crate) struct Modules {
 }
 
 impl Modules {
-    /// With the two versions.
+    /// Creates the checker from the two signed versions of the module.
     pub(crate) fn new(signed: [Signed; 2]) -> Self {
         Self { is_closing: false, found: ModulesFound::default(), signed, shelves: BTreeMap::new(), texts: 0 }
     }
 
-    /// Whether a worker has been through every step; once closed, whether it was looked at too.
+    /// Returns whether `worker` has completed a rollback or, once the scenario is closing, its final check.
     pub(crate) fn is_done(&self, worker: &str) -> bool {
         let is_done = |shelf: &Shelf| if self.is_closing { shelf.is_checked } else { shelf.has_rolled_back };
         self.shelves.get(worker).is_some_and(is_done)
@@ -97,7 +99,7 @@ impl Modules {
             Step::Switched if is_due => Some(ModuleErrand::RollBack(second.to_owned())),
             step => {
                 self.texts += 1;
-                // Where both are there, each second call names the one that is not the default.
+                // Once both versions are present, every second call names the one that is not the default.
                 let other = if step == Step::Switched { first } else { second };
                 let names_other = step != Step::First && shelf.calls % 2 == 1;
                 let version = names_other.then(|| other.to_owned());
@@ -149,7 +151,7 @@ impl Modules {
                 self.found.modules_lost += lost.count() as u64;
                 self.found.modules_lost += u64::from(default.as_deref() != shelf.default());
             }
-            // An answer that is none: a step is taken again, and the report says that something is wrong.
+            // The outcome does not match the operation. Count it as wrong; the step is then repeated.
             _ => self.found.wrong += 1,
         }
     }
@@ -160,7 +162,7 @@ impl Shelf {
         (self.step, self.calls) = (step, 0);
     }
 
-    /// The version that runs where none is named.
+    /// Returns the version that runs when a call names none.
     fn default(&self) -> Option<&'static str> {
         match self.step {
             Step::Empty => None,
@@ -170,13 +172,14 @@ impl Shelf {
     }
 }
 
-/// A text for a call, in which the two versions count differently.
+/// Returns the input of call `number`. The two versions count its words differently.
 fn text(number: u64) -> String {
     let line = format!("call {number} of\twords\nin  lines\n");
     line.repeat(1 + (number % 7) as usize)
 }
 
-/// What a version of the module should return: the first one knows spaces only, the second one all white space.
+/// Returns the word count that `version` should compute. The first version splits only at spaces, and the
+/// second at all whitespace.
 fn count(version: &str, text: &str) -> u32 {
     let separates = |byte: &u8| if version == VERSIONS[0] { *byte == b' ' } else { *byte <= b' ' };
     text.as_bytes().split(separates).filter(|word| !word.is_empty()).fold(0, |count, _| count + 1)
@@ -193,7 +196,7 @@ mod tests {
         Modules::new([signed(1), signed(2)])
     }
 
-    /// A worker as it should be.
+    /// A fake worker that behaves correctly.
     #[derive(Default)]
     struct Worker {
         versions: Vec<String>,
@@ -212,7 +215,7 @@ mod tests {
                     ModuleOutcome::Pushed
                 }
                 ModuleErrand::Call { version, text } => {
-                    let version = version.clone().or(self.default.clone()).expect("something was pushed");
+                    let version = version.clone().or(self.default.clone()).expect("a version was pushed");
                     let output = count(&version, text).to_le_bytes().into();
                     ModuleOutcome::Returned { version, output }
                 }
@@ -232,7 +235,7 @@ mod tests {
     }
 
     fn turn(modules: &mut Modules, worker: &mut Worker) -> ModuleErrand {
-        let errand = modules.next("w").expect("there is something to do");
+        let errand = modules.next("w").expect("an operation is due");
         let outcome = worker.answer(&errand);
         modules.handle("w", &errand, Ok(outcome));
         errand
@@ -244,7 +247,7 @@ mod tests {
         while !modules.is_done("w") {
             let errand = modules.next("w").unwrap();
             worker.answer(&errand);
-            // Each answer is lost once: the same is done again.
+            // Lose each result once, so that every operation is repeated.
             modules.handle("w", &errand, Err(Failure::ByKill));
             turn(&mut modules, &mut worker);
         }
@@ -264,12 +267,12 @@ mod tests {
         turn(&mut modules, &mut worker);
         worker.default = Some(VERSIONS[1].to_owned());
         turn(&mut modules, &mut worker);
-        assert_eq!(modules.found.wrong, 1, "another version has answered");
+        assert_eq!(modules.found.wrong, 1, "the wrong version ran");
         modules.is_closing = true;
         turn(&mut modules, &mut worker);
         worker.versions.pop();
         assert_eq!(turn(&mut modules, &mut worker), ModuleErrand::List);
-        assert_eq!(modules.found.modules_lost, 2, "a version, and the default");
+        assert_eq!(modules.found.modules_lost, 2, "one version is missing, and the default is wrong");
     }
 
     #[test]

@@ -1,17 +1,17 @@
-//! Where the demo was built without containers there is no daemon, and it says how to get one.
+//! A stub for builds without Docker support. `Daemon::find` fails with instructions for enabling it.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use crate::protocol::DockerAccess;
 
-/// There is none.
+/// An uninhabited stand-in for the Docker daemon.
 pub(crate) enum Daemon {}
 
 impl Daemon {
     pub(crate) async fn find(_: &Path) -> Result<Self, String> {
-        Err("this build of the demo runs no containers: run `cargo xtask cluster-demo --with docker` on a Unix, which \
-             builds them in, or build the package cluster-demo with `--features docker`"
+        Err("this build of the demo has no Docker support: run `cargo xtask cluster-demo --with docker` \
+             on a Unix system, or build the cluster-demo package with `--features docker`"
             .to_owned())
     }
 

@@ -1,4 +1,4 @@
-//! The files that are shipped, and what they should come to.
+//! The workload's input files, and their expected summaries.
 
 use std::io::Read;
 use std::path::{Path, PathBuf};
@@ -6,14 +6,14 @@ use std::process::Command;
 
 use crate::protocol::{Counter, Summary};
 
-/// A file, and what this process itself found in it.
+/// An input file, with the summary that the parent computed for it.
 #[derive(Debug, Clone)]
 pub(crate) struct Expected {
     pub(crate) path: PathBuf,
     pub(crate) summary: Summary,
 }
 
-/// Reads every file of the folder once.
+/// Lists the input files in `directory`, and computes their summaries.
 pub(crate) fn load(folder: &Path) -> std::io::Result<Vec<Expected>> {
     let mut expected = Vec::new();
     for path in list(folder)? {
@@ -22,7 +22,7 @@ pub(crate) fn load(folder: &Path) -> std::io::Result<Vec<Expected>> {
     Ok(expected)
 }
 
-/// Reads a file, and says what is in it.
+/// Reads the file at `path`, and returns its summary.
 pub(crate) fn summary(path: &Path) -> std::io::Result<Summary> {
     let mut file = std::fs::File::open(path)?;
     let mut counter = Counter::default();
@@ -35,7 +35,8 @@ pub(crate) fn summary(path: &Path) -> std::io::Result<Summary> {
     }
 }
 
-/// What git tracks, where git knows the folder; else everything but `.git` and `target`. Sorted.
+/// Returns the sorted paths of the files that git tracks in `directory`. If there are none, returns all files
+/// outside `.git` and `target`.
 fn list(folder: &Path) -> std::io::Result<Vec<PathBuf>> {
     let git = Command::new("git").arg("-C").arg(folder).args(["ls-files", "-z"]).output();
     let mut paths: Vec<PathBuf> = match git {

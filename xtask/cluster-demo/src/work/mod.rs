@@ -1,5 +1,5 @@
-//! The work: every file, to some worker, through some control node; again elsewhere if that fails; and again from the
-//! start when all are done.
+//! The file workload. Each file is sent to a random worker through a random control node, and is retried if
+//! that fails. When all files are done, a new pass begins.
 
 mod input;
 
@@ -11,13 +11,13 @@ use crate::protocol::Summary;
 
 pub(crate) use input::{Expected, load};
 
-/// How many files are under way for each living control node.
+/// The number of files in flight per available control node.
 const FLIGHTS_PER_CONTROL: usize = 2;
 
-/// How often a file is tried before the demo calls it lost.
+/// The number of attempts after which a file counts as lost.
 const TRIES_MAX: u32 = 100;
 
-/// A file on its way.
+/// A file that is being sent to a worker.
 #[derive(Debug, Clone)]
 pub(crate) struct Flight {
     file: usize,
@@ -25,7 +25,7 @@ pub(crate) struct Flight {
     pub(crate) worker: String,
 }
 
-/// An order to be given to a control node.
+/// A file to send, with the worker and control node that were chosen for it.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Shipment {
     pub(crate) number: u64,
@@ -42,7 +42,7 @@ pub(crate) struct Work {
     next: u64,
     random: u64,
     verified: BTreeSet<usize>,
-    /// Which workers have finished how many tasks well.
+    /// The number of tasks that returned a correct result, by worker.
     pub(crate) done_on: BTreeMap<String, usize>,
     pub(crate) bytes: u64,
     pub(crate) mismatches: u64,
@@ -74,7 +74,7 @@ impl Work {
         self.files.len()
     }
 
-    /// Whether every file has come back right at least once.
+    /// Returns whether every file has yielded the correct result at least once, and none was lost.
     pub(crate) fn is_verified(&self) -> bool {
         self.verified.len() == self.files.len() && self.lost == 0
     }
@@ -87,7 +87,7 @@ impl Work {
         self.flights.values()
     }
 
-    /// Begins the next pass when one is over.
+    /// Starts the next pass if the current one is complete.
     pub(crate) fn refill(&mut self) {
         if self.queue.is_empty() && self.flights.is_empty() {
             self.passes += 1;
@@ -96,7 +96,7 @@ impl Work {
         }
     }
 
-    /// What can be shipped now.
+    /// Returns the files to send now, and records them as in flight.
     pub(crate) fn shipments(&mut self, board: &Board) -> Vec<Shipment> {
         let controls: Vec<&String> = board.fit_controls().collect();
         let workers: Vec<&String> =
@@ -115,7 +115,7 @@ impl Work {
         shipments
     }
 
-    /// A control node says what became of a file.
+    /// Handles a control node's result for transfer `number`.
     pub(crate) fn handle_shipped(&mut self, number: u64, result: &Result<Summary, String>) {
         let Some(flight) = self.flights.remove(&number) else { return };
         match result {
@@ -124,7 +124,7 @@ impl Work {
                 self.bytes += summary.bytes;
                 *self.done_on.entry(flight.worker).or_default() += 1;
             }
-            // A file that was edited meanwhile is not the file that was read; it goes again, as it is now.
+            // If the file was edited since it was first read, update the expected summary and send it again.
             Ok(_) => match input::summary(&self.files[flight.file].path) {
                 Ok(now) if now != self.files[flight.file].summary => {
                     self.files[flight.file].summary = now;
@@ -136,7 +136,7 @@ impl Work {
         }
     }
 
-    /// A control node was killed, or a worker was lost: what was under way there goes again, elsewhere.
+    /// Requeues the files that were in flight on or through a lost node.
     pub(crate) fn node_lost(&mut self, node: &str) {
         let gone = |flight: &Flight| flight.control == node || flight.worker == node;
         let lost: Vec<u64> =
@@ -159,7 +159,7 @@ impl Work {
         }
     }
 
-    /// SplitMix64 (Steele, Lea and Flood, 2014).
+    /// Returns a pseudo-random index below `count`, using SplitMix64 (Steele, Lea and Flood, 2014).
     fn choose(&mut self, count: usize) -> usize {
         self.random = self.random.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut mixed = self.random;

@@ -1,11 +1,11 @@
-//! Runs the demo as a program, on some files of its own.
+//! Helpers that run the demo executable on generated input files.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
 use serde_json::Value;
 
-/// With these arguments it goes on until all that they ask for is done, and no longer.
+/// Runs the demo headless until its scenarios are complete. Returns its output and JSON report.
 pub(crate) fn demo(folder: &Path, arguments: &[&str]) -> (Output, Value) {
     let json = folder.join("out.json");
     let output = Command::new(env!("CARGO_BIN_EXE_cluster-demo"))
@@ -15,25 +15,25 @@ pub(crate) fn demo(folder: &Path, arguments: &[&str]) -> (Output, Value) {
         .arg(page(folder))
         .args(arguments)
         .output()
-        .expect("the demo was built for this test");
+        .expect("the demo executable can be run");
     let report = std::fs::read_to_string(&json).ok().and_then(|text| serde_json::from_str(&text).ok());
     (output, report.unwrap_or_default())
 }
 
-/// Where the page with the plots is written.
+/// Returns the path of the HTML report.
 pub(crate) fn page(folder: &Path) -> PathBuf {
     folder.join("page.html")
 }
 
-/// Some files, among them an empty one and one of several chunks.
+/// Creates the input files, including an empty one and one of several chunks. Returns their directory.
 pub(crate) fn input(folder: &Path) -> String {
     let input = folder.join("input");
-    std::fs::create_dir(&input).expect("a new folder takes a folder");
+    std::fs::create_dir(&input).expect("the input directory can be created");
     for number in 0..40_usize {
         let text = format!("line {number} of some words\n").repeat(number * number);
-        std::fs::write(input.join(format!("{number}.txt")), text).expect("a new folder takes files");
+        std::fs::write(input.join(format!("{number}.txt")), text).expect("the input file can be written");
     }
-    std::fs::write(input.join("large"), vec![b'x'; 3 << 20]).expect("a new folder takes files");
+    std::fs::write(input.join("large"), vec![b'x'; 3 << 20]).expect("the input file can be written");
     input.display().to_string()
 }
 

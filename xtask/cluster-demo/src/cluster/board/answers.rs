@@ -1,4 +1,5 @@
-//! What the board answers: who hosts whom, what all control nodes agree on, and whether the cluster is settled.
+//! Queries on the cluster state: which node hosts a worker, what the control nodes agree on, and whether the
+//! cluster has settled.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
@@ -9,24 +10,24 @@ use super::Board;
 use crate::protocol::Moves;
 
 impl Board {
-    /// The workers whose proxies a control node says that it hosts.
+    /// Returns the workers that `control` reports hosting.
     pub(crate) fn hosted_by(&self, control: &str) -> BTreeSet<String> {
         let hosted = |worker: &&String| self.hosts.get(*worker).is_some_and(|hosts| hosts.contains(control));
         self.workers.iter().filter(hosted).cloned().collect()
     }
 
-    /// Which control node hosts a worker's proxy, when exactly one says so.
+    /// Returns the control node that hosts `worker`, if exactly one reports doing so.
     pub(crate) fn host(&self, worker: &str) -> Option<&String> {
         let hosts = self.hosts.get(worker)?;
         if hosts.len() == 1 { hosts.first() } else { None }
     }
 
-    /// Whether another control node than this one says that it hosts a worker's proxy.
+    /// Returns whether a control node other than `control` reports hosting `worker`.
     pub(crate) fn is_hosted_beside(&self, worker: &str, control: &str) -> bool {
         self.hosts.get(worker).is_some_and(|hosts| hosts.iter().any(|host| host != control))
     }
 
-    /// How many control nodes say that they host the same worker's proxy, at most.
+    /// Returns the largest number of control nodes that report hosting the same worker.
     pub(crate) fn hosts_max(&self) -> usize {
         let hosts = |worker| self.hosts.get(worker).map_or(0, BTreeSet::len);
         self.workers.iter().map(hosts).max().unwrap_or(0)
@@ -40,7 +41,7 @@ impl Board {
         self.ready.contains(node)
     }
 
-    /// Control nodes that can be given work.
+    /// Returns the control nodes that are ready and can take orders.
     pub(crate) fn fit_controls(&self) -> impl Iterator<Item = &String> {
         self.controls.iter().filter(|control| self.is_ready(control) && !self.unfit.contains(*control))
     }
@@ -61,12 +62,13 @@ impl Board {
         self.exited.get(node).copied()
     }
 
-    /// Under how many boots a control node has been seen.
+    /// Returns the number of distinct boots that `control` has reported.
     pub(crate) fn boots(&self, control: &str) -> usize {
         self.boots.get(control).map_or(0, BTreeSet::len)
     }
 
-    /// Every control node sees exactly these own partitions, and has computed who owns what of it.
+    /// Returns whether every control node sees exactly the `expected` nodes as active, and has computed their
+    /// partitions.
     pub(crate) fn all_see_active(&self, expected: &BTreeSet<String>) -> bool {
         self.controls.iter().all(|control| {
             let shares = self.shares.get(control);
@@ -75,7 +77,7 @@ impl Board {
         })
     }
 
-    /// Every control node sees this one own partitions, and has computed which.
+    /// Returns whether every control node sees `node` as active, and has computed its partitions.
     pub(crate) fn all_see_owning(&self, node: &str) -> bool {
         self.controls.iter().all(|control| {
             self.active.get(control).is_some_and(|active| active.contains(node))
@@ -83,12 +85,13 @@ impl Board {
         })
     }
 
-    /// Every control node sees exactly these alive.
+    /// Returns whether every control node sees exactly the `expected` nodes as alive.
     pub(crate) fn all_see_alive(&self, expected: &BTreeSet<String>) -> bool {
         self.controls.iter().all(|control| self.alive.get(control) == Some(expected))
     }
 
-    /// Every worker's proxy is where every control node says that it should be, and nowhere else.
+    /// Returns whether every worker has exactly one host, and all control nodes agree that this host is its
+    /// acting owner.
     pub(crate) fn is_settled(&self) -> bool {
         let placed = |worker: &String| {
             let Some(host) = self.host(worker) else { return false };
@@ -99,12 +102,13 @@ impl Board {
         self.workers.iter().all(placed)
     }
 
-    /// The ring is the one of the control nodes that live, and every worker is at its owner.
+    /// Returns whether the ring consists of the live control nodes, and every worker is hosted by its owner.
     pub(crate) fn is_balanced(&self) -> bool {
         self.all_see_active(&self.controls) && self.is_settled()
     }
 
-    /// How the partitions are shared among the control nodes, from 0 to 1 each, as the first fit one sees it.
+    /// Returns each control node's share of the partitions, from 0 to 1, as seen by the first available
+    /// control node.
     pub(crate) fn shares(&self) -> BTreeMap<String, f64> {
         let Some(shares) = self.fit_controls().find_map(|control| self.shares.get(control)) else {
             return BTreeMap::new();
@@ -113,14 +117,14 @@ impl Board {
         shares.iter().map(|(control, share)| (control.clone(), *share as f64 / all)).collect()
     }
 
-    /// What has changed hands, as the control node sees it that saw most; a newcomer saw the others come as well, and
-    /// is not asked.
+    /// Returns the largest count of moved partitions that a control node has reported. Skips `newcomer`,
+    /// whose count also includes discovering the other nodes.
     pub(crate) fn moves(&self, newcomer: &str) -> Moves {
         let seen = self.moves.iter().filter(|(control, _)| *control != newcomer).map(|(_, moves)| *moves);
         seen.max_by_key(|moves| moves.partitions).unwrap_or_default()
     }
 
-    /// The hosts of all workers, to be compared later.
+    /// Returns the current host of each worker, for comparison after a change.
     pub(crate) fn placed(&self) -> BTreeMap<String, String> {
         self.workers.iter().filter_map(|worker| Some((worker.clone(), self.host(worker)?.clone()))).collect()
     }

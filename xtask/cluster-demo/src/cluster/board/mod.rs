@@ -1,4 +1,4 @@
-//! What the parent knows of the cluster, from what the nodes have said.
+//! The state of the cluster, as reported to the parent by the nodes.
 
 mod answers;
 
@@ -11,10 +11,11 @@ use super::samples::Samples;
 use super::tally::{Seen, Tally};
 use crate::protocol::{Moves, Notice};
 
-/// How many different reasons of failed requests are kept: there are some twenty, a few of which name a node.
+/// The maximum number of distinct request errors to record. There are about twenty, and a few of them include
+/// a node name.
 const REASONS_MAX: usize = 64;
 
-/// The counts that the report gives; the difference of two is what happened in between.
+/// Cumulative counters for the report. Subtract two snapshots to get the counts for an interval.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub(crate) struct Counts {
     pub(crate) events: u64,
@@ -23,26 +24,27 @@ pub(crate) struct Counts {
     pub(crate) repeated_after_crash: u64,
     pub(crate) gaps: u64,
     pub(crate) requests_failed: u64,
-    /// Of these, to workers that live.
+    /// The number of failed requests whose target worker was alive.
     pub(crate) requests_failed_living: u64,
-    /// How often a worker that lives was called not connected, by its control node or by a failed request.
+    /// The number of times that a live worker was reported as not connected, by its control node or by a
+    /// failed request.
     pub(crate) not_connected: u64,
 }
 
-/// See the module's page.
+/// The parent's view of the cluster: its members, the host of each worker, and request and event statistics.
 #[derive(Debug)]
 pub(crate) struct Board {
     pub(crate) started_at: Instant,
     pub(crate) controls: BTreeSet<String>,
     pub(crate) workers: BTreeSet<String>,
-    /// Control nodes that take no orders now: they are stopped, or they leave.
+    /// The control nodes that cannot take orders, because they are frozen or leaving.
     pub(crate) unfit: BTreeSet<String>,
     pub(crate) counts: Counts,
     pub(crate) samples: Samples,
     pub(crate) tally: Tally,
-    /// Why requests had no answer, and how often.
+    /// The number of failed requests, by error message.
     pub(crate) reasons: BTreeMap<String, u64>,
-    /// How many requests to workers that live had no answer, by the control node that asked.
+    /// The number of failed requests to live workers, by the control node that sent them.
     pub(crate) failed_by: BTreeMap<String, u64>,
     ready: BTreeSet<String>,
     boots: BTreeMap<String, BTreeSet<String>>,
@@ -87,9 +89,11 @@ impl Board {
         }
     }
 
-    /// Takes in what a node has said; what the work needs is not for the board.
+    /// Updates the state with a notice from `node`. Ignores notices about the workload, which are handled
+    /// elsewhere.
     pub(crate) fn handle(&mut self, now: Instant, node: &str, notice: Notice) {
-        // What a killed node said last arrives late. What it handled counts; how it saw the world does not any more.
+        // A killed node's last notices arrive late. The events that it handled still count, but its view of
+        // the cluster is stale.
         let is_opinion =
             matches!(notice, Notice::Cluster { .. } | Notice::Worker { .. } | Notice::Owners { .. });
         if is_opinion && !self.controls.contains(node) {
@@ -164,16 +168,16 @@ impl Board {
         self.counts.not_connected += u64::from(is_lost && self.workers.contains(worker));
     }
 
-    /// A control node has been killed or stopped: what it handled may be handled again elsewhere. Returns the workers
-    /// whose proxies it hosted.
+    /// Records that a control node was killed or frozen, so other nodes may handle its events again. Returns
+    /// the workers that it hosted.
     pub(crate) fn control_crashed(&mut self, control: &str) -> BTreeSet<String> {
         self.tally.crashed(control);
-        // It may have been seen down before, and have come back.
+        // The node may have been reported down earlier and have recovered since.
         self.seen_down.remove(control);
         self.hosted_by(control)
     }
 
-    /// A control node is a member no more: it was killed, or it has left.
+    /// Removes a control node that was killed or has left.
     pub(crate) fn control_gone(&mut self, control: &str) {
         self.controls.remove(control);
         self.unfit.remove(control);
@@ -195,7 +199,7 @@ impl Board {
         self.exited.insert(node.to_owned(), now);
     }
 
-    /// Counts what changes hands from now on.
+    /// Resets the count of moved partitions.
     pub(crate) fn clear_moves(&mut self) {
         self.moves.clear();
     }

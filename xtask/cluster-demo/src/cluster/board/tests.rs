@@ -1,4 +1,4 @@
-//! What nodes say, in any order, and what the board makes of it.
+//! Tests of how notices update the cluster state.
 
 #![allow(clippy::disallowed_methods)]
 
@@ -68,7 +68,7 @@ fn a_ring_that_was_not_computed_yet_is_not_balanced() {
         board.handle(now, control, sees(&["c1", "c2"]));
         board.handle(now, control, owners("c1", &["c1"]));
     }
-    assert!(!board.is_balanced(), "the placement is still the one without c2");
+    assert!(!board.is_balanced(), "the placement does not include c2 yet");
     assert!(board.all_see_owning("c1") && !board.all_see_owning("c2"));
     for control in ["c1", "c2"] {
         board.handle(now, control, owners("c1", &["c1", "c2"]));
@@ -77,7 +77,7 @@ fn a_ring_that_was_not_computed_yet_is_not_balanced() {
     assert_eq!(board.moves("c1"), Moves { partitions: 6, ideal: 4 });
     board.handle(now, "c1", owners("c1", &["c1", "c2"]));
     assert_eq!((board.moves("c1").partitions, board.moves("c2").partitions), (6, 9));
-    assert_eq!(board.shares().get("c2"), None, "no control node is ready, so none is asked");
+    assert_eq!(board.shares().get("c2"), None, "no control node is ready to report shares");
     board.handle(now, "c1", Notice::Ready);
     assert_eq!(board.shares().get("c2"), Some(&0.5));
 }

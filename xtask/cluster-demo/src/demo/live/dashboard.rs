@@ -1,6 +1,7 @@
-//! The dashboard of the cluster in a browser, with buttons for what the keys do.
+//! The web dashboard of the demo cluster, with buttons for the same actions as the keys.
 //!
-//! It asks the control nodes as any operator does, and goes on with the next one when one of them is killed. A record of it is the report.
+//! The dashboard connects as an ordinary operator, and fails over to another control node when one is killed.
+//! The report is a recording of the dashboard.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
@@ -26,15 +27,15 @@ use tokio::time::sleep;
 use super::keys::{Action, KEYS};
 use crate::node::CLUSTER;
 
-/// How many buttons may have been pressed that nothing has come of yet.
+/// The maximum number of button presses that wait to be handled.
 const PRESSED_MAX: usize = 16;
 
-/// How often the cluster is looked at for the charts of the record.
+/// The interval between samples of the cluster for the recording's charts.
 const LOOK_INTERVAL: Duration = Duration::from_secs(10);
 
-/// It is served until this is dropped.
+/// The dashboard's HTTP server, which runs until this value is dropped.
 pub(crate) struct Dashboard {
-    /// Leads there, with the token that lets its holder in.
+    /// The dashboard's URL, including the access token.
     pub(crate) link: String,
     pressed: mpsc::Receiver<Action>,
     controls: watch::Sender<Vec<Address>>,
@@ -42,14 +43,14 @@ pub(crate) struct Dashboard {
     running: [AbortHandle; 2],
 }
 
-/// The way to a control node that lives.
+/// Connects operator clients to a live control node.
 struct Controls {
     secret: Secret,
     addresses: watch::Receiver<Vec<Address>>,
     last: Mutex<Option<Client>>,
 }
 
-/// What the buttons need.
+/// The shared state of the `/v1/demo` route, which serves the dashboard's buttons.
 struct Buttons {
     token: String,
     press: mpsc::Sender<Action>,
@@ -78,13 +79,14 @@ impl Dashboard {
         Ok(Self { link, pressed, controls, recorder, running: [serving, looking] })
     }
 
-    /// Begins to write down how the cluster is now.
+    /// Spawns a task that records the dashboard's current state.
     pub(crate) fn record(&self) -> JoinHandle<Record> {
         let recorder = self.recorder.clone();
         tokio::spawn(async move { recorder.take().await })
     }
 
-    /// Shows it in the user's browser, where there is one. A file leads there: every user of the machine sees the arguments of programs.
+    /// Opens the dashboard in the user's browser. The link goes through a redirect file in `directory`,
+    /// because other users could read the token from a command line.
     pub(crate) fn show(&self, folder: &Path) -> std::io::Result<()> {
         let page = folder.join("dashboard.html");
         let link = &self.link;
@@ -100,12 +102,12 @@ impl Dashboard {
         Ok(())
     }
 
-    /// These are the control nodes now.
+    /// Replaces the addresses of the control nodes that the dashboard connects to.
     pub(crate) fn know(&self, controls: &[String]) {
         self.controls.send_replace(read(controls));
     }
 
-    /// What was pressed since the last time. Never waits.
+    /// Returns the actions for the buttons pressed since the last call. Never blocks.
     pub(super) fn actions(&mut self) -> Vec<Action> {
         std::iter::from_fn(|| self.pressed.try_recv().ok()).take(PRESSED_MAX).collect()
     }
@@ -144,7 +146,7 @@ impl Controls {
     }
 }
 
-/// Lists the buttons, or presses one.
+/// Handles `/v1/demo`: `GET` lists the buttons, and any other method presses the one named by `?do=`.
 async fn answer(State(buttons): State<Arc<Buttons>>, request: Request) -> Response {
     let (parts, _) = request.into_parts();
     if !bearer(&parts).is_some_and(|token| is_same(token, &buttons.token)) {

@@ -1,8 +1,8 @@
-//! What a key means.
+//! The key bindings of the live view.
 
 use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyEventKind, KeyModifiers};
 
-/// What somebody who watches can do.
+/// An action that the user can trigger with a key or a dashboard button.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Action {
     KillControl,
@@ -13,7 +13,7 @@ pub(super) enum Action {
     Quit,
 }
 
-/// The keys, with what the last line of the screen says of them.
+/// The key bindings, each with its label for the help line and the dashboard button.
 pub(super) const KEYS: [(char, Action, &str); 6] = [
     ('k', Action::KillControl, "kill control"),
     ('w', Action::KillWorker, "kill worker"),
@@ -23,7 +23,8 @@ pub(super) const KEYS: [(char, Action, &str); 6] = [
     ('q', Action::Quit, "quit"),
 ];
 
-/// A raw terminal sends Ctrl-C as a key, which means what it always means.
+/// Returns the action for a key event. In raw mode Ctrl-C arrives as a key event, so it is mapped to `Quit`
+/// here.
 pub(super) fn action(key: KeyEvent) -> Option<Action> {
     if key.kind != KeyEventKind::Press {
         return None;
@@ -60,7 +61,7 @@ mod tests {
         assert_eq!(press('k', KeyModifiers::CONTROL), None);
         let mut released = KeyEvent::new(KeyCode::Char('k'), KeyModifiers::NONE);
         released.kind = KeyEventKind::Release;
-        assert_eq!(action(released), None, "some terminals tell of releases too");
+        assert_eq!(action(released), None, "some terminals report key releases too");
         assert_eq!(action(KeyEvent::new(KeyCode::Esc, KeyModifiers::NONE)), None);
     }
 }

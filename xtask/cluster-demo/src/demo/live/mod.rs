@@ -1,7 +1,7 @@
-//! The view of a demo that works: a screen that is drawn from a model, and keys that act on the cluster.
+//! The live view: a terminal UI that shows the cluster, with keys to change it.
 //!
-//! What is shown is a function of the model alone (`draw`), and what a key means a function of the key (`keys`); only
-//! this file touches the terminal, and gives it back however the demo ends.
+//! `draw` is a pure function of the model, and `keys` is a pure function of the key event. Only this file
+//! touches the terminal, and it restores the terminal however the demo ends.
 
 mod dashboard;
 mod draw;
@@ -21,34 +21,37 @@ pub(crate) use dashboard::Dashboard;
 use keys::Action;
 use model::Model;
 
-/// How often the screen is drawn: faster than one can read.
+/// The minimum interval between redraws.
 const DRAW_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How many keys are taken at a time, so that a stuck key does not stop the work.
+/// The maximum number of key presses to handle per iteration, so that a stuck key cannot stall the workload.
 const KEYS_MAX: usize = 16;
 
-/// The terminal while the demo has it. It is given back when this is dropped, and by a hook when something panics.
+/// The terminal in live mode. Dropping this value restores the terminal, and so does a panic hook.
 pub(crate) struct Screen {
     terminal: DefaultTerminal,
     drawn_at: Option<Instant>,
 }
 
 impl Screen {
-    /// Takes the terminal.
+    /// Switches the terminal to the live view.
     ///
     /// # Errors
-    /// It is no terminal, or cannot be set up; it is as it was.
+    /// Fails if there is no terminal or it cannot be set up. The terminal is left as it was.
     pub(crate) fn open() -> std::io::Result<Self> {
         match ratatui::try_init() {
             Ok(terminal) => Ok(Self { terminal, drawn_at: None }),
             Err(error) => {
                 let _ = ratatui::try_restore();
-                Err(std::io::Error::new(error.kind(), format!("no live view here, try --headless: {error}")))
+                Err(std::io::Error::new(
+                    error.kind(),
+                    format!("cannot start the live view: {error}; try --headless"),
+                ))
             }
         }
     }
 
-    /// What was pressed since the last time. Never waits.
+    /// Returns the actions for the keys pressed since the last call. Never blocks.
     fn actions(&mut self) -> std::io::Result<Vec<Action>> {
         let mut actions = Vec::new();
         while actions.len() < KEYS_MAX && event::poll(Duration::ZERO)? {
@@ -68,13 +71,14 @@ impl Screen {
 
 impl Drop for Screen {
     fn drop(&mut self) {
-        // There is nobody left to tell that it did not work.
+        // There is nowhere left to report a failure.
         let _ = ratatui::try_restore();
     }
 }
 
 impl Demo {
-    /// Does what keys and buttons say, and draws what is known now. Without a screen it does nothing.
+    /// Redraws the screen if it is due, and handles key presses and dashboard buttons. Does nothing in
+    /// headless mode.
     pub(crate) async fn show(&mut self) -> Result<(), AnyError> {
         let Some(mut screen) = self.screen.take() else { return Ok(()) };
         let mut actions = screen.actions()?;
@@ -97,9 +101,7 @@ impl Demo {
             return Err(Quit.into());
         }
         if !self.takes_keys {
-            self.complain(
-                "keys act on the cluster only while it runs freely: it forms, ends or follows its script",
-            );
+            self.complain("keys are disabled while the cluster is starting, stopping or running the script");
             return Ok(());
         }
         match action {
@@ -107,7 +109,7 @@ impl Demo {
             Action::Drain => self.drain_by_key().await,
             Action::KillWorker => self.kill_worker_by_key().await,
             Action::AddControl if self.board.controls.len() >= NODES_MAX => {
-                self.complain(&format!("no control node is added: {NODES_MAX} are the most"));
+                self.complain(&format!("cannot add a control node: the limit is {NODES_MAX}"));
                 Ok(())
             }
             Action::AddControl => {
@@ -117,7 +119,7 @@ impl Demo {
                 Ok(())
             }
             Action::AddWorker if self.board.workers.len() >= NODES_MAX => {
-                self.complain(&format!("no worker is added: {NODES_MAX} are the most"));
+                self.complain(&format!("cannot add a worker: the limit is {NODES_MAX}"));
                 Ok(())
             }
             Action::AddWorker => {
@@ -129,12 +131,14 @@ impl Demo {
         }
     }
 
-    /// A control node that another one can stand in for.
+    /// Returns the busiest control node if another one can take over from it. Otherwise logs that `action` is
+    /// not possible.
     fn spare_control(&mut self, what: &str) -> Option<String> {
         let running = self.board.fit_controls().count();
         if running < 2 {
             self.complain(&format!(
-                "no control node {what}: two must run, and {running} does; add one with c"
+                "cannot {what} a control node: at least 2 must be running (now {running}); press c to \
+                 add one"
             ));
             return None;
         }
@@ -142,7 +146,7 @@ impl Demo {
     }
 
     async fn kill_control_by_key(&mut self) -> Result<(), AnyError> {
-        let Some(victim) = self.spare_control("is killed") else { return Ok(()) };
+        let Some(victim) = self.spare_control("kill") else { return Ok(()) };
         let workers = self.begin_kill_control(&victim).await?;
         self.watch(Awaited::Down(victim.clone()));
         self.watch(Awaited::Rehosted { control: victim, workers });
@@ -151,7 +155,7 @@ impl Demo {
     }
 
     async fn drain_by_key(&mut self) -> Result<(), AnyError> {
-        let Some(node) = self.spare_control("leaves") else { return Ok(()) };
+        let Some(node) = self.spare_control("drain") else { return Ok(()) };
         self.begin_leave(&node).await?;
         self.watch(Awaited::Exited(node));
         Ok(())
@@ -159,7 +163,7 @@ impl Demo {
 
     async fn kill_worker_by_key(&mut self) -> Result<(), AnyError> {
         if self.board.workers.len() < 2 {
-            self.complain("no worker is killed: two must run, and one does; add one with n");
+            self.complain("cannot kill a worker: at least 2 must be running; press n to add one");
             return Ok(());
         }
         let Some(victim) = self.busy_worker() else { return Ok(()) };

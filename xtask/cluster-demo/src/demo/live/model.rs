@@ -1,4 +1,4 @@
-//! What a frame is drawn from: plain values, taken from the demo at one moment.
+//! The model of the live view: a snapshot of the demo's state as plain values.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -7,11 +7,12 @@ use crate::cluster::Second;
 use crate::demo::journal::Line;
 use crate::demo::{Demo, now};
 
-/// How many seconds the sparkline may show, and how many lines the events: wider and higher screens are rare.
+/// The most seconds that the sparkline shows, and the most lines that the event panel shows. Larger screens
+/// are rare.
 const SECONDS_SHOWN_MAX: usize = 300;
 const LINES_SHOWN_MAX: usize = 100;
 
-/// How long a node is shown that has ended.
+/// How long an exited node stays in the tables.
 const DEPARTED_SHOWN: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Clone, Default)]
@@ -19,19 +20,19 @@ pub(super) struct Model {
     pub(super) elapsed: Duration,
     pub(super) controls: Vec<ControlRow>,
     pub(super) workers: Vec<WorkerRow>,
-    /// The part of the partitions that each control node owns, from 0 to 1.
+    /// Each control node's share of the partitions, from 0 to 1.
     pub(super) shares: BTreeMap<String, f64>,
     pub(super) tasks_running: usize,
     pub(super) files_done: usize,
     pub(super) bytes_done: u64,
     pub(super) mismatches: u64,
-    /// How far is what is shown beside files, in a few words; empty if that is nothing.
+    /// A short progress summary of the optional scenarios. Empty if none is enabled.
     pub(super) shown: String,
-    /// The seconds that are over, newest last.
+    /// The request statistics of the completed seconds, newest last.
     pub(super) seconds: Vec<Second>,
-    /// What has happened, newest last.
+    /// The most recent journal lines, newest last.
     pub(super) lines: Vec<Line>,
-    /// Whether the script acts on the cluster, so that keys do not.
+    /// Whether the script controls the cluster, in which case the keys are disabled.
     pub(super) is_scripted: bool,
 }
 

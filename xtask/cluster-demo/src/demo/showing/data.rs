@@ -1,5 +1,5 @@
-//! Data takes its course: all control nodes write until the demo ends, whatever is done to them and to the workers; then one of them looks for
-//! all that was acknowledged.
+//! The data scenario. All control nodes write objects and records while faults are injected. At the end, one
+//! of them verifies every acknowledged write.
 
 use std::time::Duration;
 
@@ -9,11 +9,11 @@ use crate::demo::Demo;
 use crate::protocol::{DataOrder, Order};
 use crate::shown::Data;
 
-/// How long the copies may take to be equal again, and the check of all that was written.
+/// The timeout for the replicas to converge and for all writes to be verified.
 const CHECK_PATIENCE: Duration = Duration::from_secs(180);
 
 impl Demo {
-    /// Has a set made, and lets every control node write into it.
+    /// Creates the set, and starts the writers on all control nodes.
     pub(crate) async fn begin_data(&mut self) -> Result<(), AnyError> {
         let Some(control) = self.board.fit_controls().next().cloned().filter(|_| self.data.is_some()) else {
             return Ok(());
@@ -21,18 +21,18 @@ impl Demo {
         self.processes.order(&control, &Order::Data(DataOrder::Create)).await?;
         self.pump_until(PATIENCE, |demo| demo.of_data(|data| data.created.is_some())).await?;
         if let Some(Err(error)) = self.data.as_ref().and_then(|data| data.created.as_ref()) {
-            return Err(format!("there is no set of data: {error}").into());
+            return Err(format!("cannot create the data set: {error}").into());
         }
         self.order_data(&DataOrder::Write).await?;
         let writes = |demo: &Demo| demo.of_data(|data| data.found().objects > 0 && data.found().records > 0);
         if !self.pump_until(PATIENCE, writes).await? {
-            return Err("no control node writes data".into());
+            return Err("no write of an object or record was acknowledged in time".into());
         }
-        self.check("all control nodes write objects and records");
+        self.check("all control nodes are writing objects and records");
         Ok(())
     }
 
-    /// Lets them rest, and has all of it looked for.
+    /// Stops the writers, and has one control node verify every acknowledged write.
     pub(crate) async fn end_data(&mut self, patience: Duration) -> Result<(), AnyError> {
         let Some(control) = self.board.fit_controls().next().cloned().filter(|_| self.data.is_some()) else {
             return Ok(());
@@ -47,11 +47,12 @@ impl Demo {
         let found = data.found();
         match data.checked.clone() {
             Some(Ok(_)) => self.check(&format!(
-                "{} objects and {} records were acknowledged; {} and {} of them are lost, and {} count twice",
+                "acknowledged: {} objects and {} records; lost: {} objects and {} records; duplicated: \
+                 {} records",
                 found.objects, found.records, found.objects_lost, found.records_lost, found.records_doubled
             )),
-            Some(Err(error)) => self.complain(&format!("the data cannot be looked for: {error}")),
-            None => self.complain("no control node says what became of the data"),
+            Some(Err(error)) => self.complain(&format!("cannot verify the data: {error}")),
+            None => self.complain("the verification of the data timed out"),
         }
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! Errands on their way: begun where they are due, brought to their end, and cleared up after.
+//! Drives the WebAssembly and container operations: starts them, waits for them to finish, and cleans up.
 
 use std::time::Duration;
 
@@ -6,11 +6,11 @@ use crate::AnyError;
 use crate::demo::{Demo, now};
 use crate::protocol::Order;
 
-/// How many failures are told in words: the first ones say most.
+/// The maximum number of unexplained failures to log. The first ones are the most informative.
 const COMPLAINTS_MAX: usize = 10;
 
 impl Demo {
-    /// Begins the errands that are due.
+    /// Starts the operations that are due, and logs unexplained failures.
     pub(crate) async fn run_errands(&mut self) -> std::io::Result<()> {
         if !self.does_errands {
             return Ok(());
@@ -28,7 +28,7 @@ impl Demo {
         Ok(())
     }
 
-    /// Lets the errands come to their end: every worker has been through all of it, and was looked at.
+    /// Waits until every worker has completed every step and the final check, and stops starting operations.
     pub(crate) async fn end_errands(&mut self, patience: Duration) -> Result<(), AnyError> {
         self.pump_until(patience, |demo| demo.errands.is_done(&demo.board)).await?;
         self.errands.close();
@@ -36,19 +36,19 @@ impl Demo {
         self.does_errands = false;
         if let Some(containers) = &self.errands.containers {
             let ended = containers.found.ended();
-            self.check(&format!("{ended} containers ended as they should"));
+            self.check(&format!("{ended} containers exited as expected"));
         }
         if let Some(modules) = &self.errands.modules {
             let found = &modules.found;
             let (calls, pushed, workers) = (found.calls, found.modules_pushed, found.workers_checked);
             self.check(&format!(
-                "{calls} calls of shipped code compared, {pushed} modules pushed, {workers} workers have them"
+                "{calls} WebAssembly calls verified, {pushed} modules pushed, {workers} workers checked"
             ));
         }
         Ok(())
     }
 
-    /// Looks what containers are left once all workers have ended, and removes them.
+    /// Counts and removes the containers that remain after all workers have exited.
     pub(crate) async fn clear_containers(&mut self) {
         let (Some(daemon), Some(containers)) = (&self.daemon, &mut self.errands.containers) else { return };
         match daemon.clear().await {
@@ -59,7 +59,9 @@ impl Demo {
                     *(if ended_in_order { &mut found.left } else { &mut found.left_by_kill }) += count;
                 }
             }
-            Err(error) => self.complain(&format!("containers may be left at the Docker daemon: {error}")),
+            Err(error) => {
+                self.complain(&format!("cannot remove the demo's containers from the Docker daemon: {error}"))
+            }
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The job takes its course: it is asked for, loses a worker, and is whole again.
+//! The job scenario. A job is applied, loses a worker, and returns to its desired count.
 
 use std::time::{Duration, Instant};
 
@@ -10,7 +10,7 @@ use crate::protocol::Order;
 use crate::shown::DESIRED;
 
 impl Demo {
-    /// Asks for the job, and waits until all of it runs.
+    /// Applies the job, and waits until all its instances are running.
     pub(crate) async fn begin_job(&mut self) -> Result<(), AnyError> {
         if self.job.is_none() {
             return Ok(());
@@ -18,33 +18,35 @@ impl Demo {
         let Some(control) = self.board.fit_controls().next().cloned() else { return Ok(()) };
         let since = now();
         self.processes.order(&control, &Order::Job { count: DESIRED }).await?;
-        self.mark(&format!("asked {control} for {DESIRED} instances of a job"));
+        self.mark(&format!("applied a job with {DESIRED} instances on {control}"));
         let applied = |demo: &Demo| demo.job.as_ref().is_some_and(|job| job.applied.is_some());
         self.pump_until(PATIENCE, applied).await?;
         if let Some(Err(error)) = self.job.as_ref().and_then(|job| job.applied.as_ref()) {
-            return Err(format!("the job was not taken: {error}").into());
+            return Err(format!("cannot apply the job: {error}").into());
         }
-        self.wait_for_job("all instances of the job run", since).await.map(drop)
+        self.wait_for_job("all instances of the job are running", since).await.map(drop)
     }
 
-    /// Kills a worker that has an instance of the job, sees it replaced, and lets a worker join.
+    /// Kills a worker that runs an instance of the job, waits for the replacement, and then adds a worker.
     pub(crate) async fn replace_in_job(&mut self) -> Result<(), AnyError> {
-        self.wait_for_job("all instances of the job run", now()).await?;
+        self.wait_for_job("all instances of the job are running", now()).await?;
         let Some(victim) = self.job.as_ref().and_then(|job| job.holder(&self.board)) else { return Ok(()) };
         let killed_at = now();
         self.begin_kill_worker(&victim).await?;
-        let replaced_ms = self.wait_for_job("what ran there runs elsewhere", killed_at).await?;
+        let replaced_ms =
+            self.wait_for_job("the lost instances are running on other workers", killed_at).await?;
         if let Some(job) = &mut self.job {
             job.replaced_ms = replaced_ms;
         }
         self.join_worker().await?;
-        self.wait_for_job("the job is as it was with the newcomer", now()).await?;
-        // Long enough that the cluster is at rest for a while, and two of one instance would be seen.
+        self.wait_for_job("all instances are still running after a worker joined", now()).await?;
+        // Keep the cluster stable for a while, so that a duplicate instance would be detected.
         self.pump_until(PATIENCE, Demo::is_at_rest).await?;
         self.pump_until(REST / 2, |_| false).await.map(drop)
     }
 
-    /// Sees all of the job run once more: one look may miss a worker that does not answer at once.
+    /// Waits for a final report that all instances are running. A single report may miss a worker that
+    /// responds slowly.
     pub(crate) async fn end_job(&mut self, patience: Duration) -> Result<(), AnyError> {
         let is_whole = |demo: &Demo| demo.job.as_ref().is_none_or(|job| job.is_whole(&demo.board));
         self.pump_until(patience, is_whole).await.map(drop)
@@ -53,11 +55,11 @@ impl Demo {
     async fn wait_for_job(&mut self, what: &str, since: Instant) -> Result<Option<u64>, AnyError> {
         let is_whole = |demo: &Demo| demo.job.as_ref().is_some_and(|job| job.is_whole(&demo.board));
         if !self.pump_until(PATIENCE, is_whole).await? {
-            self.complain(&format!("not within {} s: {what}", PATIENCE.as_secs()));
+            self.complain(&format!("not true after {} s: {what}", PATIENCE.as_secs()));
             return Ok(None);
         }
         let after_ms = millis(now() - since);
-        self.check(&format!("{what}: after {after_ms} ms"));
+        self.check(&format!("{what} (after {after_ms} ms)"));
         Ok(Some(after_ms))
     }
 }

@@ -1,5 +1,6 @@
-//! What the demo shows beside files when it is asked to: shipped code, containers, a job, topics, data. It is prepared before any node
-//! starts, so that what is missing on this machine is said at once; then it goes on beside the work.
+//! Drives the optional scenarios: WebAssembly modules, containers, a job, topics and replicated data. They
+//! are prepared before any node starts, so that a missing prerequisite is reported at once, and then run
+//! alongside the file workload.
 
 mod data;
 mod errands;
@@ -13,14 +14,15 @@ use crate::AnyError;
 use crate::options::{Options, Part};
 use crate::shown::{Containers, Daemon, Data, Job, Modules, Topics, make_guest};
 
-/// How long nothing may have been done to the cluster before it counts as at rest.
+/// How long the cluster must be left unchanged to count as stable.
 const REST: Duration = Duration::from_secs(10);
 
 impl Demo {
-    /// Makes ready what is to be shown.
+    /// Prepares the scenarios that `options` enables.
     ///
     /// # Errors
-    /// Something is not available here: what, and what to install. Nothing was started.
+    /// Fails if a prerequisite is missing, with a message that says what to install. No node has been started
+    /// at that point.
     pub(crate) async fn equip(&mut self, options: &Options) -> Result<(), AnyError> {
         self.tcp = options.tcp;
         if options.parts.contains(&Part::Jobs) {
@@ -44,11 +46,11 @@ impl Demo {
             let daemon =
                 Daemon::find(self.folder()).await.map_err(|error| format!("--with docker: {error}"))?;
             let whose = if daemon.is_private() {
-                "a private daemon, which it has started"
+                "a private Docker daemon that the demo started"
             } else {
-                "the machine's daemon"
+                "this machine's Docker daemon"
             };
-            self.say(&format!("containers run at {whose}"));
+            self.say(&format!("containers run on {whose}"));
             self.drivers.docker = Some(daemon.access());
             self.errands.containers = Some(Containers::new(daemon.archive()));
             self.daemon = Some(daemon);
@@ -56,14 +58,14 @@ impl Demo {
         Ok(())
     }
 
-    /// How many results differ from what they should be.
+    /// Returns the number of incorrect results from files, WebAssembly calls and containers.
     pub(crate) fn wrong(&self) -> u64 {
         let modules = self.errands.modules.as_ref().map_or(0, |modules| modules.found.wrong);
         let containers = self.errands.containers.as_ref().map_or(0, |containers| containers.found.wrong);
         self.work.mismatches + modules + containers
     }
 
-    /// How far is what is shown beside files, for a screen.
+    /// Returns a short progress summary of the optional scenarios for the live view.
     pub(crate) fn shown(&self) -> String {
         let mut shown = String::new();
         if let Some(job) = &self.job {
@@ -86,7 +88,7 @@ impl Demo {
         shown
     }
 
-    /// Whether nothing was done to the cluster for a while, and nothing is on its way.
+    /// Returns whether the cluster is balanced and has not been changed for `STABLE_AFTER`.
     pub(crate) fn is_at_rest(&self) -> bool {
         now() - self.changed_at >= REST && self.board.is_balanced()
     }

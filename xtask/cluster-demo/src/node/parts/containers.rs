@@ -1,4 +1,4 @@
-//! Containers at workers, by the driver that runs them.
+//! Runs containers on workers through the Docker driver.
 
 use std::path::Path;
 use std::time::Duration;
@@ -12,15 +12,16 @@ use tokio::time::{Instant, interval};
 use crate::AnyError;
 use crate::protocol::{ContainerErrand, ContainerOutcome, DockerAccess, IMAGE, Script};
 
-/// The largest image archive that a worker takes: some times that of the demo.
+/// The maximum size of an image archive that a worker accepts. Several times the size of the demo's image.
 const ARCHIVE_BYTES_MAX: u64 = 64 << 20;
 
-/// How long a container may take until it can be stopped, how often it is asked, and how long it has then.
+/// The timeout for a container to become ready, the interval between readiness checks, and the grace period
+/// for stopping it.
 const READY_MAX: Duration = Duration::from_secs(60);
 const READY_INTERVAL: Duration = Duration::from_millis(100);
 const STOP_GRACE: Duration = Duration::from_secs(30);
 
-/// Lets the demo's image come to a worker, and run there.
+/// Registers the Docker driver on a worker, with a policy that allows loading and running the demo's image.
 pub(super) async fn register(
     builder: WorkerBuilder,
     access: &DockerAccess,
@@ -59,7 +60,7 @@ async fn run_script(worker: &WorkerHandle, script: Script) -> Result<ContainerOu
     Ok(ContainerOutcome::Ended { exit_code: finished.exit_code, last_line })
 }
 
-/// Asks inside of the container whether it can be stopped, until it says so.
+/// Polls until the container has created `/tmp/ready`, which means that it handles `SIGTERM`.
 async fn wait_until_ready(container: &Container) -> Result<(), AnyError> {
     let until = Instant::now() + READY_MAX;
     let mut ticks = interval(READY_INTERVAL);
@@ -70,7 +71,7 @@ async fn wait_until_ready(container: &Container) -> Result<(), AnyError> {
         match asked {
             Ok(output) if output.exit_code == 0 => return Ok(()),
             Ok(_) | Err(_) if Instant::now() < until => {}
-            Ok(_) => return Err("the container does not become ready".into()),
+            Ok(_) => return Err("the container did not become ready in time".into()),
             Err(error) => return Err(error.into()),
         }
     }

@@ -1,4 +1,5 @@
-//! Data at the nodes: workers keep it, and each control node writes objects and records until it is told to rest.
+//! The node side of the data scenario. Workers store replicas, and each control node writes objects and
+//! records until it is ordered to stop.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -17,29 +18,30 @@ use crate::protocol::{Acknowledged, DataLoss, DataOrder, DataSaid, Notice, exten
 
 const SET: &str = "demo";
 
-/// What one worker may keep.
+/// The storage limit of each worker.
 const BYTES_MAX: u64 = 1 << 30;
 
-/// How long a worker may be away before its copies are made anew: the demo does not wait for minutes.
+/// How long a worker may be missing before its replicas are rebuilt elsewhere. Short, so that the demo does
+/// not wait for minutes.
 const REPLACE_AFTER: Duration = Duration::from_secs(3);
 
-/// The pause between two writes of one control node.
+/// The delay between a control node's writes.
 const WRITE_PAUSE: Duration = Duration::from_millis(20);
 
-/// How often the parent is told.
+/// The interval between reports to the parent.
 const TELL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// How long the copies may take until they are equal again after the last kill.
+/// The timeout for the replicas to converge after the last kill, and the interval between checks.
 const EQUAL_WITHIN: Duration = Duration::from_secs(90);
 const EQUAL_LOOK: Duration = Duration::from_millis(500);
 
-/// The records of the demo: who has written which number.
+/// The demo's record engine, which counts how often each pair of writer and number was applied.
 pub(crate) struct Numbers {
     applied: u64,
     counts: BTreeMap<(String, u64), u64>,
 }
 
-/// Keeps them in memory: after each start it is given all of them again.
+/// The counts are kept only in memory, so all records are replayed after each start.
 impl Engine for Numbers {
     const NAME: &'static str = "demo-numbers";
     const VERSION: u32 = 1;
@@ -80,7 +82,7 @@ impl Engine for Numbers {
     }
 }
 
-/// Gives a worker a folder for data, beside its store.
+/// Registers object and record storage on a worker, in a directory next to its store.
 pub(super) fn register(
     builder: WorkerBuilder,
     cluster: &str,
@@ -95,7 +97,8 @@ fn say(said: DataSaid) {
     tell(&Notice::Data(said));
 }
 
-/// The bytes of an object: most travel in a message, and some as a transfer.
+/// Returns the deterministic content of an object. Most objects fit in a message, and every 16th needs a
+/// transfer.
 fn content(writer: &str, number: u64) -> Vec<u8> {
     let length = if number.is_multiple_of(16) { 200_000 } else { 100 + number * 7 % 9_000 };
     let mut content = vec![0; usize::try_from(length).unwrap_or_default()];
@@ -109,7 +112,7 @@ fn object(writer: &str, number: u64) -> String {
     format!("{writer}/{number}")
 }
 
-/// Does as it is told. Whether it writes is in `writes`.
+/// Executes an order of the data scenario. `writes` holds whether this node's writer should be running.
 pub(crate) async fn run(control: Control, order: DataOrder, writes: &watch::Sender<bool>) {
     match order {
         DataOrder::Create => {
@@ -161,7 +164,7 @@ async fn write(control: Control, writes: watch::Receiver<bool>) {
     say(DataSaid::Rests);
 }
 
-/// Looks for all of it, once the copies are equal again.
+/// Waits for the replicas to converge, then verifies every acknowledged object and record.
 async fn check(control: &Control, all: &BTreeMap<String, Acknowledged>) -> Result<DataLoss, AnyError> {
     let set = control.data(SET)?;
     let counts = counted(&set.records::<Numbers>()).await?;
@@ -189,7 +192,11 @@ async fn counted(records: &RecordSet<Numbers>) -> Result<BTreeMap<(String, u64),
         }
         if begun.elapsed() > EQUAL_WITHIN {
             let (missing, behind) = (answer.missing.len(), answer.behind.len());
-            return Err(format!("{missing} parts do not answer, and the copies of {behind} differ").into());
+            return Err(format!(
+                "the replicas did not converge (unreachable shards: {missing}, shards with lagging \
+                 replicas: {behind})"
+            )
+            .into());
         }
         sleep(EQUAL_LOOK).await;
     }

@@ -1,5 +1,5 @@
-//! What the demo's job runs: a task that holds its post until it is told to stop, on workers only, since control nodes do not
-//! register it.
+//! The node side of the job scenario. The job's tasks idle until they are stopped. They run only on workers,
+//! because control nodes do not register the class.
 
 use std::time::Duration;
 
@@ -16,16 +16,16 @@ use crate::protocol::{Held, JobSeen, Notice};
 /// The job's name.
 const JOB: &str = "demo/post";
 
-/// How long a lost worker may stay away before its instances are started elsewhere.
+/// How long a worker may be missing before its instances are replaced.
 const LOST_AFTER: Duration = Duration::from_secs(2);
 
-/// How long a task that is told to stop has; it needs none of it.
+/// The grace period for stopping a task. The tasks stop immediately.
 const STOP_GRACE: Duration = Duration::from_secs(5);
 
-/// How often each control node tells what runs.
+/// The interval at which each control node reports the job's state to the parent.
 const TELL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The contract.
+/// A job class whose tasks idle until they are stopped.
 pub(crate) struct Post;
 
 impl JobClass for Post {
@@ -41,7 +41,7 @@ impl JobClass for Post {
     type Error = String;
 }
 
-/// The worker's half.
+/// The worker-side handler of `Idle`.
 pub(crate) struct Keeper;
 
 impl JobHandler<Post> for Keeper {
@@ -55,7 +55,7 @@ impl JobHandler<Post> for Keeper {
     }
 }
 
-/// Asks for so many instances.
+/// Applies the demo's job with `count` instances.
 pub(crate) async fn apply(control: &Control, count: u32) -> Result<(), AnyError> {
     let spec = Jobs::spec::<Post>(JOB.parse()?, &(), Count::Exactly(count))?;
     let restart = RestartPolicy { pause_initial: Duration::from_millis(100), ..RestartPolicy::default() };
@@ -64,7 +64,7 @@ pub(crate) async fn apply(control: &Control, count: u32) -> Result<(), AnyError>
     Ok(control.jobs().apply(spec).await.map(drop)?)
 }
 
-/// Tells the parent all the time how the job is, once there is one. Ends when it is aborted.
+/// Periodically reports the job's state to the parent, once the job exists. Runs until it is aborted.
 pub(crate) async fn tell_job(control: Control) {
     let Ok(name) = JOB.parse() else { return };
     let mut ticks = interval(TELL_INTERVAL);

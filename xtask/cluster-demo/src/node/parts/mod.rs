@@ -1,5 +1,5 @@
-//! The node's half of what the demo shows beside files: workers register the drivers that the demo was asked to show, and control nodes ask them. What
-//! this program was built without is refused by the parent before any node starts.
+//! The node side of the optional scenarios. Workers register the enabled drivers, and control nodes call
+//! them. The parent rejects a scenario that is missing from this build before any node starts.
 
 #[cfg(all(feature = "docker", unix))]
 mod containers;
@@ -19,10 +19,10 @@ use crate::AnyError;
 use crate::protocol::{Errand, NodeOptions, Outcome};
 use jobs::{Keeper, Post};
 
-/// How long an errand may take: on a slow disk a container needs seconds.
+/// The timeout of one operation. A container can take seconds to start on a slow disk.
 const ERRAND_MAX: Duration = Duration::from_secs(90);
 
-/// Gives a worker the handlers that it needs.
+/// Registers the handlers of the enabled scenarios on a worker.
 pub(crate) async fn register(
     mut builder: WorkerBuilder,
     options: &NodeOptions,
@@ -44,11 +44,11 @@ pub(crate) async fn register(
     Ok(builder)
 }
 
-/// Does an errand at a worker.
+/// Runs an operation on `worker`, with a timeout.
 pub(crate) async fn run(control: &Control, worker: &str, errand: Errand) -> Result<Outcome, String> {
     let id: NodeId = worker.parse().map_err(|error| format!("{worker}: {error}"))?;
     let done = timeout(ERRAND_MAX, at(control.worker(&id), errand)).await;
-    done.unwrap_or_else(|_| Err(format!("it is not done after {ERRAND_MAX:?}")))
+    done.unwrap_or_else(|_| Err(format!("the operation timed out after {ERRAND_MAX:?}")))
 }
 
 async fn at(worker: WorkerHandle, errand: Errand) -> Result<Outcome, String> {
@@ -58,6 +58,6 @@ async fn at(worker: WorkerHandle, errand: Errand) -> Result<Outcome, String> {
         #[cfg(all(feature = "docker", unix))]
         Errand::Container(errand) => containers::run(worker, errand).await.map(Outcome::Container),
         #[cfg(not(all(feature = "wasm", feature = "docker", unix)))]
-        _ => Err(format!("{}: this program was built without that driver", worker.id())),
+        _ => Err(format!("{}: the demo was built without this driver", worker.id())),
     }
 }

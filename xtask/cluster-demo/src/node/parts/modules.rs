@@ -1,4 +1,4 @@
-//! Shipped code at workers, by the driver that ships it.
+//! Pushes and calls WebAssembly modules on workers through the WebAssembly driver.
 
 use std::path::Path;
 use std::time::Duration;
@@ -11,13 +11,14 @@ use phalanx_drivers::wasm::{
 use crate::AnyError;
 use crate::protocol::{FUNCTION, MODULE, ModuleErrand, ModuleOutcome, Signed};
 
-/// How long a call, or a push with its compiling, may take.
+/// The deadline of a call, or of a push including compilation.
 const DEADLINE: Duration = Duration::from_secs(20);
 
-/// How long a guest may count: it needs a thousandth of a second, on a machine that has it to itself.
+/// The time limit of a guest's turn. The guest needs about a millisecond on an idle machine.
 const TURN_TIME: Duration = Duration::from_secs(5);
 
-/// Lets modules that this key has signed come to a worker, which keeps them beside its store.
+/// Registers the WebAssembly driver on a worker. It accepts modules signed with `key`, and keeps them next to
+/// the worker's store.
 pub(super) fn register(builder: WorkerBuilder, key: &str, store: &Path) -> Result<WorkerBuilder, AnyError> {
     let policy = WasmPolicy::kept_in(store.with_extension("modules"))
         .allow_signer("demo", key.parse()?)
@@ -43,7 +44,8 @@ pub(super) async fn run(worker: WorkerHandle, errand: ModuleErrand) -> Result<Mo
             Ok(ModuleOutcome::Default(version))
         }
         ModuleErrand::RollBack(from) => match client.roll_back(MODULE, &from).await {
-            // It was done before, and whoever did it has died before he could say so.
+            // `OtherDefault` means that an earlier rollback succeeded, but its control node died before
+            // reporting it.
             Ok(version) | Err(CallError::Failed(WasmError::OtherDefault { version })) => {
                 Ok(ModuleOutcome::Default(version))
             }

@@ -1,5 +1,5 @@
-//! The topics of a fleet at one control node: programs subscribe and publish, clients of MQTT are let in, and all of it is told to the
-//! parent.
+//! The node side of the topics scenario. Each control node publishes, subscribes and accepts MQTT clients,
+//! and reports its progress to the parent.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -15,29 +15,31 @@ use crate::AnyError;
 use crate::node::parent::tell;
 use crate::protocol::{Course, Notice, Published, TopicsSaid, extend};
 
-/// Where vehicles say where they are; a client of MQTT writes the same.
+/// The topics of the position messages. MQTT clients use the same encoding.
 const PLACES: Topic<u64> = Topic::json("fleet/#");
 
-/// What the programs of a control node subscribe to: the same topics in two ways.
+/// The filters of a control node's two subscribers. Both match the same topics.
 const FILTERS: [&str; 2] = ["fleet/#", "fleet/+/+/place"];
 
-/// How often the program of a control node publishes.
+/// The interval between a control node's messages.
 const PUBLISH_INTERVAL: Duration = Duration::from_millis(20);
 
-/// How many messages of it may have no acknowledgement: what it publishes until a lost node is noticed, and more.
+/// The maximum number of unacknowledged messages. More than are published in the time it takes to detect a
+/// lost node.
 const UNDER_WAY_MAX: usize = 1_000;
 
-/// How often the parent is told.
+/// The interval between reports to the parent.
 const TELL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Begins when the node owns its share, as all that the demo measures.
+/// Runs the topics scenario on a control node. Like the demo's other measurements, it starts once the node
+/// owns partitions.
 pub(crate) async fn run(control: Control, course: watch::Receiver<Course>) {
     let owns = |seen: &Ownership| seen.placement().owner_nodes().contains(control.id());
     if control.ownership().wait_for(owns).await.is_err() {
         return;
     }
     if let Err(error) = serve(&control, course).await {
-        eprintln!("{} shows no topics: {error}", control.id());
+        eprintln!("the topics scenario failed on {}: {error}", control.id());
     }
 }
 
@@ -66,7 +68,7 @@ fn say(said: TopicsSaid) {
     tell(&Notice::Topics(said));
 }
 
-/// Tells what comes, until the node stops.
+/// Reports the numbers that `subscriber` receives to the parent, until the node stops.
 async fn listen(mut subscriber: TopicSubscriber<u64>, who: String) {
     let mut tells = interval(TELL_INTERVAL);
     tells.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -79,7 +81,8 @@ async fn listen(mut subscriber: TopicSubscriber<u64>, who: String) {
             },
             message = subscriber.next() => {
                 let Some(message) = message else { return };
-                // What is no number was not published by the demo, and the number that it should be is missing.
+                // Ignore a payload that is not a number. If it was corrupted, its number is counted as
+                // missing.
                 if let Ok(number) = message.value() {
                     extend(heard.entry(message.topic().to_string()).or_default(), number);
                 }
@@ -88,7 +91,7 @@ async fn listen(mut subscriber: TopicSubscriber<u64>, who: String) {
     }
 }
 
-/// Publishes one number after the other, and waits for no acknowledgement before the next.
+/// Publishes consecutive numbers at a fixed rate, without waiting for acknowledgements.
 async fn publish(topics: Topics, topic: String, mut course: watch::Receiver<Course>) {
     if course.wait_for(|course| course.round > 0).await.is_err() {
         return;

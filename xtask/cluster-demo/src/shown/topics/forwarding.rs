@@ -1,23 +1,23 @@
-//! To how many control nodes messages go: a lost one is sent nothing soon.
+//! Checks that control nodes soon stop forwarding messages to a lost node.
 //!
-//! All control nodes have subscribers of all topics. So each message goes to all others that live, and to more where a node still sends to
-//! one that is gone.
+//! Every control node has subscribers to all topics, so each message is forwarded once to every other live
+//! node. A higher count means that a node is still forwarding to a departed one.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use serde::Serialize;
 
-/// For how long others may send messages to a control node that is gone.
+/// How long nodes may keep forwarding messages to a departed control node.
 const GIVEN_UP_WITHIN: Duration = Duration::from_secs(5);
 
-/// A control node that was killed or has left.
+/// The forwarding measurements for a control node that was killed or has left.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(crate) struct GoneControl {
     pub(crate) node: String,
-    /// When the others were last seen to send it messages, after its end.
+    /// Milliseconds from the node's departure until messages were last seen being forwarded to it.
     pub(crate) sent_until_ms: u64,
-    /// How many messages were published at the others since.
+    /// The number of messages published on the other nodes since the departure.
     pub(crate) published_since: u64,
 }
 
@@ -27,10 +27,10 @@ impl GoneControl {
     }
 }
 
-/// See the module's page.
+/// Detects forwarding to departed control nodes, from the nodes' message counters.
 #[derive(Debug, Default)]
 pub(super) struct Forwarding {
-    /// How many messages were published at each control node, and how many it has given to others.
+    /// Each control node's latest counts of published and of forwarded messages.
     counted: BTreeMap<String, (u64, u64)>,
     gone: Vec<(Instant, GoneControl)>,
 }
@@ -41,7 +41,8 @@ impl Forwarding {
         self.gone.push((now, gone));
     }
 
-    /// A control node says what it has counted, while so many live. What is too much goes to the last one that is gone.
+    /// Handles a control node's counters. Forwards in excess of what `live_controls` nodes need are
+    /// attributed to the most recently departed node.
     pub(super) fn handle(&mut self, now: Instant, node: &str, counted: (u64, u64), living: usize) {
         let before = self.counted.insert(node.to_owned(), counted).unwrap_or_default();
         let (published, forwarded) = (counted.0.saturating_sub(before.0), counted.1.saturating_sub(before.1));

@@ -1,7 +1,8 @@
-//! Topics as the parent sees them: numbered messages are published at every control node, and it is looked whether each subscriber gets
-//! all that were acknowledged.
+//! The checks of the topics scenario. Numbered messages are published on every control node, and each
+//! subscriber must receive all that were acknowledged.
 //!
-//! A subscriber whose control node is lost may miss messages. These are counted apart, up to the moment of the loss.
+//! A subscriber whose control node is lost may miss messages. Those acknowledged before the loss are counted
+//! separately.
 
 mod forwarding;
 mod numbers;
@@ -19,63 +20,70 @@ use crate::protocol::{Course, Published, Run, TopicsSaid};
 use forwarding::{Forwarding, GoneControl};
 use numbers::Numbers;
 
-/// Over which time messages a second are counted.
+/// The interval over which the message rate is measured.
 const PACE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What was found, for the report.
+/// The results of the topics scenario.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub(crate) struct TopicsFound {
-    /// How many programs have subscribed.
+    /// The number of application subscribers on control nodes.
     pub(crate) programs: usize,
-    /// How many connections clients of MQTT have made, to subscribe and publish.
+    /// The number of connections that MQTT clients made to subscribe and publish.
     pub(crate) connections: usize,
     pub(crate) published: u64,
     pub(crate) acknowledged: u64,
-    /// How many times a subscriber got a message.
+    /// The number of deliveries, counted once per message and subscriber.
     pub(crate) delivered: u64,
-    /// How many times a subscriber did not get an acknowledged message, though its control node lived.
+    /// The number of acknowledged messages that did not reach a subscriber on a live control node, counted
+    /// once per subscriber.
     pub(crate) missing: u64,
-    /// How many times a program got a message that it had.
+    /// The number of duplicate deliveries to application subscribers.
     pub(crate) twice: u64,
-    /// How many times a program got a message after a later one of the same publisher.
+    /// The number of times that an application subscriber received a message after a later one from the same
+    /// publisher.
     pub(crate) out_of_order: u64,
-    /// How many connections of clients have ended though their control node lived, and nothing explains it.
+    /// The number of MQTT connections to a live control node that ended without a known cause.
     pub(crate) cut_off: u64,
-    /// The same soon after the loss of a control node. A client whose messages wait for that one for too long is to send them elsewhere.
+    /// The number of MQTT connections to a live control node that ended soon after another control node was
+    /// lost. This is expected: a client whose messages wait too long for the lost node is disconnected, so
+    /// that it resends them elsewhere.
     pub(crate) cut_off_by_loss: u64,
-    /// How many messages were never acknowledged: their control node was lost, or waited for one that was for too long.
+    /// The number of messages that were never acknowledged, because their control node was lost or timed out
+    /// waiting for a lost one.
     pub(crate) unacknowledged: u64,
-    /// How many acknowledged messages subscribers of lost control nodes had not got by then, as far as they could say.
+    /// The number of acknowledged messages that subscribers on lost control nodes had not reported by the
+    /// time of the loss.
     pub(crate) undelivered_by_loss: u64,
     /// The control nodes that were killed or have left.
     pub(crate) gone: Vec<GoneControl>,
 }
 
 impl TopicsFound {
-    /// Whether programs and clients took part, and nine of ten messages at least were acknowledged: the others are not looked for.
+    /// Returns whether both applications and MQTT clients took part, and over 90 % of the messages were
+    /// acknowledged. Only acknowledged messages are verified.
     pub(crate) fn is_shown(&self) -> bool {
         let took_part = self.programs > 0 && self.connections > 0 && self.delivered > 0;
         took_part && self.acknowledged > self.unacknowledged * 9
     }
 
-    /// Whether no control node that is gone was sent messages for long.
+    /// Returns whether forwarding to every departed control node stopped in time.
     pub(crate) fn are_gone_given_up(&self) -> bool {
         self.gone.iter().all(GoneControl::is_given_up)
     }
 }
 
-/// What clients of MQTT have to know.
+/// The state that the parent shares with the MQTT clients.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Fleet {
     pub(crate) course: Course,
-    /// Where control nodes let them in.
+    /// The MQTT listener address of each available control node.
     pub(crate) doors: BTreeMap<String, SocketAddr>,
 }
 
 #[derive(Debug)]
 struct Publisher {
     control: String,
-    /// What it published next when it first knew of a round.
+    /// The publisher's next number at the time it first reported each round.
     rounds: BTreeMap<u64, u64>,
     next: u64,
     acknowledged: Numbers,
@@ -86,14 +94,16 @@ struct Publisher {
 struct Subscriber {
     control: String,
     is_program: bool,
-    /// What publishers publish once they know of this round is for it.
+    /// The round in which the subscriber joined. It must receive every message published in this round or a
+    /// later one.
     round: u64,
     heard: BTreeMap<String, Numbers>,
-    /// Its control node is lost: the last message of each topic that was acknowledged by then.
+    /// The last acknowledged number of each topic when the subscriber's connection or control node was lost.
+    /// `None` while it is connected.
     until: Option<BTreeMap<String, u64>>,
 }
 
-/// See the module's page.
+/// The parent's record of what each publisher sent and each subscriber received.
 #[derive(Debug)]
 pub(crate) struct Topics {
     pub(crate) fleet: Fleet,
@@ -105,11 +115,12 @@ pub(crate) struct Topics {
     out_of_order: u64,
     cut_off: u64,
     cut_off_by_loss: u64,
-    /// Which clients were cut off, newest last.
+    /// The messages about disconnected MQTT clients that have not been logged yet, newest last.
     pub(crate) complaints: Vec<String>,
-    /// When a control node was lost last.
+    /// The time at which a control node was last lost.
     lost_at: Option<Instant>,
-    /// How many messages there were when, and how many came in the second before.
+    /// The time of the last rate sample, the total number of messages at that time, and the resulting rate
+    /// per second.
     pace: (Instant, u64, u64),
 }
 
@@ -131,7 +142,8 @@ impl Topics {
         }
     }
 
-    /// A control node says something, or a client that is connected to it. So many control nodes live.
+    /// Handles a notice from `control`, or from a client connected to it. `live_controls` is the number of
+    /// live control nodes.
     pub(crate) fn handle(&mut self, now: Instant, control: &str, said: TopicsSaid, living: usize) {
         let is_lost = self.lost.contains(control);
         match said {
@@ -148,7 +160,7 @@ impl Topics {
             TopicsSaid::Forwarded { published, forwarded } if !is_lost => {
                 self.forwarding.handle(now, control, (published, forwarded), living);
             }
-            // It was on its way when the node was lost.
+            // The notice was in flight when the node was lost.
             TopicsSaid::Listening { .. } | TopicsSaid::Subscribed { .. } | TopicsSaid::Forwarded { .. } => {}
             TopicsSaid::Heard { who, topics } => self.handle_heard(&who, topics),
             TopicsSaid::Disconnected { who, why } => {
@@ -159,7 +171,8 @@ impl Topics {
                     subscriber.until = Some(acknowledged);
                     let is_explained = self.lost_at.is_some_and(|at| at + SHADOW >= now);
                     *(if is_explained { &mut self.cut_off_by_loss } else { &mut self.cut_off }) += 1;
-                    self.complaints.push(format!("{who} is cut off from {control}, which lives: {why}"));
+                    self.complaints
+                        .push(format!("{who} was disconnected from the live control node {control}: {why}"));
                 }
             }
             TopicsSaid::Published(published) => self.handle_published(control, published),
@@ -197,7 +210,8 @@ impl Topics {
         }
     }
 
-    /// A control node is stopped or leaves: what its subscribers miss from now on is no fault.
+    /// Records that `control` was frozen or is leaving. Its subscribers are not expected to receive any later
+    /// messages.
     pub(crate) fn control_lost(&mut self, now: Instant, control: &str) {
         self.lost_at = Some(now);
         if !self.lost.insert(control.to_owned()) {
@@ -210,19 +224,19 @@ impl Topics {
         }
     }
 
-    /// A control node is no more.
+    /// Records that `control` was killed or has exited.
     pub(crate) fn control_gone(&mut self, now: Instant, control: &str) {
         self.control_lost(now, control);
         self.forwarding.control_gone(now, control);
     }
 
-    /// The last message of each topic that was acknowledged.
+    /// Returns the last acknowledged number of each topic.
     fn acknowledged(&self) -> BTreeMap<String, u64> {
         let last = |publisher: &Publisher| publisher.acknowledged.last().unwrap_or(0);
         self.publishers.iter().map(|(topic, publisher)| (topic.clone(), last(publisher))).collect()
     }
 
-    /// How many acknowledged messages a subscriber should have and has not.
+    /// Returns the number of acknowledged messages that `subscriber` should have received but has not.
     fn missing(&self, subscriber: &Subscriber) -> u64 {
         let nothing = Numbers::default();
         let missing = self.publishers.iter().map(|(topic, publisher)| {
@@ -235,20 +249,23 @@ impl Topics {
         missing.sum()
     }
 
-    /// The same of all subscribers whose control nodes live, or of all others.
+    /// Returns the total number of missing messages of the lost subscribers if `are_lost`, or else of the
+    /// connected ones.
     fn missing_of(&self, are_lost: bool) -> u64 {
         let subscribers = self.subscribers.values();
         let subscribers = subscribers.filter(|subscriber| subscriber.until.is_some() == are_lost);
         subscribers.map(|subscriber| self.missing(subscriber)).sum()
     }
 
-    /// How many clients or programs there are at control nodes that live.
+    /// Returns the number of connected application subscribers if `are_programs`, or else of connected MQTT
+    /// clients.
     pub(crate) fn living(&self, are_programs: bool) -> usize {
         let living = self.subscribers.values().filter(|subscriber| subscriber.until.is_none());
         living.filter(|subscriber| subscriber.is_program == are_programs).count()
     }
 
-    /// Whether all has come that was published before the end.
+    /// Returns whether all live publishers have stopped, and the connected subscribers have received every
+    /// acknowledged message.
     pub(crate) fn is_done(&self) -> bool {
         let living = |publisher: &&Publisher| !self.lost.contains(&publisher.control);
         self.publishers.values().filter(living).all(|publisher| publisher.is_over)
@@ -259,7 +276,7 @@ impl Topics {
         self.publishers.values().map(|publisher| publisher.next - 1).sum()
     }
 
-    /// Time has passed.
+    /// Updates the message rate, once per `RATE_INTERVAL`.
     pub(crate) fn tick(&mut self, now: Instant) {
         let (since, before, _) = self.pace;
         if now - since >= PACE_INTERVAL {
@@ -269,7 +286,7 @@ impl Topics {
         }
     }
 
-    /// How it goes, for people who watch.
+    /// Returns a one-line progress summary for the live view.
     pub(crate) fn figures(&self) -> String {
         let (subscribers, clients) = (self.living(true) + self.living(false), self.living(false));
         format!("{} messages/s, {subscribers} subscribers, {clients} clients", self.pace.2)

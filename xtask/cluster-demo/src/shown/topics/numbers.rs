@@ -1,15 +1,15 @@
-//! A set of numbers that has few gaps.
+//! A set of numbers, stored as ranges because it has few gaps.
 
 use std::collections::BTreeMap;
 
 use crate::protocol::Run;
 
-/// Runs that neither overlap nor touch: the last number of each, by the first.
+/// A set of numbers as disjoint, non-adjacent runs. Maps the first number of each run to its last.
 #[derive(Debug, Default)]
 pub(super) struct Numbers(BTreeMap<u64, u64>);
 
 impl Numbers {
-    /// Adds a run. Returns how many of its numbers were there already.
+    /// Adds a run. Returns how many of its numbers were already in the set.
     pub(super) fn add(&mut self, (first, last): Run) -> u64 {
         let again = self.common((first, last));
         let mut whole = (first, last);
@@ -23,23 +23,23 @@ impl Numbers {
         again
     }
 
-    /// The greatest one.
+    /// Returns the largest number in the set.
     pub(super) fn last(&self) -> Option<u64> {
         self.0.last_key_value().map(|(_, last)| *last)
     }
 
-    /// How many there are.
+    /// Returns the size of the set.
     pub(super) fn count(&self) -> u64 {
         self.0.iter().map(|(first, last)| last - first + 1).sum()
     }
 
-    /// How many of a run are there.
+    /// Returns how many numbers of the run are in the set.
     fn common(&self, (first, last): Run) -> u64 {
         let runs = self.0.range(..=last).rev().take_while(|(_, end)| **end >= first);
         runs.map(|(start, end)| *end.min(&last) - *start.max(&first) + 1).sum()
     }
 
-    /// How many are in a run and not in another set.
+    /// Returns how many numbers of the run are in this set but not in `other`.
     pub(super) fn lacking(&self, other: &Self, (first, last): Run) -> u64 {
         let runs = self.0.iter().map(|(start, end)| (*start.max(&first), *end.min(&last)));
         runs.filter(|(start, end)| start <= end).map(|run| run.1 - run.0 + 1 - other.common(run)).sum()
@@ -54,7 +54,7 @@ mod tests {
 
     #[test]
     fn runs_count_as_their_numbers() {
-        // Every order of a few runs, against a plain set.
+        // Add a few runs in different orders, and compare with a `BTreeSet`.
         let runs: [Run; 6] = [(1, 3), (5, 5), (4, 4), (2, 6), (9, 12), (8, 10)];
         for turn in 0..runs.len() {
             let (mut numbers, mut plain) = (Numbers::default(), BTreeSet::new());
@@ -68,7 +68,7 @@ mod tests {
                 let lacking = (2..=11).filter(|number| !plain.contains(number)).count();
                 assert_eq!(all.lacking(&numbers, (2, 11)), lacking as u64);
             }
-            assert_eq!(numbers.0.len(), 2, "what touches is one run");
+            assert_eq!(numbers.0.len(), 2, "adjacent runs are merged");
         }
     }
 }

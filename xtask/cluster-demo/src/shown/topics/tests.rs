@@ -1,4 +1,4 @@
-//! What publishers and subscribers say, and what follows.
+//! Tests of how the notices of publishers and subscribers are counted.
 #![allow(clippy::disallowed_methods)]
 
 use super::*;
@@ -23,10 +23,10 @@ fn subscribed(who: &str, is_program: bool) -> TopicsSaid {
 }
 
 fn disconnected(who: &str) -> TopicsSaid {
-    TopicsSaid::Disconnected { who: who.to_owned(), why: "it was closed".to_owned() }
+    TopicsSaid::Disconnected { who: who.to_owned(), why: "connection closed".to_owned() }
 }
 
-/// All of this said at control nodes, of which three live.
+/// Returns the state after handling these notices, with three live control nodes.
 fn topics(all: impl IntoIterator<Item = (&'static str, TopicsSaid)>) -> Topics {
     let mut topics = Topics::new(Instant::now());
     say(&mut topics, all);
@@ -50,7 +50,7 @@ fn a_subscriber_needs_what_was_published_after_it_had_come() {
         ("a", published("t", 1, 13, &[(9, 12)])),
     ]);
     assert_eq!(topics.fleet.course.round, 2);
-    assert_eq!(topics.found().missing, 4, "the publisher does not know of the second one yet");
+    assert_eq!(topics.found().missing, 4, "the publisher does not know of the second subscriber yet");
     say(
         &mut topics,
         [
@@ -59,7 +59,7 @@ fn a_subscriber_needs_what_was_published_after_it_had_come() {
             ("b", heard("b/1", "t", &[(12, 14)])),
         ],
     );
-    assert_eq!(topics.found().missing, (4 + 4) + 2, "one was not acknowledged");
+    assert_eq!(topics.found().missing, (4 + 4) + 2, "message 15 was not acknowledged");
     say(&mut topics, [("b", heard("b/1", "t", &[(15, 17)])), ("a", heard("a/1", "t", &[(9, 14), (16, 17)]))]);
     let found = topics.found();
     assert_eq!((found.missing, found.twice, found.out_of_order), (0, 0, 0));
@@ -72,7 +72,7 @@ fn programs_get_nothing_twice_or_out_of_order() {
     let runs = [(1, 4), (6, 7), (5, 5), (7, 8)];
     say(&mut topics, [("a", heard("a/1", "t", &runs)), ("a", heard("client", "t", &runs))]);
     let found = topics.found();
-    assert_eq!((found.twice, found.out_of_order), (1, 1), "a client may get a message twice");
+    assert_eq!((found.twice, found.out_of_order), (1, 1), "an MQTT client may receive a message twice");
 }
 
 #[test]
@@ -89,7 +89,7 @@ fn what_is_lost_with_a_control_node_is_counted_apart() {
     say(
         &mut topics,
         [
-            // What it had said before comes late.
+            // Notices that `b` sent before it was lost arrive late.
             ("b", published("t", 3, 12, &[(8, 8)])),
             ("b", subscribed("b/2", true)),
             ("b", disconnected("client")),
@@ -101,7 +101,7 @@ fn what_is_lost_with_a_control_node_is_counted_apart() {
     assert_eq!((found.programs, found.connections, found.cut_off), (2, 1, 0));
     assert!(!topics.is_done());
     say(&mut topics, [("a", heard("a/1", "t", &[(7, 8)]))]);
-    assert!(topics.is_done(), "a publisher that is lost says nothing more");
+    assert!(topics.is_done(), "a lost publisher is not waited for");
     assert_eq!((topics.living(true), topics.living(false)), (1, 0));
 }
 

@@ -1,4 +1,4 @@
-//! A frame of the live view, drawn from the model and from nothing else.
+//! Renders a frame of the live view from the model alone.
 
 use ratatui::Frame;
 use ratatui::layout::{Constraint, Layout, Rect};
@@ -10,14 +10,15 @@ use super::keys::KEYS;
 use super::model::{ControlRow, Model, WorkerRow};
 use crate::demo::journal::{Line, Tone};
 
-/// The smallest terminal that all of it fits in.
+/// The smallest terminal size that fits the live view.
 const COLUMNS_MIN: u16 = 80;
 const ROWS_MIN: u16 = 24;
 
-/// Narrower tables name an owner by its number only; its colour is the same.
+/// The minimum width of the worker table for full owner names. A narrower table shows only the owner's
+/// number, in the same colour.
 const OWNER_NAME_COLUMNS_MIN: u16 = 52;
 
-/// What tells control nodes apart, in the order of their numbers.
+/// The colours that distinguish control nodes, indexed by node number.
 const COLOURS: [Color; 8] = [
     Color::Cyan,
     Color::Magenta,
@@ -29,7 +30,8 @@ const COLOURS: [Color; 8] = [
     Color::LightBlue,
 ];
 
-/// The latencies between which the sparkline spreads, logarithmically: what is below is flat, what is above is full.
+/// The sparkline's logarithmic scale. Latencies below the floor have no height, and those beyond the last
+/// decade have full height.
 const SPARK_FLOOR_US: f64 = 100.0;
 const SPARK_DECADES: f64 = 5.0;
 const SPARK_HEIGHT: f64 = 1_000.0;
@@ -38,8 +40,9 @@ pub(super) fn draw(frame: &mut Frame<'_>, model: &Model) {
     let area = frame.area();
     if area.width < COLUMNS_MIN || area.height < ROWS_MIN {
         let text = format!(
-            "The terminal is too small for the live view: it has {} × {} characters, {COLUMNS_MIN} × {ROWS_MIN} are \
-             needed. Make it larger, or press q and use --headless. The demo goes on.",
+            "The terminal is too small for the live view: it has {} × {} characters and needs \
+             {COLUMNS_MIN} × {ROWS_MIN}. Enlarge it, or press q and use --headless. The demo is still \
+             running.",
             area.width, area.height
         );
         return frame.render_widget(Paragraph::new(text).wrap(Wrap { trim: true }), area);
@@ -63,7 +66,8 @@ pub(super) fn draw(frame: &mut Frame<'_>, model: &Model) {
     frame.render_widget(Paragraph::new(key_line(model)), keys);
 }
 
-/// The colour of a control node: by the number in its name, so that it never changes.
+/// Returns the colour of a control node. The colour depends only on the number in the node's name, so it
+/// never changes.
 fn colour(control: &str) -> Color {
     let number = control.rsplit('-').next().and_then(|number| number.parse::<usize>().ok()).unwrap_or(0);
     COLOURS[number % COLOURS.len()]
@@ -87,9 +91,9 @@ fn heading(model: &Model) -> TextLine<'static> {
     ])
 }
 
-/// One bar for all partitions, and the numbers below it.
+/// Draws a stacked bar of the control nodes' partition shares, with the percentages below it.
 fn draw_ring(frame: &mut Frame<'_>, area: Rect, model: &Model) {
-    let block = Block::bordered().title(" who owns the partitions ");
+    let block = Block::bordered().title(" partition ownership ");
     let columns = usize::from(block.inner(area).width);
     let (mut bar, mut numbers) = (Vec::new(), Vec::new());
     let (mut owned, mut drawn) = (0.0, 0);
@@ -149,7 +153,7 @@ fn draw_workers(frame: &mut Frame<'_>, area: Rect, model: &Model) {
     );
 }
 
-/// A table that says how many rows it has no room for.
+/// Draws a table. If the rows do not fit, the last line shows how many are hidden.
 fn draw_table(
     frame: &mut Frame<'_>,
     area: Rect,
@@ -211,7 +215,8 @@ fn spark_height(latency_us: u64) -> u64 {
     (decades / SPARK_DECADES * SPARK_HEIGHT).min(SPARK_HEIGHT) as u64
 }
 
-/// The newest events, the newest last; a line that is too long goes on below itself, and a word that is too long is cut.
+/// Draws the most recent journal lines, newest last. Long lines are wrapped, and a word wider than the panel
+/// is truncated.
 fn draw_events(frame: &mut Frame<'_>, area: Rect, model: &Model) {
     let block = Block::bordered().title(format!(" events {}", model.shown));
     let inner = block.inner(area);
@@ -255,10 +260,8 @@ fn key_line(model: &Model) -> TextLine<'static> {
         spans.push(Span::raw(format!(" {meaning} ")));
     }
     if model.is_scripted {
-        return TextLine::from(
-            " the cluster forms, ends or follows its script: q quits, other keys do nothing",
-        )
-        .style(Style::new().add_modifier(Modifier::DIM));
+        return TextLine::from(" the demo is starting, stopping or running its script: only q (quit) works")
+            .style(Style::new().add_modifier(Modifier::DIM));
     }
     TextLine::from(spans)
 }

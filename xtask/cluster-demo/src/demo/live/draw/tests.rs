@@ -1,4 +1,4 @@
-//! Frames are text: what is in the model must be on the screen.
+//! Tests that the rendered frame shows the contents of the model.
 
 use std::time::Duration;
 
@@ -118,7 +118,7 @@ fn a_small_terminal_is_told_so() {
 fn a_script_says_that_keys_do_nothing() {
     let scripted = Model { is_scripted: true, ..model() };
     let rows = rows(&frame(&scripted, 80, 24));
-    assert!(has_row(&rows, &["follows its script"]) && !has_row(&rows, &["kill control"]));
+    assert!(has_row(&rows, &["running its script"]) && !has_row(&rows, &["kill control"]));
 }
 
 #[test]

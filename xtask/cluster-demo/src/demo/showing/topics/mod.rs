@@ -1,4 +1,5 @@
-//! Topics take their course: programs and vehicles publish and subscribe until the demo ends, whatever is done to the control nodes.
+//! The topics scenario. Applications on the control nodes and simulated vehicles publish and subscribe while
+//! faults are injected.
 
 mod mqtt;
 mod vehicle;
@@ -10,11 +11,12 @@ use crate::cluster::PATIENCE;
 use crate::demo::{Demo, now};
 use crate::protocol::{Order, TopicsSaid};
 
-/// How many clients of MQTT there are.
+/// The number of MQTT clients.
 const VEHICLES: usize = 6;
 
 impl Demo {
-    /// Waits until programs have subscribed at all control nodes, and lets vehicles connect.
+    /// Waits until every control node has subscribed and opened its MQTT listener, then connects the
+    /// vehicles.
     pub(crate) async fn begin_topics(&mut self) -> Result<(), AnyError> {
         if self.topics.is_none() {
             return Ok(());
@@ -24,7 +26,7 @@ impl Demo {
             doors.is_some_and(|doors| demo.board.controls.iter().all(|control| doors.contains_key(control)))
         };
         if !self.pump_until(PATIENCE, is_open).await? {
-            return Err("the control nodes do not let clients of MQTT in".into());
+            return Err("not all control nodes opened an MQTT listener in time".into());
         }
         for number in 1..=VEHICLES {
             tokio::spawn(vehicle::drive(number, self.fleet.subscribe(), self.processes.parent()));
@@ -32,20 +34,21 @@ impl Demo {
         let are_in =
             |demo: &Demo| demo.topics.as_ref().is_some_and(|topics| topics.living(false) == VEHICLES);
         if !self.pump_until(PATIENCE, are_in).await? {
-            return Err("the clients of MQTT do not connect and subscribe".into());
+            return Err("not all MQTT clients connected and subscribed in time".into());
         }
-        self.check("programs and clients of MQTT publish and subscribe at all control nodes");
+        self.check("applications and MQTT clients are publishing and subscribing on all control nodes");
         Ok(())
     }
 
-    /// A control node says something about topics, or a vehicle that is connected to it.
+    /// Handles a topics notice from `control`, or from a vehicle connected to it.
     pub(crate) fn handle_topics(&mut self, control: &str, said: TopicsSaid) {
         if let Some(topics) = &mut self.topics {
             topics.handle(now(), control, said, self.board.controls.len());
         }
     }
 
-    /// Tells publishers and vehicles what has changed for them.
+    /// Logs unexpected disconnects, and sends changed instructions and listener addresses to the publishers
+    /// and vehicles.
     pub(crate) async fn run_topics(&mut self) -> std::io::Result<()> {
         let Some(topics) = &mut self.topics else { return Ok(()) };
         topics.tick(now());
@@ -65,19 +68,19 @@ impl Demo {
         Ok(())
     }
 
-    /// Lets the last messages come to all.
+    /// Stops the publishers, and waits until every subscriber has received the last messages.
     pub(crate) async fn end_topics(&mut self, patience: Duration) -> Result<(), AnyError> {
         let Some(topics) = &mut self.topics else { return Ok(()) };
         topics.fleet.course.is_over = true;
         self.pump_until(patience, |demo| demo.topics.as_ref().is_none_or(|topics| topics.is_done())).await?;
         let Some(found) = self.topics.as_ref().map(|topics| topics.found()) else { return Ok(()) };
         self.check(&format!(
-            "{} messages published, {} acknowledged, {} times delivered; {} times one is missing",
+            "messages: {} published, {} acknowledged; deliveries: {} made, {} missing",
             found.published, found.acknowledged, found.delivered, found.missing
         ));
         if !found.gone.is_empty() {
             self.say(&format!(
-                "lost with control nodes: {} messages had no acknowledgement, and {} times a subscriber there missed one",
+                "expected losses from lost control nodes: {} unacknowledged messages, {} missed deliveries",
                 found.unacknowledged, found.undelivered_by_loss
             ));
         }

@@ -1,37 +1,38 @@
-//! The packets of MQTT 3.1.1 that a vehicle needs. They are written anew here: with the cluster's own code, a fault in it could hide itself.
+//! The subset of MQTT 3.1.1 that a vehicle needs. It is independent of the cluster's codec, so that a bug
+//! there cannot cancel itself out.
 
 use bytes::{Buf, Bytes, BytesMut};
 
-/// The largest packet that is taken: a vehicle gets numbers.
+/// The maximum size of an incoming packet. Payloads are only numbers.
 const PACKET_BYTES_MAX: usize = 4_096;
 
-/// Whether the other end is there.
+/// A PINGREQ packet.
 pub(super) const PING: [u8; 2] = [0xc0, 0];
 
-/// What a control node says.
+/// A packet from the control node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Packet {
-    /// The answer to the introduction; 0 lets the client in.
+    /// A CONNACK with its return code. 0 means that the client was accepted.
     Connected(u8),
-    /// The answer to a subscription: the QoS, or 0x80.
+    /// A SUBACK with the granted QoS, or 0x80 on failure.
     Subscribed(u8),
-    /// A message. One of QoS 1 has a number, and is to be acknowledged.
+    /// A PUBLISH. With QoS 1 it has a packet ID and must be acknowledged.
     Message { topic: String, id: Option<u16>, payload: Bytes },
-    /// A message of the client has reached all.
+    /// A PUBACK: the client's message with this packet ID has reached all subscribers.
     Acknowledged(u16),
-    /// The answer to a ping.
+    /// A PINGRESP.
     Pong,
 }
 
 fn text(text: &str) -> Vec<u8> {
-    let length = u16::try_from(text.len()).expect("a name of the demo is short");
+    let length = u16::try_from(text.len()).expect("the demo's names are short");
     [&length.to_be_bytes(), text.as_bytes()].concat()
 }
 
 fn packet(first: u8, parts: &[&[u8]]) -> Vec<u8> {
     let body = parts.concat();
     let (mut packet, mut rest) = (vec![first], body.len());
-    // Seven bits in each byte; the highest one says that more follow.
+    // The remaining length has seven bits per byte. The high bit is set if more bytes follow.
     while rest >= 0x80 {
         packet.push((rest & 0x7f) as u8 | 0x80);
         rest >>= 7;
@@ -41,17 +42,17 @@ fn packet(first: u8, parts: &[&[u8]]) -> Vec<u8> {
     packet
 }
 
-/// Introduces a client that leaves nothing behind when its connection ends.
+/// Encodes a CONNECT packet for a clean session.
 pub(super) fn connect(id: &str, keep_alive_seconds: u16) -> Vec<u8> {
     packet(0x10, &[&text("MQTT"), &[4, 0b10], &keep_alive_seconds.to_be_bytes(), &text(id)])
 }
 
-/// Subscribes with QoS 1.
+/// Encodes a SUBSCRIBE packet with QoS 1.
 pub(super) fn subscribe(filter: &str) -> Vec<u8> {
     packet(0x82, &[&[0, 1], &text(filter), &[1]])
 }
 
-/// Publishes with QoS 1.
+/// Encodes a PUBLISH packet with QoS 1.
 pub(super) fn publish(topic: &str, id: u16, payload: &str) -> Vec<u8> {
     packet(0x32, &[&text(topic), &id.to_be_bytes(), payload.as_bytes()])
 }
@@ -60,10 +61,10 @@ pub(super) fn acknowledge(id: u16) -> Vec<u8> {
     packet(0x40, &[&id.to_be_bytes()])
 }
 
-/// Takes the first packet, once all of it is there.
+/// Removes the first packet from `input` and decodes it. Returns `None` while the packet is incomplete.
 ///
 /// # Errors
-/// It is none that a control node should send.
+/// Fails if the packet is malformed, too large, or of an unexpected type.
 pub(super) fn take(input: &mut BytesMut) -> Result<Option<Packet>, String> {
     let (mut length, mut header) = (0, 1);
     loop {
@@ -71,7 +72,7 @@ pub(super) fn take(input: &mut BytesMut) -> Result<Option<Packet>, String> {
         length |= usize::from(byte & 0x7f) << (7 * (header - 1));
         header += 1;
         if length > PACKET_BYTES_MAX || header > 5 {
-            return Err(format!("a packet of {length} bytes or more came"));
+            return Err(format!("received an oversized packet of at least {length} bytes"));
         }
         if byte & 0x80 == 0 {
             break;
@@ -85,7 +86,7 @@ pub(super) fn take(input: &mut BytesMut) -> Result<Option<Packet>, String> {
     body.advance(header);
     read(first, body)
         .map(Some)
-        .ok_or_else(|| format!("a packet came that begins with {first:#04x} and is wrong"))
+        .ok_or_else(|| format!("received an invalid packet with first byte {first:#04x}"))
 }
 
 fn read(first: u8, mut body: Bytes) -> Option<Packet> {

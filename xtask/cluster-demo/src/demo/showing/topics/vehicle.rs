@@ -1,7 +1,8 @@
-//! A vehicle: a client of MQTT at a real socket that says where it is, and hears where the others are.
+//! A simulated vehicle: an MQTT client on a real socket that publishes its position and subscribes to those
+//! of all vehicles.
 //!
-//! When its connection ends, it goes to another control node and begins a new journey there, with a topic of its own: what had no
-//! acknowledgement is not sent again.
+//! When its connection ends, the vehicle connects to another control node and publishes under a new topic.
+//! Unacknowledged messages are not resent.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -20,28 +21,28 @@ use crate::demo::process::Said;
 use crate::protocol::{Notice, Published, Run, TopicsSaid, extend};
 use crate::shown::Fleet;
 
-/// What a vehicle subscribes to: all places, its own too.
+/// The filter that a vehicle subscribes to. It matches all positions, including the vehicle's own.
 const FILTER: &str = "fleet/+/+/place";
 
-/// How often a vehicle says where it is.
+/// The interval between a vehicle's position messages.
 const PUBLISH_INTERVAL: Duration = Duration::from_millis(50);
 
-/// How many messages of it may have no acknowledgement.
+/// The maximum number of unacknowledged messages per vehicle.
 const UNDER_WAY_MAX: usize = 1_000;
 
-/// How often the parent is told, and the control node asked whether it is there.
+/// The interval between reports to the parent, and between pings to the control node.
 const TELL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// For how long a control node may say nothing.
+/// How long the vehicle waits for any packet before it drops the connection.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
 
-/// After which silence of the client its control node ends the connection: as the client does.
+/// The MQTT keep-alive interval. Matches the vehicle's own idle timeout.
 const KEEP_ALIVE_SECONDS: u16 = 10;
 
-/// How long a vehicle waits before it goes elsewhere.
+/// How long a vehicle waits before it connects to another control node.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// Goes on until the demo ends.
+/// Runs vehicle `number` until the demo ends, reconnecting whenever its connection is lost.
 pub(super) async fn drive(number: usize, mut fleet: watch::Receiver<Fleet>, parent: mpsc::Sender<Said>) {
     for journey in 1.. {
         let Ok(open) = fleet.wait_for(|fleet| !fleet.doors.is_empty()).await.map(|fleet| fleet.clone())
@@ -51,7 +52,7 @@ pub(super) async fn drive(number: usize, mut fleet: watch::Receiver<Fleet>, pare
         if open.course.is_over {
             return;
         }
-        // All vehicles together are at all control nodes, and each is elsewhere next time.
+        // Spread the vehicles over all control nodes, and use a different one for each reconnection.
         let door = open.doors.iter().cycle().nth(number + journey);
         let Some((control, &address)) = door else { return };
         let mut journey = Journey::new(format!("vehicle-{number}/{journey}"));
@@ -66,15 +67,15 @@ pub(super) async fn drive(number: usize, mut fleet: watch::Receiver<Fleet>, pare
     }
 }
 
-/// One connection: what follows from what comes.
+/// The state of one connection of a vehicle.
 struct Journey {
     who: String,
     is_subscribed: bool,
     heard: BTreeMap<String, Vec<Run>>,
     published: Published,
-    /// The numbers without an acknowledgement, by that of their packet.
+    /// The numbers of the unacknowledged messages, by packet ID.
     under_way: BTreeMap<u16, u64>,
-    /// What the parent has to be told.
+    /// The notices that have not been sent to the parent yet.
     said: Vec<TopicsSaid>,
 }
 
@@ -85,7 +86,7 @@ impl Journey {
         Self { who, is_subscribed: false, heard, published, under_way, said: Vec::new() }
     }
 
-    /// Goes on until the connection ends.
+    /// Connects to `address`, then publishes and receives until the connection fails.
     async fn go(
         &mut self,
         control: &str,
@@ -133,21 +134,23 @@ impl Journey {
         self.is_subscribed && self.under_way.len() < UNDER_WAY_MAX
     }
 
-    /// What the control node is told next.
+    /// Handles a packet from the control node. Returns the bytes to send in response, if any.
     fn handle(&mut self, packet: Packet) -> io::Result<Vec<u8>> {
         match packet {
             Packet::Connected(0) => return Ok(mqtt::subscribe(FILTER)),
             Packet::Subscribed(1) => {
                 self.is_subscribed = true;
                 self.said.push(TopicsSaid::Subscribed { who: self.who.clone(), is_program: false });
-                // So that all know from when on its messages count.
+                // Report now, so that the parent knows from which number on subscribers must receive this
+                // topic.
                 self.report();
             }
             Packet::Connected(code) | Packet::Subscribed(code) => {
-                return Err(io::Error::other(format!("refused with {code:#04x}")));
+                return Err(io::Error::other(format!("the control node refused with code {code:#04x}")));
             }
             Packet::Message { topic, id, payload } => {
-                // What is no number was not published by the demo, and the number that it should be is missing.
+                // Ignore a payload that is not a number. If it was corrupted, its number is counted as
+                // missing.
                 let number = std::str::from_utf8(&payload).ok().and_then(|text| text.parse().ok());
                 if let Some(number) = number {
                     extend(self.heard.entry(topic).or_default(), number);
@@ -167,7 +170,7 @@ impl Journey {
     fn publish(&mut self) -> Vec<u8> {
         let number = self.published.next;
         self.published.next += 1;
-        // Packets count from 1; far fewer are under way than there are numbers.
+        // Packet IDs start at 1. Far fewer messages are in flight than there are IDs, so they cannot collide.
         let id = (number % u64::from(u16::MAX)) as u16 + 1;
         self.under_way.insert(id, number);
         mqtt::publish(&self.published.topic, id, &number.to_string())
@@ -183,7 +186,7 @@ impl Journey {
 
     async fn tell(&mut self, control: &str, parent: &mpsc::Sender<Said>) {
         for said in self.said.drain(..) {
-            // Without a parent the demo ends.
+            // The send fails only if the demo is ending.
             let _ = parent.send(Said { node: control.to_owned(), notice: Some(Notice::Topics(said)) }).await;
         }
     }
